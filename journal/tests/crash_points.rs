@@ -16,7 +16,7 @@ enum Call {
     Settle,
 }
 
-/// Everything a log can have held: op and identity, ascending.
+/// Everything a log can have contained: op and identity, ascending.
 type State = Vec<(u64, Checksum)>;
 
 /// The states the file goes through, the initial one first.

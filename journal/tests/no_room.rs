@@ -1,4 +1,4 @@
-//! A log on a disk without room: what was asked for is asked again, in order, until there is room.
+//! A log on a full disk: the log repeats its requests, in order, until there is free space.
 //! Until then nothing is reported that a crash could take.
 
 use biplane_journal::{
@@ -9,7 +9,7 @@ use biplane_wire::Message;
 
 use crate::support::*;
 
-/// Times that room is asked for in vain.
+/// How often a request fails for lack of free space.
 const ATTEMPTS: usize = 3;
 
 fn fill(rig: &mut Rig, verb: DiskVerb, times: usize) {
@@ -124,7 +124,7 @@ fn a_restart_without_room_goes_on_where_the_log_was() {
         rig.settle();
         leave_a_part(&mut rig, &record_of(&config, &prepares[1]));
         rig.disk.crash_keeping_all();
-        // The torn tail must go before anything is appended, and even that finds no room.
+        // The torn tail must go before anything is appended, and even that finds no free space.
         let mut rig = {
             let mut disk = rig.disk;
             disk.fail(Fault {

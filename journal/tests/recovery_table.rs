@@ -166,7 +166,7 @@ fn the_only_record_of_a_log_is_treated_like_a_last_one() {
             let mut flipped = record.clone();
             flipped[byte] ^= 0x10;
             let recovered = recover_bytes(&config, &flipped, 0).unwrap();
-            // A view can change under an identity, so only the seal vouches for it.
+            // A view can change under an identity, so only the seal protects it.
             let harmless = (52..56).contains(&byte) && config.form == RecordForm::Bare;
             let wanted: &[i64] = if harmless { &[1] } else { &[-1] };
             let case = format!("{:?} byte {byte}", config.form);

@@ -364,7 +364,7 @@ fn committed_prepare_that_does_not_decode_refuses_the_boot() {
     );
 }
 
-/// The journal of a node finds no room until the faults are cleared.
+/// The journal of a node finds no free space until the faults are cleared.
 fn fill(cluster: &mut Cluster, node: usize) {
     for _ in 0..10_000 {
         cluster.nodes[node].disk.fail(Fault {
@@ -432,7 +432,7 @@ fn without_room_nothing_is_acknowledged_and_requests_are_refused() {
     assert_eq!(cluster.commit(0, &refused), 0);
 }
 
-/// Prepares of this plane leave when they are durable here: a primary without room would hold
+/// Prepares of this plane leave when they are durable here: a primary with a full disk would hold
 /// up everybody for as long as its heartbeats came.
 #[test]
 fn a_primary_without_room_is_replaced_and_catches_up() {

@@ -172,7 +172,7 @@ fn words(bytes: &[u8]) -> Vec<u64> {
         .collect()
 }
 
-/// Changes the words of a ledger record in front of its checksum.
+/// Changes the words of a segment manifest record in front of its checksum.
 fn reseal(record: &[u8], change: impl FnOnce(&mut Vec<u64>)) -> Vec<u8> {
     let mut words = words(&record[..record.len() - 8]);
     change(&mut words);
@@ -181,7 +181,8 @@ fn reseal(record: &[u8], change: impl FnOnce(&mut Vec<u64>)) -> Vec<u8> {
     bytes
 }
 
-/// Writes both ledger files as 0.2.0 does, which leaves what stands behind an end record.
+/// Writes both files of the segment manifest as 0.2.0 does, which leaves what stands behind an end
+/// record.
 fn run_older_build(disk: &mut MemoryDisk) {
     let mut end = disk.get(&file("segments.end")).unwrap();
     for slot in end.chunks_mut(4096) {

@@ -1,4 +1,4 @@
-//! Disks with nothing but their reserve left: which held messages are written, and what a purge or
+//! Disks with nothing but their reserve left: which deferred ops are written, and what a purge or
 //! a deletion removes while the prepare logs wait for space.
 
 use biplane_journal::{DiskOp, DiskView as _};

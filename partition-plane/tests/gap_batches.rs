@@ -1,5 +1,6 @@
-//! Fillers, as a node has them that an older build has refilled: they count for nothing, they are
-//! shed, and healing works although they have moved the borders of its segments.
+//! Gap batches on a node that an older build has refilled: they count for nothing, the node splits
+//! segments to remove them, and segment repair works although they have moved the segments'
+//! borders.
 
 use std::ops::Range;
 

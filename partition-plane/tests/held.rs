@@ -1,4 +1,4 @@
-//! Ops that only the prepare log has: how long their files wait, and what ends the wait.
+//! Deferred ops, which only the prepare log has: how long their files wait, and what ends the wait.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, Fate, Fault, MemoryDisk};
 use biplane_partition_plane::{
@@ -34,8 +34,8 @@ pub(crate) fn text(number: u64) -> Vec<u8> {
     format!("message {number:03}").into_bytes()
 }
 
-/// Three replicas whose holds outlast a test, unless it adjusts that. The first offset of a
-/// consumer is never held, so their files have that and one message.
+/// Three replicas whose deferrals outlast a test, unless it adjusts that. The first offset of a
+/// consumer is never deferred, so their files have that and one message.
 fn start(limits: Limits, mut topic: TopicOptions, adjust: fn(&mut RecoveryOptions)) -> World {
     topic.durability = DurabilityPolicy::Persisted;
     start_as(limits, topic, adjust)

@@ -61,7 +61,7 @@ fn group() -> GroupId {
 #[derive(Clone, Copy, Debug, Default)]
 struct Cost {
     allocations: u64,
-    /// Of those, in steps that asked something of the disk or heard from it.
+    /// The allocations in steps that made a disk request or handled a completion.
     with_disk: u64,
     moved: Moved,
 }

@@ -1,5 +1,5 @@
 //! The prepare log of a persisted topic is bounded: what is in synced files leaves it, whatever
-//! the load is made of, and a replica whose log is full goes on when there is room again.
+//! the load is made of, and a replica whose log is full goes on when it has capacity again.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};
@@ -76,7 +76,7 @@ fn a_background_sync_takes_no_completion_of_the_log() {
     }
 }
 
-/// A replica stops at any point of filling and draining its log, and finds room again.
+/// A replica stops at any point of filling and draining its log, and can append again later.
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_log_that_was_found_full_is_drained() {
@@ -124,7 +124,7 @@ fn a_backup_with_a_slow_disk_and_a_full_log_catches_up_later() {
 }
 
 /// Where a log holds little more than what is under way, repair may bring what is missing below
-/// what came meanwhile, when there is no room left for it.
+/// what came meanwhile, when there is no capacity left for it.
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_log_too_small_for_a_repair_beside_the_load_stops_nobody() {
@@ -162,8 +162,8 @@ fn a_log_too_small_for_a_repair_beside_the_load_stops_nobody() {
     }
 }
 
-/// The folder of a log, and then the log, find no room on one node: it acknowledges nothing, the
-/// others go on, and it catches up when there is room.
+/// The folder of a log, and then the log, find no free space on one node: it acknowledges nothing,
+/// the others go on, and it catches up when there is free space.
 #[test]
 fn a_log_without_room_waits_and_stops_nobody() {
     let folder = "streams/1/topics/2/partitions/3/prepares-7";

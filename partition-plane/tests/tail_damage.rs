@@ -268,7 +268,7 @@ fn a_folder_from_a_killed_node_shows_that_it_needs_its_log() {
     let mut world = holding();
     let (identity, spec) = (plane(&world, 0).identity(), world.spec.clone());
     let lack = |disk: &MemoryDisk| StoppedNode::open(identity, disk).lack(&spec, true);
-    // The second round holds ops behind the checkpoint of a stop, and writes no segment.
+    // The second round defers ops behind the checkpoint of a stop, and writes no segment.
     for count in [5, 7] {
         let mut copy = world.nodes[0].disk.clone();
         for path in log_files(&world, 0).iter().chain([&manifest()]) {

@@ -45,7 +45,7 @@ fn torn(victims: &[usize], torn_bytes: usize) -> World {
     world
 }
 
-/// `NODE` has set its segments aside and was killed, before any peer could help it.
+/// `NODE` has quarantined its segments and was killed, before any peer could help it.
 fn quarantined() -> World {
     let mut world = torn(&[NODE], 0);
     world.cut = vec![(0, NODE), (2, NODE)];

@@ -1,4 +1,4 @@
-//! A backup that holds ops 1 and 2 fetches ops 3 to 10 from the primary, four per request.
+//! A backup that has ops 1 and 2 fetches ops 3 to 10 from the primary, four per request.
 
 use biplane_repair::{
     Budget, Expectation, GroupStatus, GroupView, HeldOp, Ingested, NeedKind, NoHistory, PlaneKind,

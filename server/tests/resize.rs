@@ -15,7 +15,7 @@ use crate::support::{Random, seed};
 /// What differs between the tours.
 struct Tour<'a> {
     sizes: &'a [usize],
-    /// Of the first cluster.
+    /// The setup of the first cluster.
     setup: Setup,
     protocols: &'a [Protocol],
     /// How many nodes, at most, take the addresses of old ones. The applications know the first.

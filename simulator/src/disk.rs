@@ -142,9 +142,9 @@ pub struct VirtualDisk {
     damage_met: Cell<u64>,
     /// Reads that met a stray: misplaced, misread, unwritten.
     strays_met: [Cell<u64>; 3],
-    /// Whether there is no room for more.
+    /// Whether the disk has no free space.
     full: bool,
-    /// Whether a write has taken the last of the room since the disk became full.
+    /// Whether a write has taken the last of the free space since the disk became full.
     is_brimful: bool,
     pub(crate) reserve: Reserve,
     /// Whether logs keep what stood under their last writes.
@@ -381,7 +381,7 @@ impl VirtualDisk {
         running.any(|request| request.due - request.start >= time)
     }
 
-    /// Takes all damage back, makes room, and clears the rates of errors and of slow requests.
+    /// Takes all damage back, frees space, and clears the rates of errors and of slow requests.
     pub fn heal(&mut self) {
         self.fill(false);
         self.tree.for_each_file(|_, file| file.heal());

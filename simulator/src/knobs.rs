@@ -9,7 +9,7 @@ use crate::prng::Prng;
 /// One forced path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Knob {
-    /// Room for a few prepares and a few frames, and no more.
+    /// Capacity for a few prepares and a few frames, and no more.
     SmallBuffers,
     /// Backups lose patience long before a primary is late.
     EarlyTimeouts,

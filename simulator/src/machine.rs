@@ -285,7 +285,7 @@ pub enum Effect {
         /// Token of the call.
         token: u64,
     },
-    /// A partition was set aside or refuses service.
+    /// A partition was quarantined or refuses service.
     Fenced {
         /// The group.
         group: GroupId,
@@ -316,7 +316,7 @@ pub struct GroupFacts {
 }
 
 impl GroupFacts {
-    /// Of a group that exists from the beginning, and keeps all that it commits.
+    /// Returns the facts of a group that exists from the beginning, and keeps all that it commits.
     pub(crate) fn lasting(superblock: DiskPath, prepare_log: Option<(DiskPath, usize)>) -> Self {
         Self {
             incarnation: 0,
@@ -333,7 +333,7 @@ impl GroupFacts {
 /// Something that must not exceed its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
-    /// Of which group.
+    /// The group that the limit applies to.
     pub group: GroupId,
     /// Name of the limit.
     pub what: &'static str,

@@ -80,9 +80,9 @@ pub struct NetworkCounts {
     pub corrupted: u64,
     /// Delivered a second time.
     pub replayed: u64,
-    /// Of a broken connection, lost with it.
+    /// Frames that were lost when their connection broke.
     pub lost_with_connection: u64,
-    /// Of a broken connection, delivered after all.
+    /// Frames that were delivered although their connection had broken.
     pub stragglers: u64,
     /// Stopped at a cut.
     pub cut: u64,

@@ -135,7 +135,7 @@ impl Play {
         self.world.add_sdk(sdk, node)
     }
 
-    /// Gives a client a task, which it begins once it has room for another request.
+    /// Gives a client a task, which it begins once it has capacity for another request.
     ///
     /// # Panics
     ///
@@ -349,7 +349,7 @@ impl Play {
         self.start(node);
     }
 
-    /// Kills all nodes, and starts them with the same slip, or with the last one mended.
+    /// Kills all nodes, and starts them with the same slip, or with the last one corrected.
     pub fn restart_all_with(&mut self, slip: Option<FolderSlip>) {
         self.world.restart_all_with(slip);
     }
@@ -378,7 +378,7 @@ impl Play {
         self.world.quicken(node);
     }
 
-    /// The disk of a node has no room, or has it again.
+    /// Makes the disk of a node full, or gives it free space again.
     pub fn fill_disk(&mut self, node: u8, full: bool) {
         self.world.nodes[usize::from(node)].disk.fill(full);
     }

@@ -153,7 +153,7 @@ impl Wire {
         self.scheduler.withdraw(ended);
     }
 
-    /// The writer takes frames while the buffer has room.
+    /// The writer takes frames while the buffer has capacity.
     pub(crate) fn write(&mut self, now: Nanos) {
         let mut batch = Vec::new();
         while self.written_at() <= now {

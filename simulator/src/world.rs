@@ -108,7 +108,7 @@ pub(crate) enum Event {
     Work { node: u8, boot: u32 },
     /// A node is as quick as ever.
     Quick { node: u8 },
-    /// A disk has room again.
+    /// A disk has free space again.
     Room { node: u8 },
     /// Time to look whether the phase is over.
     Check,

@@ -271,7 +271,7 @@ fn h10_backup_in_view_change_probes() {
     assert_eq!(backup.replica.view(), View(1));
 }
 
-/// H11: a failing superblock holds back words, not deeds.
+/// H11: a failing superblock delays the messages of a new view, but not the primary's local work.
 #[test]
 fn h11_new_primary_builds_its_pipeline_while_the_superblock_fails() {
     let mut cluster = Cluster::metadata(3);

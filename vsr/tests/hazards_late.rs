@@ -242,7 +242,7 @@ fn damaged_entry_is_neither_denied_nor_offered() {
     assert_eq!(replica.acknowledged(), [3, 4]);
 }
 
-/// H25 at the writer's side: an append that is not durable yet is not offered as held.
+/// H25 at the writer's side: an append that is not durable yet is not offered as present.
 #[test]
 fn h25_entry_on_its_way_to_the_disk_is_not_present() {
     let log = frames::chain(0, 1, 2, Checksum::ZERO, 1);
@@ -433,7 +433,7 @@ fn h34_primary_behind_its_commit_point_is_not_caught_up() {
     assert!(elect.replica.is_caught_up_primary());
 }
 
-/// What a peer offered as committed is held, but not known to be of this view's log: a vote
+/// What a peer offered as committed is stored, but not known to be of this view's log: a vote
 /// would be silent about it, so nothing is promised of it either. Found by the simulator.
 #[test]
 fn what_was_only_offered_is_not_acknowledged() {
@@ -511,7 +511,7 @@ fn boot_refuses_what_contradicts_itself() {
 }
 
 /// A replica that was away has a leftover right above what it applied, and more operations to fetch
-/// than it has room for. When the room is full the leftover comes next, and not what is far
+/// than it has capacity for. When that is used up the leftover comes next, and not what is far
 /// above for ever. Found by the simulator.
 #[test]
 fn a_leftover_is_settled_when_there_is_no_room_above_it() {

@@ -176,7 +176,7 @@ fn a_mute_primary_is_replaced_by_those_who_can() {
     }
 }
 
-/// Ticks of nodes that all vouch; how many had a heartbeat.
+/// Runs ticks in which all nodes coalesce their heartbeats. Returns the number of heartbeats sent.
 fn run_vouched(cluster: &mut Cluster, ticks: u64) -> usize {
     let tick = |_| {
         let replicas = cluster.nodes.iter_mut().flat_map(|it| &mut it.replica);

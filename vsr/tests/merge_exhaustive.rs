@@ -53,7 +53,7 @@ impl Has {
 #[derive(Clone, Copy, Debug)]
 struct Member {
     log_view: u32,
-    /// Ops 2 and 3; op 1 is committed and held by all.
+    /// Ops 2 and 3; op 1 is committed and in every log.
     has: [Has; 2],
 }
 
@@ -223,7 +223,8 @@ fn committed(group: &Group) -> Vec<PrepareHeader> {
     found
 }
 
-/// Held by a quorum under the highest log view that names anything there: not superseded.
+/// Whether a quorum has the op under the highest log view that names anything there: not
+/// superseded.
 fn is_current(group: &Group, header: &PrepareHeader) -> bool {
     let slot = header.op().0 as usize - 2;
     let highest = group.iter().map(|member| member.log_view).max();

@@ -105,7 +105,7 @@ pub(super) fn has_quarantine(world: &World) -> bool {
     entries.any(|entry| entry.name.contains(".fenced."))
 }
 
-/// Nodes that hold ops in their logs for longer than a test runs.
+/// Nodes that defer their flushes for longer than a test runs.
 pub(super) fn new_world(count: usize, policy: DurabilityPolicy) -> World {
     let options = TopicOptions {
         durability: policy,

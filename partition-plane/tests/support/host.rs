@@ -36,13 +36,13 @@ pub fn open(
     plane.recover(disk, out);
 }
 
-/// Of a node that has been given all logs.
+/// Returns the tick conditions of a node that has been given all logs.
 pub fn conditions(wall_micros: u64) -> Conditions {
     let topology_revision = REVISION;
     Conditions::new(wall_micros, Coordination::ByPlane { topology_revision })
 }
 
-/// Of a host that coordinates, and whose read index has come to this round.
+/// Returns the coordination by a host whose read index has confirmed `confirmed_round`.
 pub fn by_host(confirmed_round: u64, is_cut_off: bool) -> Coordination {
     Coordination::ByHost {
         clock: MajorityClock::default(),

@@ -22,7 +22,7 @@ pub struct Node {
     pub options: RecoveryOptions,
     /// Partitions up to this revision may have run on a disk that it lost.
     pub refilled_revision: u64,
-    /// Of its ticks, but for the time.
+    /// The conditions that the node's ticks carry, except for the time.
     pub conditions: Conditions,
     /// How far its clock is ahead.
     pub skew_micros: i64,

@@ -81,7 +81,8 @@ impl Record {
         end.unwrap_or_else(Instant::now) - begun
     }
 
-    /// Of the sends that ended after `since`. One without an answer has waited until now.
+    /// Returns the latencies of the sends that ended after `since`. A send without an answer has
+    /// waited until now.
     pub(crate) fn waits(&self, since: Instant) -> Waits {
         let now = Instant::now();
         let wait = |send: &Sent| {

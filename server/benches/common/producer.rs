@@ -30,7 +30,7 @@ impl Batch {
         payload_bytes: 100,
     };
 
-    /// Of messages that take 1,000 bytes each on the wire.
+    /// Returns a batch of `count` messages that take 1,000 bytes each on the wire.
     pub(crate) const fn kilobytes(count: u32) -> Self {
         Self {
             messages: count,

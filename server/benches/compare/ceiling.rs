@@ -44,7 +44,7 @@ struct Link {
 /// Running processes. They and their data go with the value.
 pub(crate) struct Ceiling {
     processes: Vec<Child>,
-    /// Of the process that was started last.
+    /// The address of the process that was started last.
     address: Option<SocketAddr>,
 }
 

@@ -11,7 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 #[derive(Default)]
 pub(crate) struct Usage {
     pub(crate) switches: u64,
-    /// Of each process. Each is a page of fresh memory, once the program is loaded.
+    /// The page faults of each process. Each fault is a page of fresh memory, once the program is
+    /// loaded.
     pub(crate) page_faults: Vec<u64>,
     /// The peak resident size of the largest process.
     pub(crate) peak_kib: u64,

@@ -60,9 +60,9 @@ pub(crate) struct Figures {
     pub(crate) rate: f64,
     pub(crate) p50_micros: f64,
     pub(crate) p99_micros: f64,
-    /// Of the largest node.
+    /// The peak memory of the largest node.
     pub(crate) peak_megabytes: f64,
-    /// Of all nodes together and for each request, as are the following.
+    /// The CPU time per request, summed over all nodes. The following figures are per request too.
     pub(crate) cpu_micros: f64,
     pub(crate) switches: f64,
     /// By process.
@@ -75,7 +75,7 @@ pub(crate) struct Figures {
 #[derive(Clone, Copy)]
 struct Shape {
     clients: usize,
-    /// Of each client.
+    /// The number of requests that each client makes.
     requests: u32,
     batch: u32,
     size: usize,
@@ -248,7 +248,7 @@ impl Clock {
 
 struct Worker {
     client: IggyClient,
-    /// Of both the stream and its topic.
+    /// The name of both the stream and its topic.
     name: Identifier,
     shape: Shape,
 }

@@ -229,7 +229,7 @@ impl Cluster {
         running.map(|node| self.nodes.process_id(node))
     }
 
-    /// Of the largest running node.
+    /// Returns the peak memory of the largest running node.
     pub(crate) fn peak_memory(&self) -> u64 {
         let running = self.nodes.running().into_iter();
         let peaks = running.map(|node| memory_of(self.nodes.pid(node)).1);

@@ -38,7 +38,8 @@ impl Cost {
         ])
     }
 
-    /// Of work that concerns all `bytes`. Its memory must not grow with them.
+    /// Scales the cost of work on all `bytes` to one gigabyte. Memory is not scaled, because it
+    /// must not grow with the data.
     pub(crate) fn per_gigabyte(self, bytes: u64) -> Self {
         let scale = per(1000 * MB, bytes);
         let [read, written, memory, time] = self.0;

@@ -35,7 +35,7 @@ pub(crate) struct History {
     #[arg(long, value_name = "N", default_value_t = 8)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1024))]
     segment_mib: u64,
-    /// Of the topics in `events`
+    /// Durability of the topics in `events`
     #[arg(long, default_value = "replicated", value_parser = ["replicated", "persisted"])]
     durability: String,
     /// Run only these in `events`

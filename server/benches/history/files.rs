@@ -35,7 +35,7 @@ pub(crate) fn allocated_bytes(folder: &Path) -> u64 {
     files.map(|file| 512 * file.blocks()).sum()
 }
 
-/// Of the first partition, oldest first.
+/// Returns the segment files of the first partition, oldest first.
 pub(crate) fn segments(data: &Path) -> Vec<PathBuf> {
     let is_segment = |path: &PathBuf| {
         let name = path.file_name().expect("a name").to_string_lossy();

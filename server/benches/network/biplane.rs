@@ -108,7 +108,7 @@ impl Biplane {
         self.metric_with(node, name, &[])
     }
 
-    /// Of the series that have all these labels.
+    /// The sum of a metric over the series that have all these labels.
     fn metric_with(&self, node: usize, name: &str, labels: &[&str]) -> Result<u64, String> {
         let page = success(self.nodes.get_as_root(node, "/metrics")?)?.text();
         let value = |line: &str| {

@@ -12,7 +12,7 @@ const PRELOAD_LIMIT: Duration = Duration::from_secs(120);
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Preload {
     pub(crate) partitions: u32,
-    /// Of each partition.
+    /// The number of batches in each partition.
     pub(crate) batches: u32,
     pub(crate) batch: Batch,
 }

@@ -50,7 +50,8 @@ struct Pump<'a> {
     direction: &'a Direction,
     pieces: VecDeque<Piece>,
     bytes_held: usize,
-    /// Of this connection's last piece. Going by the link's would let one connection starve others.
+    /// The departure time of this connection's last piece. Using the link's would let one
+    /// connection starve others.
     departure: Instant,
     buffer: Vec<u8>,
 }
@@ -111,7 +112,7 @@ impl Pump<'_> {
         Ok(Sink::Ready)
     }
 
-    /// Reads as much as the link has room for.
+    /// Reads as much as the link has capacity for.
     fn admit(&mut self) -> Source {
         let shape = self.direction.shape();
         let piece_bytes = shape.bytes_in(PIECE_TIME);

@@ -14,7 +14,7 @@ use crate::link::{Direction, PACKET_BYTES, Shape};
 use crate::pump::{self, SLEEP_MAX};
 use crate::support::ports::ClaimedPort;
 
-/// Of every row that names no other number.
+/// The number of nodes in every row that names no other number.
 pub(crate) const NODES: usize = 3;
 /// A socket of the relay buffers what the link carries in this time; Linux doubles it.
 const SOCKET_BUFFER_TIME: Duration = Duration::from_millis(1);

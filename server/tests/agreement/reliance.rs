@@ -1,4 +1,4 @@
-//! Nodes lead their share of a spread topic, and vouch for idle partitions.
+//! Nodes lead their share of a spread topic, and coalesce the heartbeats of idle partitions.
 
 use std::time::Duration;
 

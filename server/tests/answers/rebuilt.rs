@@ -25,7 +25,7 @@ pub(super) struct Connector {
     link: RawClient,
     session: u64,
     context: Context,
-    /// Of the last request.
+    /// The number of the last request.
     number: u64,
     epoch: u16,
 }

@@ -78,7 +78,7 @@ fn damage_to_one_generation_costs_no_other() {
     succeeds(program("verify", &backup).args(["--generation", &latest]));
     flip(&purged, 300);
 
-    // A shared file is mended for all, although its partition has grown.
+    // A shared file is repaired for all, although its partition has grown.
     flip(&shared, 300);
     site.send((TOPICS[1], 0), 1, 10);
     assert_says(&succeeds(&mut site.backup(&backup)), "copying it again");

@@ -18,7 +18,7 @@ fn has_written(site: &Site, node: usize, topic: u32) -> bool {
     fs::metadata(site.cluster.data(node).join(name)).is_ok_and(|file| file.len() == 9 * 404)
 }
 
-/// Three nodes with held ops, and what they serve.
+/// Three nodes with deferred ops, and what they serve.
 fn holding() -> (Site, Content) {
     let mut site = Site::new(3);
     // 0.4.0 knows no later level.

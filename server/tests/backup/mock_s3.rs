@@ -31,7 +31,7 @@ pub(crate) struct Request {
     /// Empty for a listing.
     pub(crate) key: String,
     bucket: String,
-    /// Of the URL, or of a form.
+    /// The parameters of the URL, or of a form.
     query: BTreeMap<String, String>,
     headers: BTreeMap<String, String>,
     body: Vec<u8>,

@@ -10,7 +10,7 @@ use crate::support::{PASSWORD, USER};
 
 /// Far beyond the last message.
 const EXTERNAL: u64 = u64::MAX - 7;
-/// Of group 0: "nothing read yet", and the external offset.
+/// The names of the offset files of group 0: "nothing read yet", and the external offset.
 const FILES: [&str; 2] = ["3489660928", "3758096384"];
 /// Topic and partition. The second partition of each topic has no messages.
 const PLACES: [(u32, u32); 4] = [(0, 0), (0, 1), (1, 0), (1, 1)];

@@ -1,4 +1,5 @@
-//! The same slip on every node, such as a wrong owner: nothing is moved, and mending it is enough.
+//! The same slip on every node, such as a wrong owner: nothing is moved, and correcting it is
+//! enough.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

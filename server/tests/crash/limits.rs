@@ -1,4 +1,4 @@
-//! Nodes at the limits the operating system sets: no room on the disk, few files open.
+//! Nodes at the limits the operating system sets: a full disk, few files open.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use crate::support::background::Background;
 use crate::support::raw_client::send_body;
 
 const CUTS: usize = 100;
-/// A node with less than 448 MiB of room holds no ops.
+/// A node with less than 448 MiB of free space defers no flushes.
 const IMAGE_MEGABYTES: u64 = 1_000;
 const KEPT: &str = "kept";
 const PURGED: &str = "purged";

@@ -117,7 +117,7 @@ fn bytes_below(path: &Path, ending: &str) -> u64 {
 fn offsets_that_are_stored_behind_held_messages_on_full_disks_survive_a_kill() {
     const TOPIC: &str = "many";
     const STORES: u64 = 20;
-    // Smaller disks hold no ops.
+    // A node with a smaller disk defers no flushes.
     let mut it = Cluster::on_disks_of(520);
     it.site.call("POST", "/streams", json!({ "name": STREAM }));
     create_topic(&mut it.site, TOPIC, 20, 0);

@@ -18,7 +18,7 @@ use crate::support::raw_client::RawError;
 /// A new consumer takes over after so many stores on average. Otherwise the next store would hide
 /// one that was lost.
 const STORES_PER_CONSUMER: u64 = 4;
-/// Of a writer between its requests, in milliseconds.
+/// The longest pause of a writer between its requests, in milliseconds.
 const PAUSE_MAX: u64 = 120;
 /// Short, so that a client soon leaves a frozen node.
 const ANSWER_LIMIT: Duration = Duration::from_millis(1_500);

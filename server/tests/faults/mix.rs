@@ -1,4 +1,4 @@
-//! Faults that a seed chooses, in rounds. A round piles up several, then mends everything and waits
+//! Faults that a seed chooses, in rounds. A round piles up several, then undoes them all and waits
 //! until no node lacks anything.
 //!
 //! Stops, freezes and cut links may hit any number of nodes. A node that was killed, wiped or
@@ -95,7 +95,7 @@ impl Mix {
         self.load = Some(Load::start(&self.site, self.random.next()));
         self.pause(300, 1_000);
         let (start, faults) = (Instant::now(), self.random.between(3, 8));
-        // From this fault on the cluster is idle, and must mend without the help of a write.
+        // From this fault on the cluster is idle, and must recover without the help of a write.
         let idle_from = self.random.between(0, 3 * faults);
         for number in (0..faults).take_while(|_| start.elapsed() < ROUND_LIMIT) {
             if number == idle_from {

@@ -34,7 +34,7 @@ pub(crate) struct Site {
     pub(crate) cluster: Deployment,
     pub(crate) record: Arc<Record>,
     pub(crate) client: Client,
-    /// Of topics that are created from now on.
+    /// The segment size of topics that are created from now on.
     pub(crate) segment_size: u64,
 }
 

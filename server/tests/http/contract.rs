@@ -30,7 +30,7 @@ struct Case {
     method: &'static str,
     target: &'static str,
     status: u16,
-    /// Of the error; 0 where there is none.
+    /// The id of the error; 0 where there is none.
     id: u64,
     body: Option<&'static str>,
 }

@@ -1,4 +1,4 @@
-//! What one client holds leaves room for the others, and ends with that client.
+//! What one client occupies leaves capacity for the others, and ends with that client.
 
 use std::fs;
 use std::io::Write as _;

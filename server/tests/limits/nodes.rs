@@ -46,7 +46,7 @@ pub(crate) struct Node {
     pub(crate) websocket: SocketAddr,
     pub(crate) http: SocketAddr,
     pub(crate) pid: Pid,
-    /// Of the root user.
+    /// The HTTP token of the root user.
     pub(crate) token: String,
     pub(crate) data: PathBuf,
 }

@@ -17,7 +17,7 @@ fn create(node: &Node, name: &str, partitions: u32, mut options: Value) {
     node.ask("POST", "/streams/s/topics", &topic.to_string());
 }
 
-/// Of each partition.
+/// Returns the number of segments in each partition.
 fn segments(node: &Node, topic: &str) -> Vec<u64> {
     let topic = node
         .ask("GET", &format!("/streams/s/topics/{topic}"), "")

@@ -25,7 +25,7 @@ const TOPICS: [(&str, [u64; 3]); 4] = [
     ("purged-persisted", [8, 0, 0]),
     ("purged-replicated", [8, 0, 0]),
 ];
-/// Of consumer 1, in partition 0 only.
+/// The stored offset of consumer 1, in partition 0 only.
 const STORED_OFFSET: u64 = 7;
 
 type Topics = &'static [(&'static str, [u64; 3])];

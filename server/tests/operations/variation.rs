@@ -14,7 +14,7 @@ pub(crate) struct Variation {
     pub(crate) loaded: bool,
     /// Nodes come back at once after they die, and also after they exit by themselves.
     pub(crate) supervised: bool,
-    /// Of the messages and of all other random choices.
+    /// The seed of the messages and of all other random choices.
     pub(crate) seed: u64,
 }
 

@@ -18,12 +18,13 @@ pub(super) enum Repeats {
     Allowed,
 }
 
-/// Of the application of one protocol. Its consumer group reads the messages of both.
+/// What the application of one protocol has sent and read. Its consumer group reads the messages of
+/// both protocols.
 #[derive(Default)]
 struct Account {
     read: BTreeSet<u64>,
     sent_at: Vec<Instant>,
-    /// Of the first reading of each message.
+    /// When each message was first read.
     read_at: Vec<Instant>,
 }
 

@@ -63,7 +63,7 @@ pub(crate) struct Deployment {
     pub(crate) outages: Outages,
     /// What clients and `biplane status` log in with.
     pub(crate) credential: Credential,
-    /// Of the root user, for HTTP.
+    /// The HTTP token of the root user.
     token: Option<String>,
     folder: TestFolder,
 }

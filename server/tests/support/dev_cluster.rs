@@ -11,7 +11,7 @@ use super::{server, show_logs, wait_until};
 
 /// How long a start may take until the cluster says that it is ready, or refuses to run.
 const READY_LIMIT: Duration = Duration::from_secs(120);
-/// "Within seconds" of a stop, with room for a slow machine.
+/// "Within seconds" of a stop, with a margin for a slow machine.
 pub(crate) const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// The supervisor.
@@ -79,7 +79,7 @@ impl DevCluster {
         Self::spawn(command(nodes, base_port, data), data)
     }
 
-    /// Of another build.
+    /// Starts a cluster with `program`, the binary of another build.
     #[allow(dead_code, reason = "for the benchmark of starts")]
     pub(crate) fn start_program(program: &Path, nodes: u8, base_port: u16, data: &Path) -> Self {
         let command = command_of(Command::new(program), nodes, base_port, data);

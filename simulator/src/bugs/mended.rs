@@ -1,6 +1,6 @@
 //! Bugs that the simulator once found, brought back.
 //!
-//! They take thousands of seeds to find, so each is held by a scripted scenario in the tests of
+//! They take thousands of seeds to find, so each is covered by a scripted scenario in the tests of
 //! its crate. The seed here once showed the bug; any change of the traces may end that.
 
 use super::{Core, Expectation, Mutation};

@@ -169,7 +169,7 @@ pub const NEEDED: &[(&str, &str)] = &[
 
 /// Rules whose absence no run has shown yet, and how many seeds were tried: of `lite` or with
 /// bare groups, and of `crash`, `purge` and `transfer` where the rule belongs to the planes. Each
-/// is held by a scripted scenario; a second rule covers for it in whole runs, or what would show
+/// is tested by a scripted scenario; a second rule covers for it in whole runs, or what would show
 /// it is rarer than the faults that are drawn.
 pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
     // The node core unbinds a superseded session before the table is asked.
@@ -234,7 +234,7 @@ pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
     (Mutation::Core(Core::PurgeAtOnce), "purge-at-once", 60),
     // With `transfer` and chunks of state that were damaged before they were sealed.
     (Mutation::Core(Core::DigestUnchecked), "digest-unchecked", 8),
-    // Mended bugs whose seeds take another way by now; each tried in the profile that found it.
+    // Fixed bugs whose seeds take another way by now; each tried in the profile that found it.
     (
         Mutation::Core(Core::AppliedUnnamed),
         "applied-unnamed",

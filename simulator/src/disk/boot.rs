@@ -13,7 +13,7 @@ pub(crate) enum Power {
     Steady,
     /// For so many requests.
     For(u64),
-    /// For so many requests after a damaged file was set aside. A count from the start of a boot
+    /// For so many requests after a damaged file was quarantined. A count from the start of a boot
     /// seldom ends there, behind the many writes of a salvage.
     PastFencing(u64),
 }
@@ -29,7 +29,7 @@ impl Power {
     }
 }
 
-/// Requests take no time here, and fail only for lack of room or power.
+/// Requests take no time here, and fail only for lack of free space or power.
 pub(crate) struct BootDisk<'a> {
     disk: &'a mut VirtualDisk,
     power: Power,
@@ -49,7 +49,7 @@ impl<'a> BootDisk<'a> {
         }
     }
 
-    /// Whether a request has found no room or no power.
+    /// Whether a request has found no free space or no power.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
     }

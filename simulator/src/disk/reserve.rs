@@ -1,4 +1,4 @@
-//! Stands for `reserve.space`: room that a node releases when its disk is full, so that it can
+//! Stands for `reserve.space`: space that a node releases when its disk is full, so that it can
 //! still record views, metadata and deletions.
 
 use biplane_journal::DiskOp;
@@ -26,7 +26,7 @@ impl Reserve {
         matches!(self, Self::Released(_) | Self::Waived(_))
     }
 
-    /// A write has failed for lack of room, or a boot has found the disk full.
+    /// A write has failed for lack of free space, or a boot has found the disk full.
     pub(super) fn release(&mut self) {
         if let Self::Kept(bytes) = *self {
             *self = Self::Released(bytes);
@@ -43,14 +43,14 @@ impl Reserve {
         }
     }
 
-    /// Another program takes the room as soon as the node releases it.
+    /// Another program takes the space as soon as the node releases it.
     pub(crate) fn exhaust(&mut self) {
         if let Self::Kept(left) | Self::Released(left) | Self::Waived(left) = self {
             *left = 0;
         }
     }
 
-    /// The disk has room again.
+    /// The disk has free space again.
     pub(super) fn renew(&mut self) {
         if *self != Self::Absent {
             *self = Self::WHOLE;

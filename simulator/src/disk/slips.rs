@@ -21,7 +21,7 @@ fn mount_points() -> [DiskPath; 2] {
 }
 
 impl VirtualDisk {
-    /// Makes a slip, or mends the last one.
+    /// Makes a slip, or corrects the last one.
     pub(crate) fn set_slip(&mut self, slip: Option<FolderSlip>) {
         let [mounted, unmounted] = mount_points();
         // A node without partitions has neither folder.

@@ -1,4 +1,4 @@
-//! A disk without room, and bytes that are not where they should be.
+//! A full disk, and bytes that are not where they should be.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use super::content::{FileContent, Stray};
 use super::{VirtualDisk, gather};
 
 impl VirtualDisk {
-    /// Whether an operation fits. On a full disk it takes its room from the reserve.
+    /// Whether an operation fits. On a full disk it takes its space from the reserve.
     pub(super) fn take_room(&mut self, op: &DiskOp) -> bool {
         if !self.full {
             return true;
@@ -37,7 +37,7 @@ impl VirtualDisk {
         }
     }
 
-    /// A write ends where the room ends, which may be before its first byte.
+    /// A write ends where the free space ends, which may be before its first byte.
     pub(super) fn run_out_of_room(&mut self, op: &DiskOp) -> DiskErrorKind {
         self.counts.refused += 1;
         let is_refused = self.reserve.refuses(op, self.growth(op));
@@ -65,7 +65,7 @@ impl VirtualDisk {
         DiskErrorKind::NoSpace
     }
 
-    /// There is no more room, or there is again.
+    /// Makes the disk full, or gives it free space again.
     pub fn fill(&mut self, full: bool) {
         self.is_brimful &= self.full && full;
         self.full = full;
@@ -74,7 +74,7 @@ impl VirtualDisk {
         }
     }
 
-    /// Whether there is no more room.
+    /// Whether the disk has no free space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.full

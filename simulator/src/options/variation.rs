@@ -46,7 +46,7 @@ pub(crate) enum Mixup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Variation {
     pub(crate) sharding: Sharding,
-    /// Of the partitions' prepare queues.
+    /// The depth of the partitions' prepare queues.
     pub(crate) queue_depth: Option<usize>,
     /// A memory budget that the load fills, in bytes.
     pub(crate) budget: Option<usize>,
@@ -54,7 +54,8 @@ pub(crate) struct Variation {
     pub(crate) lease: Option<u64>,
     /// The same for the replicas of a cluster, which jump by so many.
     pub(crate) jump: Option<u64>,
-    /// Ticks for which ops are held, with the tail log always in use; `None` varies by start.
+    /// Ticks for which flushes are deferred, with the tail log always in use; `None` varies by
+    /// start.
     pub(crate) hold_ticks: Option<u64>,
     pub(crate) has_cipher: bool,
     /// Most starts of the last node hold the feature level at 1, so it rises late or never.
@@ -82,13 +83,13 @@ pub(crate) struct Variation {
     pub(crate) link_rate: Option<u64>,
     /// The links that have only a part of that rate.
     pub(crate) narrow: Option<Narrow>,
-    /// Of every disk; `None` for disks without a rate and a scheduler.
+    /// The speed of every disk; `None` for disks without a rate and a scheduler.
     pub(crate) disk_speed: Option<Speed>,
     /// Nodes start a few seconds before their ticks pass 2^32, as after 497 days.
     pub(crate) is_aged: bool,
     /// Once, when the cluster is at rest.
     pub(crate) mixup: Option<Mixup>,
-    /// Of one start of one node.
+    /// An operator's mistake with the data folder, at one start of one node.
     pub(crate) slip: Option<Slip>,
 }
 

@@ -90,7 +90,7 @@ pub(crate) struct Start {
     pub(crate) inherited: BTreeSet<Checksum>,
     /// Nodes that its primary has waited for as long as it must.
     pub(crate) absent: BTreeSet<u8>,
-    /// The inherited op that counts as committed, so that the pipeline has room for a jump.
+    /// The inherited op that counts as committed, so that the pipeline has capacity for a jump.
     pub(crate) makes_room: Option<Checksum>,
     /// Nodes that refill, or have crashed and do not hold the head of the view that they are in.
     /// The guarantees count them as failed, so they keep only what they have synced.
@@ -239,7 +239,7 @@ impl Losses {
         };
     }
 
-    /// Whether a fault has taken a replica's memory, and it has not held the whole log since.
+    /// Whether a fault has taken a replica's memory, and it has not had the whole log since.
     pub(crate) fn may_have_forgotten(&self, node: u8, key: GroupKey) -> bool {
         let memory = self
             .groups

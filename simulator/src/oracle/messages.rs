@@ -263,7 +263,7 @@ fn of_batch(batch: &Batch<'_>, read: fn(&[u8]) -> Vec<u8>) -> Vec<(u64, Value)> 
         .collect()
 }
 
-/// Of a batch as a node stores it: encrypted, if the node has a cipher.
+/// Returns the offsets and values in a stored batch, which is encrypted if the node has a cipher.
 fn of_stored(batch: &Batch<'_>) -> Vec<(u64, Value)> {
     of_batch(batch, |field| {
         decrypted(field).unwrap_or_else(|| field.to_vec())

@@ -18,9 +18,10 @@ type Ends = Vec<(GroupKey, Op)>;
 /// that it lacks an op: it must not stay ready for longer.
 #[derive(Debug, Default)]
 pub(crate) struct Readiness {
-    /// By node: what a lost disk makes it owe.
+    /// By node: the ops that it must fetch after it has lost its disk.
     refills: BTreeMap<u8, Ends>,
-    /// By ready node: ticks since it became ready, what it owes, and what it owes next.
+    /// By ready node: ticks since it became ready, the ops that it must have now, and those that it
+    /// must have next.
     nodes: BTreeMap<u8, (u64, Ends, Ends)>,
     pub(crate) checked: u64,
 }

@@ -1,8 +1,8 @@
-//! O3, O4 and O10: what leaves a node is kept by its disk, and what commits is held by a quorum.
+//! O3, O4 and O10: what leaves a node is kept by its disk, and a quorum has what commits.
 //!
 //! View messages and acknowledgements leave only when the durable superblock has the view; an
-//! acknowledgement only while the prepare is held as its policy asks; at the first commit of an
-//! op a replication quorum holds it. After a restart a replica still has, or knows to be
+//! acknowledgement only while the prepare is stored as its policy asks; at the first commit of an
+//! op a replication quorum has it. After a restart a replica still has, or knows to be
 //! damaged, what it acknowledged under a durable policy. All of it is judged from logs in
 //! memory and from durable bytes, never from what a node says of itself.
 
@@ -51,7 +51,7 @@ pub struct Promises {
     pub views_checked: u64,
     /// Recorded log views compared with what they stand for.
     pub log_views_checked: u64,
-    /// Commits whose holders were counted.
+    /// Commits at which the replicas that have the op were counted.
     pub quorums_checked: u64,
     /// Acknowledgements compared with logs.
     pub acks_checked: u64,
@@ -166,7 +166,7 @@ impl Promises {
         Ok(())
     }
 
-    /// An acknowledgement leaves: the prepare is held as its policy asks.
+    /// An acknowledgement leaves: the prepare is stored as its policy asks.
     fn acknowledge(&mut self, look: Look<'_>, header: &PrepareOkHeader) -> Result<(), Violation> {
         let group = header.group();
         // One job of a shard may acknowledge, and then close a partition that was deleted.
@@ -420,7 +420,7 @@ impl Promises {
     }
 
     /// A node applied the deletion of a group: its promises in it mean nothing any more, and an
-    /// op that commits elsewhere by one of them was held when it was given.
+    /// op that commits elsewhere by one of them was stored when the promise was given.
     pub fn deleted(&mut self, node: u8, key: GroupKey) {
         self.release(node, key);
         self.views.remove(&(node, key));

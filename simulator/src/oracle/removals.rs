@@ -50,7 +50,7 @@ pub(crate) struct Removals {
     scale: Scale,
     topology: BTreeMap<GroupId, PartitionSpec>,
     generations: BTreeMap<(GroupKey, u64), Generation>,
-    /// Of all batches that have ever committed, lost ones included.
+    /// The checksums of all batches that have ever committed, lost ones included.
     checksums: BTreeSet<(GroupKey, u64)>,
 }
 
@@ -193,12 +193,12 @@ impl Removals {
 struct Stored {
     first: u64,
     next: u64,
-    /// Of the first message.
+    /// The id of the first message.
     id: u128,
     checksum: u64,
 }
 
-/// Of the batches in a segment that clients have sent.
+/// Returns the checksums of those batches in a segment that clients have sent.
 pub(crate) fn checksums(segment: &[u8]) -> impl Iterator<Item = u64> {
     let sent = stored_batches(segment)
         .into_iter()

@@ -10,7 +10,7 @@ use crate::time::{SECOND, TICK};
 const ADMITTED_DEPTHS: u64 = 3;
 /// The longest wait of a write for a place.
 const WAIT_TICKS: u64 = 20 * SECOND / TICK;
-/// Room for the markers that precede no send, such as those of a purge or of retention.
+/// Capacity for the markers that precede no send, such as those of a purge or of retention.
 const MARKERS: u64 = 8;
 
 pub(super) fn of_partitions(plane: &PartitionPlane, out: &mut Vec<Bound>) {

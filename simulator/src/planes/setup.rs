@@ -98,7 +98,7 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
     limits.clients_table_max = sessions_max(config.tiny_limits);
     let limits = &mut setup.partitions.limits;
     config.knobs.limit(limits);
-    // As in the smallest budget of a server, the share of replies has room for two polls.
+    // As in the smallest budget of a server, the share of replies has capacity for two polls.
     limits.read_chunk_bytes = limits
         .read_chunk_bytes
         .min(variation.budget.unwrap_or(AMPLE_BUDGET) / 64);

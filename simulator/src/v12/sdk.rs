@@ -63,7 +63,7 @@ pub(super) struct State {
     think_mean: Nanos,
     pub(super) directory: Directory,
     pub(super) users: Vec<String>,
-    /// Of the liveness phase; 0 before it.
+    /// The current round of the liveness phase; 0 before it.
     pub(super) round: u32,
     /// The last round that each task has finished.
     pub(super) finished: BTreeMap<&'static str, u32>,

@@ -176,7 +176,8 @@ impl World {
         })
     }
 
-    /// Of a partition of a spread topic, by what `node` has applied (chapter 12 section 20).
+    /// Returns the preferred primary of a partition of a spread topic, by the metadata that `node`
+    /// has applied: topic id plus partition id, modulo the replica count (chapter 12 section 20).
     fn preferred_primary(&self, node: u8, group: GroupId) -> Option<u8> {
         let (topic, partition) = self.machine(node)?.metadata()?.streams().partition(group)?;
         let preferred = (topic.id + partition.id) % u32::from(self.options.replicas);

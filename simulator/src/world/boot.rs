@@ -19,7 +19,7 @@ use crate::report::catch_core;
 
 /// Why a node did not start.
 enum Failure {
-    /// The disk has no room or no power. The next try may succeed.
+    /// The disk has no free space or no power. The next try may succeed.
     Disk,
     Refused(String),
 }

@@ -25,7 +25,7 @@ const BOUNDS_EVERY: u64 = 16;
 /// Heartbeat timeouts that a ready node has to notice that it lacks ops.
 const READY_GRACE_TIMEOUTS: u64 = 3;
 
-/// One replica process and its machine room.
+/// One replica process with its disk and its clock.
 pub(crate) struct Node {
     pub(crate) id: u8,
     /// Rises with each start.

@@ -160,7 +160,7 @@ impl World {
         Order::give(&mut self.disk_for_command(node), kind, &[]).expect("a disk with room");
     }
 
-    /// The operator makes room on it first.
+    /// The operator frees space on it first.
     fn disk_for_command(&mut self, node: u8) -> BootDisk<'_> {
         let disk = &mut self.nodes[usize::from(node)].disk;
         disk.fill(false);

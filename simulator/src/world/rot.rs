@@ -199,7 +199,7 @@ impl World {
             let machine = other.machine.as_deref();
             machine.is_some_and(|it| commit_min(it, record.key.group) >= record.op)
         };
-        // A replica that has forgotten may have been the other holder.
+        // A replica that has forgotten may have had the other copy.
         let members = || self.others(node).filter(|other| !other.is_refilling());
         let has_holder = members().count() + 1 == self.nodes.len() || members().any(has_applied);
         has_holder

@@ -46,7 +46,7 @@ impl Path {
 }
 
 struct Connection {
-    /// Of the node, when the client dialled it.
+    /// The node's boot number when the client dialled it.
     boot: u32,
     to_node: Path,
     to_client: Path,

@@ -24,7 +24,7 @@ const DIRECTORY_TICKS: u64 = 20;
 
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
-    /// Of all clients.
+    /// A tick of all clients.
     Tick,
     ToNode(Link, Box<Order>),
     /// `None` ends the link.
@@ -40,7 +40,7 @@ struct Path {
 
 #[derive(Default)]
 struct Connection {
-    /// Of the node, when it was dialled.
+    /// The node's boot number when it was dialled.
     boot: u32,
     to_node: Path,
     to_client: Path,

@@ -25,7 +25,8 @@ struct Seen {
     purges: u64,
     status: StatusView,
     identity: Option<Checksum>,
-    /// What was held above the applied op: it may be applied and evicted in one step.
+    /// The prepares that the replica had above the applied op. One may be applied and evicted in a
+    /// single step.
     ahead: Vec<Message>,
 }
 
@@ -357,7 +358,7 @@ impl World {
                 }
                 let place = (key.incarnation, generation.unwrap_or(0), first);
                 self.history.placed(header, place);
-                // The holders of an op that comes back were counted at its first commit.
+                // The copies of an op that comes back were counted at its first commit.
                 let needs_quorum =
                     !is_back && !self.losses.makes_room(key, header.frame.checksum());
                 let machine = self.machine(node).filter(|_| needs_quorum);

@@ -1,4 +1,4 @@
-//! Disk faults: no room, writes and reads that go to another place, writes that were
+//! Disk faults: no free space, writes and reads that go to another place, writes that were
 //! confirmed and never happened.
 //!
 //! The cluster keeps all copies of each record but one (`rot.rs`).
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// A disk has room again.
+    /// A disk has free space again.
     pub(super) fn make_room(&mut self, node: u8) {
         self.log(|| format!("the disk of n{node} has room"));
         self.nodes[usize::from(node)].disk.fill(false);

@@ -143,7 +143,8 @@ impl Archive {
         self.wait(|play| leads(play, 0));
     }
 
-    /// Of the files that the running process has made: a start replaces the earlier ones.
+    /// Returns the size of the redo files that the running process has made: a start replaces the
+    /// earlier ones.
     fn redo_bytes(&mut self, node: u8) -> u64 {
         if !self.site.play.is_running(node) {
             return 0;

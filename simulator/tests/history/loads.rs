@@ -109,7 +109,7 @@ fn a_sustained_load_of_persisted_batches_is_written_little_more_than_twice() {
 fn consumers_that_replay_get_what_producers_leave_of_the_disk() {
     const DISK: u64 = 2_500 * KB;
     const SECONDS: u64 = 15;
-    /// Of each partition. The disk cannot read them all in that time.
+    /// The number of batches in each partition. The disk cannot read them all in that time.
     const BATCHES: u64 = 20;
     const OFFERED: u64 = 800 * KB;
     let mut archive = Archive::new(WIDE, &[]);

@@ -85,7 +85,7 @@ impl Applications<'_> {
         }
     }
 
-    /// Gives the clients drawn tasks for so long, now and then as many as they have room for.
+    /// Gives the clients drawn tasks for so long, now and then as many as they have capacity for.
     fn work(&mut self, milliseconds: u64) {
         let tasks = [
             Task::Send(partition()),

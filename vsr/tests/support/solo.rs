@@ -129,7 +129,7 @@ impl Solo {
         }
     }
 
-    /// Confirms all writes that were held back, oldest first.
+    /// Confirms all writes that were delayed, oldest first.
     pub fn confirm_writes(&mut self) {
         self.disk_works = true;
         let held = std::mem::take(&mut self.out);

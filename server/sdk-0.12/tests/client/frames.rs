@@ -24,7 +24,7 @@ struct Link {
     reader: RawClient,
     client: ClientId,
     session: u64,
-    /// Of the last request.
+    /// The number of the last request.
     number: u64,
     context: Context,
 }

@@ -10,7 +10,7 @@ use crate::applications::{PARTITIONS, Pace, Run};
 use crate::site::{Site, Way, program};
 use crate::{create_topic, id, message, number};
 
-/// Ends all nodes. What they have acknowledged is owed to nobody from now on.
+/// Ends all nodes. The test no longer expects the messages that they have acknowledged.
 fn lose_all(run: &mut Run, signal: Signal) {
     let nodes = Vec::from_iter(0..run.site.nodes.len());
     run.site.end_all(&nodes, signal);

@@ -67,7 +67,7 @@ impl Ports {
 #[derive(Debug, Clone)]
 pub(crate) struct Setup {
     pub(crate) nodes: usize,
-    /// Of the cluster.
+    /// The name of the cluster.
     pub(crate) name: &'static str,
     /// Lines of `[cluster]`.
     pub(crate) timers: &'static str,

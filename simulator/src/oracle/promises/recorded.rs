@@ -58,7 +58,7 @@ impl Promises {
 
     /// The lowest op of an announced log at which a later view, below `elected`, started with
     /// another. From there on nothing of that log was committed, and the elect of `elected` may cut
-    /// it to make room for what it fetches, whether or not its view starts.
+    /// it to free capacity for what it fetches, whether or not its view starts.
     fn first_replaced(&self, place: (GroupKey, View), elected: View) -> Option<Op> {
         let own = self.announced.get(&place)?;
         let later = self.announced.range(place..(place.0, elected));
@@ -198,7 +198,7 @@ impl Promises {
         bad.any(|(other, key, op, _)| *other != node && is_same(*key, *op))
     }
 
-    /// A record goes bad. It was held when it was acknowledged, and counts if it commits by that.
+    /// A record goes bad. It was stored when it was acknowledged, and counts if it commits by that.
     pub fn damaged(&mut self, node: u8, record: &OpenRecord) {
         let place = (record.key, record.op, record.identity);
         self.from_memory.entry(place).or_default().insert(node);

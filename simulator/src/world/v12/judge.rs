@@ -19,7 +19,7 @@ use crate::world::{Phase, World};
 /// A request that a node has not answered.
 struct Open {
     request: Request,
-    /// Of the calls that it stands for.
+    /// The tokens of the calls that the request stands for.
     tokens: Vec<u64>,
     waiting: Option<Waiting>,
     may_bind: bool,

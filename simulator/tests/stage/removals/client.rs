@@ -46,7 +46,7 @@ pub(super) enum Request {
     DeleteTopic,
     DeletePartition,
     DeleteGroup,
-    /// Of consumer 1.
+    /// Deletes the offset of consumer 1.
     DeleteOffset,
     DeleteSegment,
     Purge,
