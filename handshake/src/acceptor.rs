@@ -41,7 +41,7 @@ pub enum HelloOutcome {
     SendChallenge {
         /// The challenge.
         frame: Frame,
-        /// The state that judges the answer.
+        /// The state that verifies the answer.
         next: AwaitFinish,
     },
     /// Close.
@@ -70,9 +70,9 @@ pub struct AwaitFinish {
 }
 
 impl Acceptor {
-    /// Begins a handshake with whoever connected. `auth` is `None` when authentication is off, and
-    /// then the nonce is not used. Otherwise the nonce comes from the operating system's generator,
-    /// fresh for this handshake.
+    /// Begins a handshake with the peer that connected. `auth` is `None` when authentication is
+    /// off, and then the nonce is not used. Otherwise the nonce comes from the operating system's
+    /// generator, fresh for this handshake.
     ///
     /// # Errors
     ///
@@ -93,11 +93,12 @@ impl Acceptor {
         })
     }
 
-    /// Judges the first frame. Only its header is looked at; a body is legal and ignored.
+    /// Verifies the first frame. Only its header is read; a body is legal and ignored.
     pub fn on_hello(self, frame: &[u8]) -> HelloOutcome {
         let hello = match Received::read(frame) {
             Ok(hello) => hello,
-            // It does not count as a frame, so nobody is told (chapter 02 section 6.2, check 1).
+            // It does not count as a frame, so no refusal is sent (chapter 02 section 6.2, check
+            // 1).
             Err(reason) => {
                 return HelloOutcome::Reject(Rejection {
                     frame: None,
@@ -173,7 +174,7 @@ impl Acceptor {
 }
 
 impl AwaitFinish {
-    /// Judges the second frame. Only its header is looked at; a body is legal and ignored. Whatever
+    /// Verifies the second frame. Only its header is read; a body is legal and ignored. Whatever
     /// the outcome, nothing is to be sent. That the header's cluster and id are compared with the
     /// hello is a liberty that chapter 02 section 6.3 allows.
     ///

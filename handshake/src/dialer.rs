@@ -129,7 +129,7 @@ impl Dialer {
 }
 
 impl AwaitChallenge {
-    /// Judges the acceptor's frame. Only its header is looked at; a body is legal and ignored.
+    /// Verifies the acceptor's frame. Only its header is read; a body is legal and ignored.
     ///
     /// The order is that of chapter 02 section 6.3: command, status, then the sender, then the
     /// code. The code covers the dialed id, not the one in the header. That the header's cluster

@@ -15,7 +15,7 @@ use crate::reject::RejectReason;
 pub type Frame = [u8; HEADER_SIZE];
 
 /// The header of a frame that was read, and its command. It proves that there are 256 bytes with a
-/// possible size and an existing command; everything else is still to be judged.
+/// possible size and an existing command; everything else is still to be verified.
 #[derive(Clone, Copy)]
 pub(crate) struct Received<'a> {
     pub(crate) header: &'a HandshakeHeader,

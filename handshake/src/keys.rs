@@ -56,7 +56,7 @@ pub enum SecretError {
     Equal,
 }
 
-/// Judges configured secrets without deriving keys. An empty string stands for "not configured",
+/// Validates configured secrets without deriving keys. An empty string stands for "not configured",
 /// which is legal here: these rules hold with authentication off, too (chapter 09 section 5.3).
 ///
 /// # Errors
@@ -162,7 +162,8 @@ impl MacKey {
 }
 
 /// A code this node computed. It has no `==`: codes are compared by [`Mac::matches`] alone. One
-/// that is only compared stays secret, since it would let whoever learns it pass as the peer.
+/// that is only compared stays secret, since it would let an attacker who learns it pass as the
+/// peer.
 pub(crate) struct Mac(Zeroizing<[u8; MAC_LENGTH]>);
 
 impl Mac {

@@ -25,10 +25,10 @@
 //! - No sockets, no TLS, no clock, no randomness: frames, the exporter value and nonces are handed
 //!   in. The budget of a handshake is a name here ([`HANDSHAKE_GRACE`]) and a timer in the driver.
 //! - No framing: the driver reads whole frames, drains their bodies, and keeps the bytes behind
-//!   them. Of a frame that is handed in, the header alone is looked at.
+//!   them. Of a frame that is handed in, the header alone is read.
 //! - No registration, no policy of reconnecting, no table of peers.
-//! - No proof of *which* replica a peer is: whoever holds the secret may announce any id below the
-//!   acceptor's. No protection of what follows on a plain link.
+//! - No proof of *which* replica a peer is: any host that has the secret may announce any id below
+//!   the acceptor's. No protection of what follows on a plain link.
 //!
 //! # Invariants
 //!

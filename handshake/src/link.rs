@@ -124,7 +124,7 @@ pub(crate) struct Auth {
 
 impl Auth {
     /// Pairs keys with the nonce of this handshake, or refuses what must not be sent. With
-    /// authentication off the nonce is not used and not judged.
+    /// authentication off the nonce is neither used nor checked.
     pub(crate) fn check(
         keys: Option<Keys>,
         channel: &Channel,

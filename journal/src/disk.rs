@@ -1,9 +1,9 @@
 //! The seam between a plane and a disk: plain values out, plain values back.
 //!
-//! A plane describes what it wants as a [`DiskRequest`]; whoever drives the plane executes it and
-//! hands back a [`DiskCompletion`]. Nothing here waits. Requests of one queue are executed in the
-//! order they were submitted; between queues there is no order at all, so two effects that must
-//! follow each other either share a queue or wait for the first completion.
+//! A plane describes what it wants as a [`DiskRequest`]; the plane's host executes it and hands
+//! back a [`DiskCompletion`]. Nothing here waits. Requests of one queue are executed in the order
+//! they were submitted; between queues there is no order at all, so two effects that must follow
+//! each other either share a queue or wait for the first completion.
 //!
 //! What "done" means for each [`DiskOp`] is part of the contract and is written at the variant.
 
@@ -148,7 +148,7 @@ impl DiskOp {
     }
 }
 
-/// A run of bytes to write, shared with whoever else holds them.
+/// A run of bytes to write, shared with their other owners.
 #[derive(Clone, Debug)]
 pub enum Chunk {
     /// A whole frame: header and body.

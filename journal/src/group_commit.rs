@@ -11,11 +11,11 @@
 //!   Write{sync} of log C ─┘    one write+sync     └─ redo.1 ─┘   retired, its file reused
 //! ```
 //!
-//! The machine stands between planes and disk and keeps the contract of [`DiskOp`]: whoever is
-//! above it cannot tell it from a disk that is quick at syncing. Two files take turns. Each turn
-//! is an *epoch*: when its file is full, the next epoch begins in the other one, and the writes of
-//! the old epoch go to where they belong. Once those are synced and a batch of the new epoch says
-//! so, the old epoch is *retired*: nothing of it will be written again.
+//! This state machine sits between the planes and the disk and keeps the contract of [`DiskOp`]: a
+//! plane cannot tell it from a disk that is quick at syncing. Two files take turns. Each turn is an
+//! *epoch*: when its file is full, the next epoch begins in the other one, and the writes of the
+//! old epoch go to where they belong. Once those are synced and a batch of the new epoch says so,
+//! the old epoch is *retired*: nothing of it will be written again.
 //!
 //! After a crash, [`Replay::read`] finds the batches of every epoch that was not retired, and
 //! [`Replay::view`] shows the files as they would be with those writes in place. Recovery reads
@@ -31,10 +31,10 @@
 //! them.
 //!
 //! A full disk is waited out: a batch, and whatever a log asked for, is tried again until there is
-//! room, and nobody is answered before. Any other failure is passed on.
+//! free space, and no request completes before then. Any other failure is passed on.
 //!
-//! A batch carries a checksum seeded with a number drawn for the life of the process. Nobody
-//! outside knows it, so no payload can pass for a batch.
+//! A batch carries a checksum seeded with a number drawn for the life of the process. The number
+//! never leaves the node, so no payload can pass for a batch.
 //!
 //! A last batch that is damaged on the medium looks like one that a crash interrupted, and only a
 //! second sync could tell them apart. So each batch is written twice in its one write, and either
@@ -73,7 +73,7 @@ const QUEUE_FILES: QueueId = QueueId((0b11 << 62) | 1);
 /// Ticks between attempts to write an epoch's files after a failure.
 const RETRY_TICKS: u64 = 10;
 
-/// Files whose synced writes are gathered: prepare logs, which nobody reads while they are open.
+/// Files whose synced writes are gathered: prepare logs, which are not read while they are open.
 const GATHERED_NAME: &str = "prepares.wal";
 /// Their witnesses, whose synced writes are gathered too.
 const WITNESS_NAME: &str = "prepares.witness";
@@ -85,7 +85,7 @@ pub struct GroupCommitConfig {
     pub file_bytes: u64,
     /// Largest write that is gathered, in bytes.
     pub gathered_bytes_max: u64,
-    /// Drawn anew at every start, and told to nobody.
+    /// A random number that is drawn anew at every start and kept secret.
     pub salt: u64,
 }
 

@@ -57,8 +57,8 @@ pub enum Fate {
     Keep,
     /// It had not.
     Lose,
-    /// Of a data write only these of its sectors had; a hole reads as zeros. Other changes are
-    /// kept when the range has any sector.
+    /// Only these sectors of a data write had reached the disk; a hole reads as zeros. Other
+    /// changes are kept when the range has any sector.
     Torn {
         /// Sector numbers from the start of the write.
         keep: Range<u64>,

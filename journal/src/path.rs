@@ -1,7 +1,7 @@
 //! Names of files, relative to the data folder and checked once.
 //!
-//! A [`DiskPath`] can be joined to a real folder without a look at its parts: it never leaves
-//! that folder, whatever built it. Parts are separated by `/`; the empty path is the folder.
+//! A [`DiskPath`] can be joined to a real folder without a check of its parts: it never leaves that
+//! folder, whatever built it. Parts are separated by `/`; the empty path is the folder.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! One prepare on disk: how it is written and what may be believed of it when read.
 //!
 //! A bare record is the frame itself, header and body, as the peers of this server store it in
-//! their metadata log. Its body is vouched for by the body seal in the header, which only the
-//! metadata group stamps. A sealed record has eight more bytes, XXH3 of the whole frame, for
-//! the groups whose headers say nothing about their bodies.
+//! their metadata log. Its body is covered by the body seal in the header, which only the metadata
+//! group stamps. A sealed record has eight more bytes, XXH3 of the whole frame, for the groups
+//! whose headers say nothing about their bodies.
 //!
 //! A *damage marker* stands for a prepare that was found damaged when the log was rewritten: a
 //! header with a valid identity that names the op, over a body seal that cannot match. Any scan
@@ -137,8 +137,8 @@ pub(crate) enum HeaderFinding {
     Invalid,
 }
 
-/// Looks at a possible header. Only an identity that matches makes the other fields believable,
-/// so a header that carries none is not believed.
+/// Checks a possible header. Only an identity that matches makes the other fields believable, so a
+/// header that carries none is not believed.
 pub(crate) fn inspect_header(bytes: &[u8; HEADER_SIZE], scope: LogScope) -> HeaderFinding {
     let header = PrepareHeader::over(bytes);
     let plausible_size = (HEADER_SIZE as u32..=FRAME_SIZE_MAX_LIMIT).contains(&header.frame.size());

@@ -6,14 +6,13 @@
 //! nacked, never cut off, and repaired from others. A *torn tail* is what the last write left
 //! when it was interrupted; it was never synced, so it was never acknowledged, and it is cut.
 //!
-//! A tail counts as torn only with evidence: the file ends inside the record, or a sector of it
-//! was never written (`scan/evidence.rs`). An invalid last record without such evidence is
-//! damage like any other.
-//! A record of another log behind records of this one is damage, too: a write or a read went
-//! astray, and what should stand there is unknown. Where it comes first the file is not what its
-//! name says, and is refused. A second copy of an intact record went astray in the same way.
-//! A stretch without a believable header may have held any op that is not there, or one above the
-//! highest (more, where more records fit); all of these then count as damaged. Where the log
+//! A tail counts as torn only with evidence: the file ends inside the record, or a sector of it was
+//! never written (`scan/evidence.rs`). An invalid last record without such evidence is damage like
+//! any other. A record of another log behind records of this one is damage, too: a write or a read
+//! went astray, and what should stand there is unknown. Where it comes first the file is not what
+//! its name says, and is refused. A second copy of an intact record went astray in the same way. A
+//! stretch without a believable header may have contained any op that is not there, or one above
+//! the highest (more, where more records fit); all of these then count as damaged. Where the log
 //! has holes the highest op that is readable may be far below the highest that was written: the
 //! commit point of the superblock bridges that ([`Recovered::heed_commit`]).
 //!
@@ -177,8 +176,8 @@ impl Place {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Garbage {
     pub(crate) place: Place,
-    /// How many records above the highest readable one it may have held. Zero where all that is
-    /// unknown is which of the lower ones it was.
+    /// How many records above the highest readable one it may have contained. Zero where all that
+    /// is unknown is which of the lower ones it was.
     pub(crate) records: u64,
 }
 
@@ -219,9 +218,9 @@ impl Recovered {
 
     /// Takes into account up to where the superblock says that ops are committed.
     ///
-    /// Whoever acknowledged an op knew every op below its commit point to be safe elsewhere, and
-    /// may have holes there. So what garbage held may stand right above the commit point, however
-    /// low the highest readable op is; what is unknown there must not be denied.
+    /// A replica that acknowledged an op knew every op below its commit point to be safe elsewhere,
+    /// and may have holes there. So what garbage contained may lie right above the commit point,
+    /// however low the highest readable op is; what is unknown there must not be denied.
     pub fn heed_commit(&mut self, commit: Op) {
         let Some(&Garbage { place, .. }) = self.layout.garbage.first() else {
             return;
@@ -457,10 +456,11 @@ impl Classifier {
         }
     }
 
-    /// The ops at or above the floor that garbage may have held, each with a place in it.
+    /// The ops at or above the floor that garbage may have contained, each with a byte range in the
+    /// garbage.
     ///
     /// Records stand in the order they were appended, and repairs fill holes late, so the
-    /// neighbours of a stretch prove nothing about it. It may have held any op that is not
+    /// neighbours of a stretch prove nothing about it. It may have contained any op that is not
     /// there, and one above all that are.
     fn attribute_garbage(&self, floor: u64) -> BTreeMap<u64, Place> {
         let mut attributed = BTreeMap::new();
@@ -520,8 +520,8 @@ impl Classifier {
     }
 }
 
-/// The highest op that garbage may have held above `head`: one for each stretch, or more where it
-/// may have been more records, as far as they can have been in flight above `commit`.
+/// The highest op that garbage may have contained above `head`: one for each stretch, or more where
+/// it may have been more records, as far as they can have been in flight above `commit`.
 fn reach(garbage: &[Garbage], head: u64, commit: u64) -> u64 {
     let stretches = garbage.iter().filter(|it| it.records > 0).count() as u64;
     let records: u64 = garbage.iter().map(|stretch| stretch.records).sum();

@@ -108,7 +108,7 @@ impl<T> Attempts<T> {
 #[derive(Debug, Default)]
 pub struct Steps {
     ops: VecDeque<DiskOp>,
-    /// Of the first one, by token.
+    /// The attempts at the first operation, by token.
     attempts: Attempts<u64>,
 }
 

@@ -41,8 +41,8 @@ pub(crate) enum Finding {
         records: u64,
     },
     /// An authentic record of another log, or one of this log for the second time, up to the next
-    /// finding or the end: a write that went astray, or a read that did. Somebody wrote it whole,
-    /// so it is never what an interrupted write left.
+    /// finding or the end: a write that went astray, or a read that did. It was written whole, so
+    /// it is never what an interrupted write left.
     Astray {
         /// How many records of this log may lie below it: a long one covers many short ones.
         records: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Found {
     pub(crate) len: u64,
     pub(crate) finding: Finding,
     /// It comes after garbage, so its start was found by searching. Bytes of a damaged body can
-    /// look like a record; whoever uses this one checks its chain.
+    /// look like a record; the caller must check this record's chain.
     pub(crate) doubtful: bool,
 }
 
@@ -81,7 +81,8 @@ impl From<DiskError> for ScanError {
     }
 }
 
-/// A whole file, with filler for the sectors that cannot be read; `None` when it does not exist.
+/// A whole file, with placeholder bytes for the sectors that cannot be read; `None` when it does
+/// not exist.
 ///
 /// # Errors
 ///
@@ -178,7 +179,7 @@ impl<'a> Scanner<'a> {
         match inspect_header(&header, self.scope) {
             HeaderFinding::Prepare if !self.intact.contains(&frame.checksum()) => {}
             HeaderFinding::Foreign if !may_stray => return Err(ScanError::Foreign { offset }),
-            // Of two copies either may be the stray one. They are equally long, so they can have
+            // Either of two copies may be the stray one. They are equally long, so they can have
             // covered equally many.
             HeaderFinding::Foreign | HeaderFinding::Prepare => {
                 let next = self.search(offset + 1, self.reader.file_len())?;

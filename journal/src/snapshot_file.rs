@@ -48,8 +48,8 @@ pub struct SnapshotFile {
     pub payload: ReadBytes,
     /// XXH3 of the payload, as superblock and manifest name it.
     pub checksum: Checksum,
-    /// Whether a trailer vouched for it. Files of old builds have none; accept them with a
-    /// warning, and only where the superblock names their checksum.
+    /// Whether a trailer verified it. Files of old builds have none; accept them with a warning,
+    /// and only where the superblock names their checksum.
     pub sealed: bool,
 }
 

@@ -1,11 +1,11 @@
 //! Two copies of a superblock, written in turn, and the rule that picks one at boot.
 //!
-//! Copy `a` takes the odd sequence numbers and copy `b` the even ones, so the older copy is
-//! whole while the newer is being written, and each write replaces its file in one step. The
-//! possible states of the pair are therefore few, and every other state means that a copy was
-//! lost or damaged. As the lost one may have held the newer view, such a pair refuses boot
-//! (chapter 04 section 5.6): voting again in a view already voted in loses data silently,
-//! a refused boot does not.
+//! Copy `a` takes the odd sequence numbers and copy `b` the even ones, so the older copy is whole
+//! while the newer is being written, and each write replaces its file in one step. The possible
+//! states of the pair are therefore few, and every other state means that a copy was lost or
+//! damaged. As the lost one may have contained the newer view, such a pair refuses boot (chapter 04
+//! section 5.6): voting again in a view already voted in loses data silently, a refused boot does
+//! not.
 
 use biplane_wire::View;
 use thiserror::Error;
@@ -56,7 +56,7 @@ pub enum SuperblockError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A copy is there and is not a superblock; it may have held the newer view.
+    /// A copy is there and is not a superblock; it may have contained the newer view.
     #[error("{copy:?}: {error}; it could hold the newer view, so this replica must not start")]
     Unverifiable {
         /// Which copy.
@@ -226,8 +226,8 @@ pub struct SuperblockFile {
 }
 
 impl SuperblockFile {
-    /// The writer for the folder `dir`, which must exist by the time of the first write, going
-    /// on from what was loaded. All requests use `queue`, which nobody else may use.
+    /// The writer for the folder `dir`, which must exist by the time of the first write, going on
+    /// from what was loaded. All requests use `queue`, which must not be used for anything else.
     ///
     /// # Errors
     ///

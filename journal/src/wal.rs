@@ -14,8 +14,8 @@
 //! A log that was opened with a witness keeps it in step with the file (`wal/witness.rs`). With
 //! [`Witnessing::Paired`](crate::Witnessing::Paired) an append is two requests at once.
 //!
-//! A request that finds no room is made again until there is room, and whatever comes after it
-//! waits: to everybody else the disk is only slow. Any other failure ends the log: what is on disk
+//! A request that finds the disk full is retried until there is free space, and later requests wait
+//! behind it, so the caller sees only a slow disk. Any other failure ends the log: what is on disk
 //! is then unknown, nothing more is written, and the plane must stop the group.
 
 mod file;
@@ -65,7 +65,7 @@ pub enum WalOutput {
 /// Why a prepare was not taken. The log is as before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum AppendRefusal {
-    /// No slot or no room: a checkpoint must drain the log first.
+    /// The log has no free slot or no free bytes: a checkpoint must drain the log first.
     #[error("the log is full")]
     Full,
     /// The op was drained: a checkpoint covers it.
@@ -90,7 +90,7 @@ pub enum AppendRefusal {
 #[error("the prepare log failed: {0}")]
 pub struct WalError(#[from] pub DiskError);
 
-/// A request that found no room.
+/// A request that found the disk full.
 #[derive(Clone, Debug)]
 struct NoRoom {
     /// How the last attempt failed.
@@ -114,7 +114,7 @@ pub struct Wal {
     witness: Option<Witness>,
     /// The work that recovery left is done.
     is_open: bool,
-    /// The one in flight has found no room so far.
+    /// Set while the request in flight is waiting for free space.
     no_room: Option<NoRoom>,
     /// Ops up to here are drained.
     floor: u64,
@@ -191,8 +191,8 @@ impl Wal {
         self.append_within(self.free_bytes(), prepare, out)
     }
 
-    /// Takes the prepare that a checkpoint is about to stand on. It replaces another record of
-    /// its op even where no bytes are free: only that checkpoint makes room, and a restart from it
+    /// Takes the prepare that a checkpoint is about to stand on. It replaces another record of its
+    /// op even where no bytes are free: only that checkpoint frees space, and a restart from it
     /// must not find the other one. The file may so exceed its budget by this record.
     ///
     /// # Errors
@@ -298,8 +298,8 @@ impl Wal {
     /// before anything that is appended later. Answered by exactly one
     /// [`WalOutput::Truncated`].
     ///
-    /// Damage is not cut off: what could not be read may have been acknowledged, and whoever
-    /// cuts the log does not know otherwise. It goes when the op is appended or drained.
+    /// Damage is not cut off: what could not be read may have been acknowledged, and the caller
+    /// cannot know that it was not. It goes when the op is appended or drained.
     pub fn truncate(&mut self, from: Op, out: &mut Vec<WalOutput>) {
         for (op, slot) in self.slots.split_off(&from.0) {
             match slot.into_stored() {
@@ -340,8 +340,8 @@ impl Wal {
         self.pump(out);
     }
 
-    /// Takes the completion of a request of this log's queue. One that found no room is made
-    /// again by [`Wal::tick`].
+    /// Takes the completion of a request of this log's queue. A request that found the disk full is
+    /// retried by [`Wal::tick`].
     ///
     /// # Errors
     ///

@@ -20,7 +20,7 @@ pub const PARTITION_LOG_BYTES_DEFAULT: u64 = 256 << 20;
 pub struct WalConfig {
     /// The file.
     pub path: DiskPath,
-    /// The disk queue it uses, which nobody else may use.
+    /// The disk queue of the log. It must not be used for anything else.
     pub queue: QueueId,
     /// Whose prepares it holds.
     pub scope: LogScope,
@@ -78,7 +78,7 @@ impl WalConfig {
     ///
     /// # Panics
     ///
-    /// When `bytes_max` has no room for one frame of `frame_bytes_max`.
+    /// When `bytes_max` is too small for one frame of `frame_bytes_max`.
     pub fn partition(
         partition: &DiskPath,
         created_revision: u64,

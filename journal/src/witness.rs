@@ -28,7 +28,7 @@ const FIELD_BYTES: usize = 40;
 /// `end` of every row while the log file is being replaced: the rows fit the old and the new one.
 pub(crate) const ANYWHERE: u64 = u64::MAX;
 
-/// The view stamp of a record that was damaged. Nothing vouches for the stamp with which it reads
+/// The view stamp of a record that was damaged. No checksum covers the stamp that is read from it
 /// later, and a replica neither offers nor denies a prepare that has this one.
 const VIEW_UNKNOWN: View = View(u32::MAX);
 
@@ -39,7 +39,7 @@ pub enum Witnessing {
     /// It is synced before a record is reported durable, which costs a second sync. A record that
     /// it does not name was never acknowledged.
     Strict,
-    /// It follows within 100 ms and is not synced. Records that it does not name yet are judged
+    /// It follows within 100 ms and is not synced. Records that it does not name yet are recovered
     /// as in a log without a witness.
     Trailing,
     /// As strict, but the rows are asked for right behind their records, so that both can share a

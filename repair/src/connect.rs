@@ -109,11 +109,11 @@ pub struct ConnectFacts {
     pub to: Op,
     /// See [`History::stand_in`].
     pub stand_in: u64,
-    /// See [`History::window`]; not looked at when the window is empty.
+    /// See [`History::window`]; ignored when the window is empty.
     pub window: WindowFacts,
 }
 
-/// The verdict of the connect test.
+/// The result of the connect test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[deprecated(note = "evicted ops always lead to a state transfer")]
 pub enum Connect {

@@ -1,9 +1,9 @@
 //! The pulling side of repair: what is missing, whom to ask, when to ask again.
 //!
-//! One requester serves one group and has at most one session. What is missing is not found
-//! here: the replica states it as a [`RepairNeed`], for as long as it is so, and every decision
-//! is taken anew from that. A lost frame, a crash of the peer or a change of view therefore
-//! never leaves a session behind that waits for something nobody will send.
+//! One requester serves one group and has at most one session. What is missing is not found here:
+//! the replica states it as a [`RepairNeed`], for as long as it is so, and every decision is taken
+//! anew from that. A lost frame, a crash of the peer or a change of view therefore never leaves a
+//! session behind that waits for a frame that no peer will send.
 //!
 //! Progress is measured by ops stored in the log, not by ops applied: on the metadata plane a
 //! stored op is applied only after its write is durable, and the chunk after it need not wait
@@ -161,8 +161,8 @@ impl Requester {
         self.age_prompt(count);
     }
 
-    /// Looks again after a step that changed log, commit point, view or transfer stage. No time
-    /// passes.
+    /// Re-evaluates the need for repair after a step that changed log, commit point, view or
+    /// transfer stage. No time passes.
     pub fn advance(
         &mut self,
         group: &GroupView,

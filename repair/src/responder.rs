@@ -90,7 +90,7 @@ pub enum ServeIgnored {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Plan {
     evicted: Option<Op>,
-    /// First op to send; `None` when nothing is held.
+    /// First op to send; `None` when the log has none of the requested ops.
     start: Option<Op>,
     to: Op,
     /// The closing op when no prepare is sent.
@@ -174,7 +174,7 @@ fn declines(request: &RequestPreparesHeader, facts: &ServeFacts) -> Option<Serve
 
 fn plan(request: &RequestPreparesHeader, facts: &ServeFacts, source: &impl PrepareSource) -> Plan {
     let from = request.from_op();
-    // The requester may name any number; what lies above is not held by anyone.
+    // The requester may name any number; this replica knows of no op above this bound.
     let to = request.to_op().min(facts.commit_max.max(facts.head));
     let lowest = from.max(facts.retained_from);
     match facts.plane {

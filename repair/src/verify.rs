@@ -1,9 +1,9 @@
 //! What must hold before a repaired prepare may enter a log (chapter 04 sections 2.6 to 2.8).
 //!
-//! A repair frame carries neither nonce nor sender, so it is judged by what it contains: its own
+//! A repair frame carries neither nonce nor sender, so it is verified by what it contains: its own
 //! checksums, the header a view change named for its op, and the entries around it. Committing
-//! through a broken chain can not be undone, which is why the neighbours are asked too, although
-//! a frame may arrive before them.
+//! through a broken chain can not be undone, which is why the neighbours are asked too, although a
+//! frame may arrive before them.
 
 use biplane_wire::prepare::{IngestError, verify_ingest};
 use biplane_wire::{Checksum, Command, GroupId, Message, Op, PrepareHeader};
@@ -84,7 +84,7 @@ pub enum Defect {
     Superseded,
 }
 
-/// Judges a prepare whose command byte was restored ([`Message::repair_to_prepare`]).
+/// Verifies a prepare whose command byte was restored ([`Message::repair_to_prepare`]).
 #[must_use]
 pub fn verify(prepare: &Message, expected: &Expectation) -> Verdict {
     if prepare.command() != Command::Prepare {

@@ -1,10 +1,10 @@
 //! How many groups of a plane may pull at once.
 //!
-//! A group that only looks at what a peer would offer takes no place. It needs one when it goes
-//! on to take it.
+//! A group that only asks what a peer would offer takes no slot. It needs one when it goes on to
+//! pull the offer.
 //!
-//! Pulls are counted anew in every tick from what the pullers report, so a group that is closed
-//! in the middle of a transfer can not leak its place.
+//! Pulls are counted anew in every tick from what the pullers report, so a group that is closed in
+//! the middle of a transfer can not leak its slot.
 
 /// The ceiling shared by the pullers of a plane.
 #[derive(Clone, Debug)]

@@ -34,10 +34,10 @@ use self::pulled::Pulled;
 use self::span::Span;
 use crate::limits::ProvideLimits;
 
-/// Ticks between two sweeps of digests nobody uses.
+/// The ticks between two sweeps of unused digests.
 const SWEEP_TICKS: u32 = 6_000;
 
-/// Offers kept at once that nobody pulls from. One more, and the oldest of them goes.
+/// The most offers that are kept while no peer pulls from them. Beyond that, the oldest is dropped.
 const OFFERS_AT_REST_MAX: usize = 256;
 
 /// Sweeps after which an unused digest is forgotten.
@@ -145,7 +145,7 @@ pub struct Provider {
     job_numbers: u64,
     token: u64,
     ticks: u32,
-    /// The node has other work, so nothing is hashed that nobody has asked for.
+    /// The node has other work, so nothing is hashed that no peer has asked for.
     is_busy: bool,
     delays: Delays,
 }
@@ -293,8 +293,8 @@ impl Provider {
         }
     }
 
-    /// One tick: offers nobody pulls from lapse, and requests that waited too long for theirs
-    /// are told to come back. Any `load` says that the node has other work, and holds up
+    /// One tick: offers that no peer pulls from expire, and requests that waited too long for
+    /// theirs are told to come back. Any `load` says that the node has other work, and pauses
     /// [`Provider::hash_ahead`].
     pub fn tick(&mut self, load: Option<u64>, out: &mut Vec<ProvideOutput>) {
         let ProvideLimits {
@@ -490,7 +490,7 @@ impl Provider {
         self.offers.insert(key, offer);
     }
 
-    /// Drops the oldest of too many offers that nobody pulls from.
+    /// Drops the oldest of the offers that no peer pulls from, if there are too many.
     fn make_room(&mut self) {
         let resting = self.offers.iter().filter(|(_, offer)| !offer.is_served());
         let mut count = 0;

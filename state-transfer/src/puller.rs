@@ -109,7 +109,8 @@ pub struct Puller {
     answer_delay: u32,
     artifacts_at_once: usize,
     has_place: Since,
-    /// An install went wrong after it had begun: what it removed is owed, whatever repair does.
+    /// Whether an install failed after it had begun. A transfer must then replace what it removed,
+    /// whatever repair does.
     owed: bool,
 }
 
@@ -277,8 +278,8 @@ impl Puller {
         }
     }
 
-    /// Whether [`Puller::on_target`] would take a descriptor of `from` as the answer to the
-    /// request that is out. For owners that judge offers by rules of their own first.
+    /// Whether [`Puller::on_target`] would take a descriptor of `from` as the answer to the request
+    /// that is out. For owners that check offers against rules of their own first.
     #[must_use]
     pub fn awaits_target(&self, from: ReplicaId, target: &StateTransferTargetHeader) -> bool {
         self.stage == Stage::AwaitingTarget
@@ -376,7 +377,7 @@ impl Puller {
         Ok(())
     }
 
-    /// Holds back the next chunk request while storage is behind, and sends it afterwards.
+    /// Delays the next chunk request while storage is behind, and sends it afterwards.
     pub fn set_paused(&mut self, paused: bool, out: &mut Vec<PullOutput>) {
         self.paused = paused;
         if !paused {
@@ -394,7 +395,7 @@ impl Puller {
         self.set_stage(Stage::Installing, out);
     }
 
-    /// Whether every artifact is complete and the owner's verdict is awaited.
+    /// Whether every artifact is complete and the owner's decision is awaited.
     #[must_use]
     pub fn is_fetched(&self) -> bool {
         let fetch = self.fetch();

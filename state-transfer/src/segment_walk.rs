@@ -2,9 +2,9 @@
 //! sections 3.11 and 4.3).
 //!
 //! A digest says that the bytes are those the server has; this says that they are a segment:
-//! batches back to back, each whole and sound, offsets without hole from the announced one on.
-//! What the walk sees of each batch is what a sparse index is rebuilt from. At most one batch is
-//! held in memory.
+//! batches back to back, each whole and sound, offsets without hole from the announced one on. What
+//! the walk sees of each batch is what a sparse index is rebuilt from. At most one batch is kept in
+//! memory.
 
 use biplane_wire::batch::BATCH_HEADER_SIZE;
 use biplane_wire::{Batch, BatchError, Verify};

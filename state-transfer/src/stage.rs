@@ -1,5 +1,5 @@
-//! The plane a transfer belongs to. Its stages are the replica's own, because the replica holds
-//! back what must not be promised while they last.
+//! The plane a transfer belongs to. Its stages are the replica's own, because the replica withholds
+//! acknowledgements while they last.
 
 pub use biplane_vsr::TransferStage as Stage;
 

@@ -1,7 +1,7 @@
 //! The memory a frame lives in from socket to disk, while it still has one owner.
 //!
-//! It stands behind a reference count from the start, so that sharing the frame costs nothing
-//! and a message nobody else holds becomes a buffer again.
+//! It stands behind a reference count from the start, so that sharing the frame costs nothing and a
+//! message with no other reference becomes a buffer again.
 //!
 //! Storage is made of 16-byte blocks, so a frame that starts at the front of it is aligned
 //! for every field of every header. [`FrameBuffer::reframe`] moves the start forward instead of
@@ -16,7 +16,7 @@ use crate::storage::{BLOCK_SIZE, Block, Storage};
 
 /// A frame with a single owner, writable. At least a header long.
 pub struct FrameBuffer {
-    /// Held by nobody else.
+    /// The memory, to which this is the only reference.
     storage: Storage,
     start: usize,
     size: usize,
@@ -76,7 +76,7 @@ impl FrameBuffer {
         Self::from_storage(Storage::new(blocks), 0, bytes.len())
     }
 
-    /// `storage` has no other holder.
+    /// `storage` has no other owner.
     pub(crate) fn from_storage(storage: Storage, start: usize, size: usize) -> Self {
         assert!(size >= HEADER_SIZE, "a frame has a header");
         assert!(
@@ -182,7 +182,7 @@ impl FrameBuffer {
         self.size = size;
     }
 
-    /// Makes the frame longer by `more` zero bytes, in the same storage if that has room.
+    /// Makes the frame longer by `more` zero bytes, in the same storage if that has the capacity.
     pub fn extend(&mut self, more: usize) {
         let before = self.size;
         self.size += more;

@@ -158,7 +158,7 @@ impl ReplicaFrame {
         }
     }
 
-    /// The operation of the frames that carry one; routing looks at it before the group.
+    /// The operation of the frames that carry one; routing checks it before the group.
     #[must_use]
     #[inline]
     pub fn operation(&self) -> Option<Operation> {

@@ -13,10 +13,10 @@
 //! Cursors: `0 <= head <= tail <= staging.len()`; `staging[head..tail]` is received and not yet
 //! handed out. While a large frame is being filled, `head == tail`.
 //!
-//! Memory is bounded by what arrived, not by what a header claims: a body is not allocated
-//! before the size check, and a large one grows as its bytes come in, unless the recycler has
-//! memory for all of it. A reader that looks at frames and lets them go uses
-//! [`Deframer::next_ref`], which takes no memory per frame.
+//! Memory is bounded by what arrived, not by what a header claims: a body is not allocated before
+//! the size check, and a large one grows as its bytes come in, unless the recycler has memory for
+//! all of it. A reader that inspects frames and lets them go uses [`Deframer::next_ref`], which
+//! takes no memory per frame.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -158,7 +158,7 @@ impl Deframer {
     ///
     /// # Panics
     ///
-    /// When `count` is more than that slice held.
+    /// When `count` is more than the length of that slice.
     pub fn advance(&mut self, count: usize) {
         if let Some(large) = &mut self.large {
             assert!(
@@ -175,8 +175,8 @@ impl Deframer {
         }
     }
 
-    /// Takes as many of `bytes` as there is room for and says how many. For tests and for
-    /// transports that own their receive buffer; take frames in between until all are in.
+    /// Takes as many of `bytes` as fit, and returns how many. For tests and for transports that own
+    /// their receive buffer; take frames in between until all are in.
     pub fn push(&mut self, bytes: &[u8]) -> usize {
         let mut taken = 0;
         while taken < bytes.len() {
@@ -252,7 +252,7 @@ impl Deframer {
         self.large.as_ref().map_or(0, |large| large.filled) + (self.tail - self.head)
     }
 
-    /// Bytes of memory held at this moment.
+    /// Returns the bytes of memory in use.
     #[must_use]
     pub fn memory(&self) -> usize {
         let large = self.large.as_ref().map(|large| &large.storage);
@@ -325,7 +325,7 @@ impl Deframer {
 }
 
 impl Large {
-    /// What recycled memory still holds is overwritten before it is looked at.
+    /// The old content of recycled memory is overwritten before it is read.
     fn start(
         size: usize,
         received: &[u8],

@@ -159,7 +159,7 @@ pub use view_change::{
     DoViewChangeHeader, RequestStartViewHeader, StartViewChangeHeader, StartViewHeader,
 };
 
-/// A byte outside its closed set, found before seal and fields are looked at.
+/// A byte outside its closed set, found before seal and fields are checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UndefinedByte {
     /// Offset in the header.

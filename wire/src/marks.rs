@@ -99,7 +99,7 @@ pub struct QueryNonce {
     pub id: u32,
     /// Bits 103 to 72: a second mark or more random bits. An answer with a position has its view.
     pub detail: u32,
-    /// Bits 71 to 64: the standing of the replica that answers; 0 in a query and in its echo.
+    /// Bits 71 to 64: the status of the replica that answers; 0 in a query and in its echo.
     pub flags: u8,
     /// Bits 63 to 0: how far the state of the replica that answers reaches.
     pub extent: u64,

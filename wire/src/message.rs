@@ -188,9 +188,9 @@ impl Message {
         }
     }
 
-    /// Overwrites the header in place when nobody else holds this frame; whether that was so.
-    /// For small frames that are sent again and again: the memory of one whose last receiver is
-    /// done serves the next.
+    /// Overwrites the header in place if this is the only reference to the frame, and returns
+    /// whether it did. For small frames that are sent again and again: the memory of one whose last
+    /// receiver is done serves the next.
     ///
     /// # Panics
     ///
@@ -283,8 +283,8 @@ impl Message {
         }
     }
 
-    /// The frame back with a single owner, when nobody else holds its bytes. A replaced header
-    /// is written into the buffer.
+    /// Returns the frame as a buffer with a single owner, if this is the only reference to its
+    /// bytes. A replaced header is written into the buffer.
     ///
     /// # Errors
     ///

@@ -163,7 +163,7 @@ impl std::fmt::Display for Identifier<'_> {
 
 impl<'a> Codec<'a> for Identifier<'a> {
     fn read(cursor: &mut Cursor<'a>, field: &'static str) -> Result<Self, DecodeError> {
-        // Truncation is reported before the kind is looked at.
+        // Truncation is reported before the kind is checked.
         let (kind, value) = read_tagged(cursor, field)?;
         match kind {
             1 => read_u32(value, field).map(Self::Numeric),

@@ -3,7 +3,7 @@
 //! An allocation of a mebibyte is mapped by the kernel page by page, zeroed, and unmapped when it
 //! is freed: for a frame that lives for a moment, that costs more than its bytes. A server that
 //! receives such frames hands a [`Recycler`] to its deframers. Memory that came through one goes
-//! back to it when the last holder of the frame lets go, whoever that is.
+//! back to it when the last reference to the frame is dropped.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -21,12 +21,12 @@ pub trait Recycler: fmt::Debug + Send + Sync {
     /// Memory of at least `size` bytes and not of much more, or none: then it is allocated.
     fn take(&self, size: usize) -> Option<Spare>;
 
-    /// Memory nobody needs any more. Dropping it frees it.
+    /// Takes back memory that is no longer needed. Dropping it frees it.
     fn give(&self, spare: Spare);
 }
 
-/// Memory without a frame. What it holds is what its last frame held: it is given only to
-/// whoever overwrites it before anybody looks.
+/// Memory without a frame. It still contains the bytes of its last frame, so it is given only to
+/// code that overwrites it before any read.
 pub struct Spare(Vec<Block>);
 
 impl Spare {
@@ -90,7 +90,7 @@ struct Blocks {
     home: Option<Arc<dyn Recycler>>,
 }
 
-/// Storage with one holder or several. Cloning counts a reference.
+/// Storage with one owner or several. Cloning counts a reference.
 #[derive(Clone)]
 pub(crate) struct Storage {
     shared: Arc<Blocks>,
@@ -131,13 +131,13 @@ impl Storage {
         self.shared.blocks.as_bytes()
     }
 
-    /// The bytes, writable, when nobody else holds them.
+    /// Returns the bytes for writing, if this is the only reference to them.
     #[inline]
     pub(crate) fn bytes_mut(&mut self) -> Option<&mut [u8]> {
         self.unique().map(|unique| unique.blocks.as_mut_bytes())
     }
 
-    /// Whether nobody else holds the bytes.
+    /// Whether this is the only reference to the bytes.
     #[inline]
     pub(crate) fn is_unique(&mut self) -> bool {
         self.unique().is_some()
@@ -148,7 +148,7 @@ impl Storage {
         self.bytes().len()
     }
 
-    /// Makes it `size` bytes long when it is shorter; new bytes are zero. Only for a sole holder.
+    /// Makes it `size` bytes long when it is shorter; new bytes are zero. Only for a sole owner.
     pub(crate) fn grow(&mut self, size: usize) {
         let count = size.div_ceil(BLOCK_SIZE);
         if let Some(Blocks { blocks, .. }) = self.unique()

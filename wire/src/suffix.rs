@@ -323,7 +323,7 @@ impl SuffixBuilder {
     ///
     /// # Panics
     ///
-    /// When there is no room, or the header is not that of [`SuffixBuilder::op_next`].
+    /// When the suffix is full, or the header is not that of [`SuffixBuilder::op_next`].
     pub fn push(&mut self, header: Option<&PrepareHeader>, nack: bool, present: bool) {
         assert!(self.has_room(), "the suffix has room");
         let Some(op) = self.op_next() else {

@@ -104,7 +104,8 @@ impl FileBytes {
         self.pending.push((number, change));
     }
 
-    /// Makes the changes durable, except what an earlier sync failed on and nobody wrote again.
+    /// Makes the changes durable, except what an earlier sync failed on and what was not written
+    /// again since.
     pub fn sync(&mut self) {
         if self.pending.is_empty() {
             return;

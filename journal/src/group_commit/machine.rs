@@ -53,7 +53,7 @@ impl GroupCommit {
         }
         self.spend_allowance(len);
         self.count(request.queue).direct += 1;
-        // A log that is cut asks for something else when there is no room.
+        // A log that is cut asks for something else when the disk is full.
         let is_write = matches!(request.op, DiskOp::Write { .. } | DiskOp::Replace { .. });
         if is_write && request.op.path().name() == GATHERED_NAME {
             let place = (request.queue, request.token);
@@ -67,13 +67,13 @@ impl GroupCommit {
         self.under_way.entry(queue).or_default()
     }
 
-    /// What became of a request: to be handed to whoever submitted it.
+    /// Returns the next completion, which the caller passes to the request's submitter.
     pub fn next_answer(&mut self) -> Option<DiskCompletion> {
         self.answers.pop_front()
     }
 
-    /// `inner` with every write in place that its file does not have yet. Whoever reads files
-    /// while this machine is at work reads through this.
+    /// `inner` with every write in place that its file does not have yet. While group commit is
+    /// running, all reads of files must go through this view.
     #[must_use]
     pub fn view<'a>(&'a self, inner: &'a dyn DiskView) -> ReplayedView<'a> {
         ReplayedView::new(inner, [&self.retiring, &self.dirty])
@@ -139,7 +139,7 @@ impl GroupCommit {
         }
     }
 
-    /// Looks again at everybody who waits.
+    /// Checks again which of the waiting requests can proceed.
     fn release(&mut self, out: &mut Vec<DiskRequest>) {
         if self.lines.is_empty() {
             return;
@@ -208,14 +208,15 @@ impl GroupCommit {
         }
     }
 
-    /// Whether a batch with entries of `length` bytes fits and leaves room for a note.
+    /// Whether a batch with entries of `length` bytes fits and leaves space for an empty batch that
+    /// retires an epoch.
     fn has_room(&self, length: u64) -> bool {
         self.len + stored_len(length) + stored_len(0) <= self.config.file_bytes
             && self.entry_bytes + length <= self.entry_bytes_max
     }
 
-    /// Whether the present epoch should end: its file is full, or somebody waits for a file it
-    /// holds writes of.
+    /// Whether the present epoch should end: its file is full, or a request waits for a file that
+    /// has writes in this epoch.
     fn wants_turn(&self) -> bool {
         let is_full = |request: &DiskRequest| !self.has_room(entry_len(&request.op));
         let waits = |request: &DiskRequest| self.touched(&request.op, &self.dirty);
@@ -336,8 +337,8 @@ impl GroupCommit {
         let mut answered: Vec<DiskRequest> = self.writing.take().unwrap_or_default();
         let failed = result.err().map(|error| error.kind);
         if failed.is_some() {
-            // What stands in the file is unknown now. Nothing more may be promised; whoever is
-            // refused stops, and a restart finds out what is there.
+            // The file's content is unknown now. No more writes may be confirmed; a log whose write
+            // is refused stops, and a restart finds out what is there.
             self.files = Files::Failed;
             answered.extend(std::mem::take(&mut self.queued));
         } else {
@@ -410,7 +411,7 @@ impl GroupCommit {
             return;
         };
         match result {
-            // Somebody took the folder away under us: there is no place for these writes.
+            // The folder was removed meanwhile, so these writes have no destination.
             Ok(_) => {}
             Err(error) if error.kind == DiskErrorKind::NotFound => {}
             Err(_) => {

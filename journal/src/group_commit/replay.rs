@@ -277,7 +277,7 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// Of the writes among `ops`.
+    /// Returns the overlay of the writes among `ops`.
     #[must_use]
     pub fn of(ops: &[DiskOp]) -> Self {
         let mut overlay = Self::default();
@@ -348,8 +348,8 @@ impl DiskView for ReplayedView<'_> {
     }
 }
 
-/// Puts the part of `slice`, which stands at `at` in the file, that `buf`, which shows the file
-/// from `offset`, has room for. Says how much of `buf` is filled then; a gap reads as zeros.
+/// Copies the overlap of `slice`, which begins at `at` in the file, into `buf`, which shows the
+/// file from `offset`. Returns how much of `buf` is then filled; a gap reads as zeros.
 fn place(slice: &[u8], at: u64, buf: &mut [u8], offset: u64, filled: usize) -> usize {
     let from = at.max(offset);
     let to = (at + slice.len() as u64).min(offset + buf.len() as u64);

@@ -20,7 +20,7 @@ use crate::record::{LogScope, RecordForm};
 const ZEROS_MIN: usize = 16;
 /// Shortest run of zeros at the end of a bare record, whose body may end in some.
 const ZEROS_MIN_BARE_END: usize = 64;
-/// Fewest fixed bytes of a header in a sector by which it is judged.
+/// The fewest fixed bytes of a header that a sector must contain to count as evidence.
 const FIXED_BYTES_MIN: usize = 16;
 
 /// Whether some sector of the stretch was never written.

@@ -1,7 +1,7 @@
 //! Reads a file in bounded pieces and goes on where a sector of it cannot be read.
 //!
-//! An unreadable sector is damage like a flipped bit: its bytes are unknown, not absent. It is
-//! read twice, then stands for itself as a filler that no checksum accepts.
+//! An unreadable sector is damage like a flipped bit: its bytes are unknown, not absent. It is read
+//! twice, then replaced by placeholder bytes that no checksum accepts.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
     fn read_piece(&mut self, position: u64, piece: &mut [u8]) -> Result<(), DiskError> {
         match self.view.read(self.path, position, piece) {
             Ok(read) if read == piece.len() => Ok(()),
-            // A file that was longer a moment ago is changed by somebody else.
+            // The file was longer a moment ago, so something else is changing it.
             Ok(_) => Err(self.error(DiskErrorKind::Io(None))),
             Err(error) if error.kind == MEDIUM_ERROR => self.read_sectors(position, piece),
             Err(error) => Err(error),

@@ -37,13 +37,13 @@ impl Wal {
             .is_some_and(|slot| slot.content.checksum().is_none())
     }
 
-    /// Lowest op held, damaged ones and those still being written included.
+    /// Returns the lowest op in the log, damaged ones and those still being written included.
     #[must_use]
     pub fn first_op(&self) -> Option<Op> {
         self.slots.first_key_value().map(|(op, _)| Op(*op))
     }
 
-    /// Highest op held, damaged ones and those still being written included.
+    /// Returns the highest op in the log, damaged ones and those still being written included.
     #[must_use]
     pub fn last_op(&self) -> Option<Op> {
         self.slots.last_key_value().map(|(op, _)| Op(*op))
@@ -74,8 +74,8 @@ impl Wal {
         self.halted
     }
 
-    /// What the disk has no room for, while this log waits for some: nothing becomes durable
-    /// meanwhile.
+    /// Returns the error of the request that waits for free disk space, if one does. Nothing
+    /// becomes durable meanwhile.
     #[must_use]
     pub fn no_room(&self) -> Option<&DiskError> {
         self.no_room.as_ref().map(|waiting| &waiting.error)

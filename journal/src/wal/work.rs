@@ -13,7 +13,7 @@ use crate::path::DiskPath;
 use crate::recovery::{Place, Recovered};
 use crate::witness::Witnessing;
 
-/// Ticks between attempts to find room.
+/// The ticks between two attempts on a full disk.
 const RETRY_TICKS: u32 = 10;
 
 #[derive(Clone, Debug)]
@@ -358,12 +358,12 @@ impl Wal {
         data
     }
 
-    /// A request found no room. It stays the one in flight, so that nothing overtakes it, and is
-    /// made again by a tick. What an attempt left behind the end of the file is written over by
-    /// the next, and a torn tail to whoever reads the file before.
+    /// A request found the disk full. It stays the one in flight, so that nothing overtakes it, and
+    /// is made again by a tick. What an attempt left behind the end of the file is written over by
+    /// the next, and until then a reader of the file sees a torn tail.
     pub(super) fn wait_for_room(&mut self, refused: InFlight, error: DiskError) {
         // A sync that failed once may report nothing the next time, and a length may have changed
-        // without being durable. A new file owes nothing to the old one.
+        // without being durable. A new file does not depend on the old one.
         let rewrite = match &refused {
             InFlight::Cut { then, .. } => Some(then.clone().map_or(Then::Nothing, Then::Report)),
             InFlight::Sync => {
@@ -381,8 +381,8 @@ impl Wal {
         self.no_room = Some(NoRoom { error, pause });
     }
 
-    /// Ten milliseconds passed: what found no room is tried again from time to time, and a
-    /// trailing witness catches up. See [`Wal::needs_tick`].
+    /// Ten milliseconds passed: a request that found the disk full is retried from time to time,
+    /// and a trailing witness catches up. See [`Wal::needs_tick`].
     pub fn tick(&mut self, out: &mut Vec<WalOutput>) {
         let is_due = !self.halted && self.witness.as_mut().is_some_and(Witness::tick);
         if is_due && !self.jobs.iter().any(|job| matches!(job, Job::Witness)) {

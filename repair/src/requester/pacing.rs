@@ -189,7 +189,7 @@ impl Requester {
             primary
         };
         // A backup that lacks the same ops calls them evicted. Should the transfer be refused,
-        // somebody else is asked next, also a primary that has failed before.
+        // another peer is asked next, also a primary that has failed before.
         if session.peer != primary && !biplane_vsr::mutated!(LaggardAskedAgain) {
             self.failed = Some(session.peer);
         }

@@ -87,7 +87,7 @@ pub fn trouble(peer: ReplicaId, outcome: SessionOutcome) -> Option<String> {
     Some(format!("replica {peer} {what}"))
 }
 
-/// Why a repair frame is dropped before its content is looked at.
+/// Why a repair frame is dropped before its content is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepairIgnored {
     /// No session is open.
@@ -124,7 +124,7 @@ pub struct Progress {
     pub kind: NeedKind,
     /// First op missing when it was opened.
     pub from: Op,
-    /// First op of the latest request: what lies below is held.
+    /// First op of the latest request: the log has the ops below it.
     pub at: Op,
     /// Last op of the window.
     pub to: Op,

@@ -13,7 +13,7 @@ pub(crate) enum CpuAllocation {
     Numa {
         /// None means all.
         nodes: Vec<usize>,
-        /// Of each node; 0 means all.
+        /// The number of cores on each NUMA node; 0 means all.
         cores: usize,
         /// One CPU of each physical core.
         no_ht: bool,

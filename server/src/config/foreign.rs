@@ -93,7 +93,7 @@ const OF_APPLICATIONS: [&str; 7] = [
 /// A name of at least so many letters is a near miss with two wrong ones, a shorter one with one.
 const LONG_NAME: usize = 10;
 
-/// Judges the settings of one configuration.
+/// Classifies the settings of one configuration.
 #[derive(Clone, Copy)]
 pub(super) struct Judge {
     nodes: usize,
@@ -108,7 +108,8 @@ impl Judge {
         }
     }
 
-    /// Judges a key or table of the file, whose indices are written `[]`. Nothing is known of most.
+    /// Classifies a key or table of the file, whose indices are written `[]`. Returns `None` for an
+    /// unknown key, as most are.
     pub(super) fn key(self, path: &str, value: &Value) -> Option<Verdict> {
         if let Some((_, harmless, reason)) = KEYS.iter().find(|(key, ..)| *key == path) {
             return Some(self.value(*harmless, reason, value));
@@ -125,7 +126,7 @@ impl Judge {
         })
     }
 
-    /// Judges a variable that stands for no key. Its `name` lacks the `IGGY_`.
+    /// Classifies a variable that stands for no key. Its `name` lacks the `IGGY_`.
     pub(super) fn variable(self, name: &str, text: &str) -> Verdict {
         let value = typed(text);
         let refuse = |more: &str| {

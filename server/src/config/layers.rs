@@ -7,7 +7,7 @@ use toml::{Spanned, Table, Value};
 use super::problem::{Place, Problem, Problems};
 use super::schema;
 
-/// Reads a file's text and notes where each value stands.
+/// Reads a file's text and records the position of each value.
 pub(super) fn read(text: &str, problems: &mut Problems) -> Table {
     let (document, errors) = DeTable::parse_recoverable(text);
     for error in &errors {

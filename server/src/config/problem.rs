@@ -65,7 +65,7 @@ pub(super) struct Problems {
 }
 
 impl Problems {
-    /// Notes that `key` breaks `rule`.
+    /// Records that `key` breaks `rule`.
     pub(super) fn add(&mut self, key: &str, rule: impl Into<String>) {
         self.found.push(Problem {
             place: self.place(key),
@@ -75,14 +75,15 @@ impl Problems {
         });
     }
 
-    /// Notes it unless `holds`.
+    /// Records that `key` breaks `rule`, unless `holds` is true.
     pub(super) fn check(&mut self, holds: bool, key: &str, rule: impl Into<String>) {
         if !holds {
             self.add(key, rule);
         }
     }
 
-    /// Notes a URL that this server cannot request. One with credentials is not repeated.
+    /// Records a problem for a URL that this server cannot request. One with credentials is not
+    /// repeated.
     pub(super) fn check_url(&mut self, key: &str, url: &str) {
         let uri = url.parse::<Uri>().ok();
         let authority = uri.as_ref().and_then(Uri::authority);

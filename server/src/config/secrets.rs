@@ -18,7 +18,7 @@ pub(super) fn is_credential(name: &str) -> bool {
         || secrets.any(|key| variable_of(key.path) == name)
 }
 
-/// A warning for each credential with characters that nobody sees.
+/// Returns a warning for each credential that contains invisible characters.
 pub(super) fn invisible<'a>(
     variables: impl Iterator<Item = (&'a str, &'a str)>,
 ) -> impl Iterator<Item = String> {

@@ -35,7 +35,7 @@ pub(crate) const ANONYMOUS_REQUEST_MAX: usize = 16 << 10;
 pub(crate) const SMALL_REQUEST_MAX: usize = 4 << 10;
 /// Connections that have not logged in.
 const ANONYMOUS_MAX: usize = 4096;
-/// Memory that is set aside for each connection.
+/// Memory that is reserved for each connection.
 pub(crate) const CONNECTION_BYTES: usize = 32 << 10;
 /// Batches that a node may hold beside its budget if they fit no share: the last one applied, one
 /// unflushed, one uncommitted, one for a peer, and two that arrive.

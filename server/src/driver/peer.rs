@@ -142,9 +142,9 @@ struct Shared {
     config: MeshConfig,
     registry: Registry,
     counters: MeshCounters,
-    /// Of each peer, by replica id.
+    /// The counters of each peer, by replica id.
     links: Vec<LinkCounters>,
-    /// For lines that strangers cause.
+    /// Limits the log lines that unauthenticated hosts cause.
     log_budget: LogBudget,
     /// For lines about links, which any host can cause where authentication is off.
     link_log_budget: LogBudget,

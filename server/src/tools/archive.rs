@@ -43,11 +43,14 @@ const METADATA: &str = "metadata";
 const MESSAGES: &str = "messages";
 const MAGIC: &str = "biplane-backup";
 const FORMAT: &str = "1";
-/// Of a backup with encrypted messages, which builds without encryption must not restore.
+/// The format of a backup with encrypted messages, which builds without encryption must not
+/// restore.
 const FORMAT_ENCRYPTED: &str = "2";
-/// Of a backup that keeps earlier generations, whose files builds without them would remove.
+/// The format of a backup that keeps earlier generations, whose files builds without them would
+/// remove.
 const FORMAT_GENERATIONS: &str = "3";
-/// Of a backup whose key has changed, which builds with one key would restore as half readable.
+/// The format of a backup whose key has changed, which builds with one key would restore as half
+/// readable.
 const FORMAT_KEYS: &str = "4";
 
 /// Why a backup cannot be used.
@@ -89,7 +92,7 @@ pub(super) struct Manifest {
     /// How many generations stay, this one included.
     #[serde(default)]
     pub(super) keep: usize,
-    /// Of the key that the messages are encrypted with.
+    /// The fingerprint of the key that the messages are encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_fingerprint: Option<String>,
     /// Once the key has changed; see [`Manifest::keys`].
@@ -123,7 +126,7 @@ pub(super) struct Part {
     pub(super) first: u64,
     /// Offset after the last message.
     pub(super) end: u64,
-    /// Of its primary. Earlier releases wrote none.
+    /// The view of the partition's primary. Earlier releases wrote none.
     #[serde(default)]
     pub(super) view: u32,
     pub(super) offsets: Offsets,
@@ -209,7 +212,7 @@ impl Archive {
         Self::over(location, &*location.connect(timeout)?, access)
     }
 
-    /// The same over the connections of `store`, for a command that looks again and again.
+    /// Opens the archive over the connections of `store`, for a command that polls it repeatedly.
     pub(super) fn over(
         location: &Location,
         store: &dyn Store,

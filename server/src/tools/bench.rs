@@ -49,7 +49,7 @@ use usage::{Sample, Usage};
 /// Between two progress lines on a terminal, and elsewhere.
 const PROGRESS_FAST: Duration = Duration::from_millis(250);
 const PROGRESS_SLOW: Duration = Duration::from_secs(2);
-/// Looks at the nodes while a load runs.
+/// How many times the nodes are sampled while a load runs.
 const LOOKS: u32 = 20;
 
 /// Why a load could not run to its end.
@@ -344,7 +344,7 @@ fn look_at(pid: u32) -> Result<Sample, BenchError> {
 
 type Samples = Result<Vec<(u32, Vec<Sample>)>, BenchError>;
 
-/// Looks at the nodes' processes when the measured time begins, [`LOOKS`] times in it and at its
+/// Samples the nodes' processes when the measured time begins, [`LOOKS`] times in it and at its
 /// end.
 fn sample(plan: Arc<Plan>) -> thread::JoinHandle<Samples> {
     thread::spawn(move || {

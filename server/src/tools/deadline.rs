@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::words;
 use crate::config::ConfigDuration;
 
-/// Of the argument that [`enforce`] goes by.
+/// The id of the argument that [`enforce`] reads.
 pub(super) const ID: &str = "deadline";
 /// How long a command that has asked for it may take to end by itself.
 const GRACE: Duration = Duration::from_secs(5);

@@ -150,7 +150,7 @@ pub fn inspect(
         })
 }
 
-/// Bytes looked at to find out what the input is.
+/// The number of bytes that are read to find out what the input is.
 const HEAD_SIZE: u64 = 512;
 
 /// The first bytes of the input, to be read again.

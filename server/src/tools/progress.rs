@@ -62,7 +62,7 @@ impl Progress {
         }
     }
 
-    /// Makes room for other output. The bar returns with the next step.
+    /// Erases the bar so that other output can be printed. The bar returns with the next step.
     pub(super) fn clear(&self) {
         if self.is_terminal {
             let _ = write!(io::stderr(), "{ERASE}");

@@ -342,7 +342,7 @@ fn complete(
 ) -> Result<Attempt, RestoreError> {
     let state = standby.target.state;
     check_generation(node, state, &standby.record, source, args)?;
-    // Of a plain restore that was interrupted, nobody expects anything.
+    // An interrupted plain restore leaves no generation that has to be preserved.
     let is_kept = standby.record.is_followed;
     if is_kept {
         standby.record.aim_at(source.manifest())

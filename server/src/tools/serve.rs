@@ -185,7 +185,7 @@ fn start_again() {
     warn!(%error, "the node cannot start itself again");
 }
 
-/// A node that has lost a thread or a task would go on with a part of it standing still.
+/// A node that has lost a thread or a task would go on with a part of it stopped.
 fn exit_at_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

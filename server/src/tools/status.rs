@@ -65,7 +65,7 @@ pub enum StatusError {
     Tls(#[from] crate::driver::net::tls::TlsError),
 }
 
-// [`StatusArgs`] is released, and has room for only one address.
+// [`StatusArgs`] is released, and has a field for only one address.
 #[derive(Args)]
 struct Flags {
     /// Refresh every two seconds

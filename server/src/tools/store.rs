@@ -80,9 +80,9 @@ impl StoreError {
 /// What a command is going to do with a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Keeps nobody out.
+    /// Takes no lock.
     List,
-    /// Keeps writers out of a folder. A bucket may be read-only, so it takes no note of readers.
+    /// Keeps writers out of a folder. A bucket may be read-only, so it does not track readers.
     Read,
     /// Keeps other writers out, and makes the place that of a backup if it is empty.
     Write,

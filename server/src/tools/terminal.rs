@@ -39,7 +39,7 @@ pub(super) struct Consent {
 }
 
 impl Consent {
-    /// Succeeds once the user has agreed to `deed`.
+    /// Succeeds once the user has agreed to `action`.
     pub(super) fn require(&self, cluster: &Cluster, deed: &str) -> Outcome<()> {
         if self.yes {
             return Ok(());
@@ -55,8 +55,9 @@ impl Consent {
         }
     }
 
-    /// The same for a deed to `seen`, the record at `path`. It may be renamed or altered while the
-    /// question waits, and an older primary does not check the incarnation of [`Cluster::change`].
+    /// Like [`Self::require`], for an action on `seen`, the record at `path`. The record may be
+    /// renamed or altered while the question waits, and an older primary does not check the
+    /// incarnation of [`Cluster::change`].
     pub(super) fn require_for(
         &self,
         cluster: &Cluster,

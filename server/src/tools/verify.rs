@@ -29,7 +29,7 @@ const PASSES_MAX: usize = 2;
 #[derive(Clone, Copy)]
 enum AtRemoval {
     Fail,
-    /// It leaves the generation without a verdict, and another pass follows.
+    /// The check leaves the generation without a result, and another pass follows.
     Leave,
     /// It checks the rest, so that it ends however fast retention is.
     Skip,

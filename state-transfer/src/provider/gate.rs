@@ -1,7 +1,7 @@
 //! Whether a replica may make an offer at all (chapter 04 sections 3.4 and 3.5).
 //!
-//! The owner states plain facts; the order in which they are looked at decides whether a refusal
-//! is called transient, and is part of the protocol.
+//! The owner states plain facts; the order in which they are checked decides whether a refusal is
+//! called transient, and is part of the protocol.
 
 use biplane_wire::{Op, View};
 
@@ -15,7 +15,7 @@ pub struct MetadataGate {
     /// Its known commit point.
     pub commit_max: Op,
     /// Primary of its view, Normal, not ceded, not transferring, everything known committed is
-    /// applied, and what its log held at boot is committed again.
+    /// applied, and what its log had at boot is committed again.
     pub caught_up_primary: bool,
     /// A snapshot was written and its bytes verify.
     pub has_checkpoint: bool,

@@ -1,10 +1,10 @@
 //! Digests of stored artifacts, computed block by block and remembered.
 //!
-//! A manifest needs the digest of every segment before the first byte is served, and a
-//! partition may hold gigabytes. Hashing proceeds over reads the owner performs, several of which
-//! may be under way; what is done stays done. The state is kept even when an artifact is
-//! complete: an active segment that has grown continues where it was, because the bytes before
-//! are stable, and its digest at the length that somebody waits for is not lost by that.
+//! A manifest needs the digest of every segment before the first byte is served, and a partition
+//! may hold gigabytes. Hashing proceeds over reads the owner performs, several of which may be
+//! under way; what is done stays done. The state is kept even when an artifact is complete: an
+//! active segment that has grown continues where it was, because the bytes before are stable, and
+//! its digest at a length that is still awaited is kept.
 
 use std::collections::BTreeMap;
 
@@ -128,7 +128,7 @@ impl Hashes {
     }
 
     /// Forgets what was not used for `sweeps_max` sweeps: segments that retention removed, and
-    /// groups that nobody asks for any more.
+    /// groups that no peer asks for any more.
     pub(super) fn sweep(&mut self, sweeps_max: u64) {
         self.sweep += 1;
         let oldest = self.sweep.saturating_sub(sweeps_max);
@@ -137,7 +137,7 @@ impl Hashes {
 }
 
 impl Memo {
-    /// Somebody waits for the digest at this length.
+    /// Records that the digest at this length is awaited.
     fn expect(&mut self, len: u64) {
         if self.lengths.iter().any(|(at, _)| *at == len) {
             return;
@@ -149,7 +149,7 @@ impl Memo {
         self.note();
     }
 
-    /// Notes the digest of what is hashed, if somebody waits for it.
+    /// Stores the digest of the bytes hashed so far, if the digest at this length is awaited.
     fn note(&mut self) {
         let expected = self.lengths.iter_mut().find(|(at, _)| *at == self.hashed);
         if let Some((_, digest)) = expected {

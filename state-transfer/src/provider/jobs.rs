@@ -1,8 +1,8 @@
 //! Which digests are being computed: those an offer waits for, and those one is likely to need.
 //!
-//! A job belongs to a group and goes on while offers of it wait, and for a while after the last
-//! of them was told to come back: it comes back. A job ahead of any offer reads only while nobody
-//! else has anything to do for this node.
+//! A job belongs to a group and goes on while offers of it wait, and for a while after the last of
+//! them was told to come back: it comes back. A job ahead of any offer reads only while the node
+//! has no other work.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ pub(super) struct Job {
     reads: u32,
     /// Ticks since an offer waited for it.
     idle: u32,
-    /// Nobody has asked yet.
+    /// Whether no peer has asked for the digests yet.
     pub(super) ahead: bool,
 }
 
@@ -52,13 +52,13 @@ impl Provider {
         self.advance(group, out);
     }
 
-    /// Whether digests are being computed that nobody asked for.
+    /// Whether digests are being computed that no peer asked for.
     #[must_use]
     pub fn is_hashing_ahead(&self) -> bool {
         self.jobs.values().any(|job| job.ahead)
     }
 
-    /// Computes no more digests that nobody asked for. What is done stays done.
+    /// Computes no more digests that no peer asked for. What is done stays done.
     pub fn stop_hashing_ahead(&mut self) {
         self.jobs.retain(|_, job| !job.ahead);
     }
@@ -141,8 +141,8 @@ impl Provider {
         }
     }
 
-    /// A read of a job came back; `hashed` is what it brought. What waits for digests looks
-    /// whether they are there.
+    /// A read of a job came back; `hashed` is what it brought. Offers that wait for digests then
+    /// check whether those are ready.
     pub(super) fn on_hashed(
         &mut self,
         group: GroupId,
@@ -191,7 +191,7 @@ impl Provider {
         }
     }
 
-    /// A tick: jobs go on that had to wait, and end when nobody came back for them.
+    /// A tick: jobs go on that had to wait, and end when no peer came back for them.
     pub(super) fn tick_jobs(&mut self, out: &mut Vec<ProvideOutput>) {
         let idle_max = self.config.limits.idle_ticks;
         let pending = &self.pending;

@@ -151,7 +151,7 @@ pub(super) struct Offer {
     pub(super) span: super::span::Span,
 }
 
-/// Where a chunk of a stored artifact stands.
+/// The location of a chunk in a stored artifact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     /// Index in the manifest.
@@ -181,8 +181,8 @@ pub(super) enum ChunkPlan<'a> {
 }
 
 impl Offer {
-    /// Whether its bytes are being sent. An offer that was only looked at, or is over, keeps
-    /// nobody waiting.
+    /// Whether its bytes are being sent. An offer whose bytes were never requested, or that is
+    /// finished, makes no other peer wait.
     pub(super) fn is_served(&self) -> bool {
         self.pulled.has_begun() && !self.finished
     }
@@ -252,7 +252,7 @@ impl Offer {
             .collect()
     }
 
-    /// Notes that a chunk went out.
+    /// Records that a chunk went out.
     pub(super) fn mark_served(&mut self, artifact: u32, offset: u64, len: u64) {
         self.idle = 0;
         let spec = self.artifacts.get(artifact as usize);

@@ -12,7 +12,7 @@ use super::fetch::{Fetch, Wanted};
 pub(super) struct Attempt {
     pub(super) nonce: u128,
     pub(super) peer: ReplicaId,
-    /// It asks for a descriptor only, and has no place among those that pull.
+    /// Whether the attempt asks only for a descriptor, and so takes no slot in the pull budget.
     pub(super) looks: bool,
     /// Ticks since the last progress or request: those that the links explain, and the others.
     under_way: u32,

@@ -48,7 +48,7 @@ impl Download {
         }
     }
 
-    /// The same for a summed segment, of which the owner has `held` bytes.
+    /// The same for a summed segment, of which the owner has `local_bytes` bytes.
     pub(super) fn from_byte(index: u32, entry: ManifestEntry, held: u64) -> Self {
         Self {
             cursor: ChunkCursor::at(held, entry.length),

@@ -20,8 +20,8 @@ enum Charge {
 }
 
 impl Puller {
-    /// An artifact the owner looked into does not hold (`artifact`), or the whole failed a check
-    /// of the install (`None`). What was verified and is not blamed is kept.
+    /// Reports that an artifact failed the owner's content check (`artifact`), or that the whole
+    /// offer failed a check of the install (`None`). What was verified and is not blamed is kept.
     ///
     /// Ignored outside of Fetching: an install that began is reported by
     /// [`Puller::install_failed`].
@@ -45,8 +45,8 @@ impl Puller {
         self.fail(out);
     }
 
-    /// As [`Puller::reject`], of an artifact that was reported complete: its content was looked
-    /// into afterwards, perhaps for another attempt than the one that runs.
+    /// Like [`Puller::reject`], for an artifact that was reported complete: its content was checked
+    /// afterwards, perhaps for another attempt than the one that runs.
     pub fn disprove(&mut self, entry: &ManifestEntry, out: &mut Vec<PullOutput>) {
         self.verified.remove(entry);
         out.push(PullOutput::Discard { entry: *entry });

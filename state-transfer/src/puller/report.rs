@@ -96,7 +96,7 @@ pub struct Offer {
     /// The server's commit point.
     pub commit_max: Op,
     /// This replica's own highest known commit when it accepted the offer. From then on it
-    /// acknowledges nothing, so nothing above `commit_op` it vouched for can be lost later.
+    /// acknowledges nothing, so nothing above `commit_op` that it acknowledged can be lost later.
     pub commit_max_local: Op,
     /// The artifacts in manifest order.
     pub entries: Vec<ManifestEntry>,

@@ -24,7 +24,7 @@ listed! {
         NotPrimary = 1,
         /// Defined and never produced.
         NotCaughtUp = 2,
-        /// No room; may be tried again.
+        /// The pipeline is full; the request may be tried again.
         PipelineFull = 3,
         /// A register of this client is under way.
         InProgress = 4,
@@ -52,7 +52,7 @@ listed! {
         Ok = 0,
         /// The receiver is not the primary.
         NotPrimary = 1,
-        /// No room; may be tried again.
+        /// The pipeline is full; the request may be tried again.
         PipelineFull = 2,
         /// A logout of this client is under way.
         InProgress = 3,

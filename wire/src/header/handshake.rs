@@ -7,7 +7,7 @@ use super::{FramePrefix, Header, all_zero};
 use crate::command::Command;
 use crate::error::FieldError;
 
-/// Any header, before its command has been looked at.
+/// Any header, before its command has been decoded.
 #[derive(Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct GenericHeader {

@@ -1,6 +1,6 @@
 //! The two login bodies. Both travel as operation 1 and nothing says which one it is, so the
-//! receiver reads the version prefix, judges it, and then tries both shapes on the rest
-//! (chapter 01 section 13, chapter 07 section 4.1).
+//! receiver reads the version prefix, checks it, and then tries both shapes on the rest (chapter 01
+//! section 13, chapter 07 section 4.1).
 
 use crate::codec::{Codec, Cursor, body};
 use crate::error::DecodeError;
@@ -40,7 +40,7 @@ impl<'a> Codec<'a> for ClientVersion<'a> {
 /// A login body whose version prefix decoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Login<'a> {
-    /// The prefix. Judge it before the rest.
+    /// The version prefix. Check it before the rest.
     pub version: ClientVersion<'a>,
     pub(crate) rest: &'a [u8],
 }

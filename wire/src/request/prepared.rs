@@ -1,7 +1,7 @@
 //! The body of a metadata prepare by its operation (chapter 05 sections 2 to 6).
 //!
-//! A body that does not decode halts every replica once it is in the log. Whoever proposes
-//! runs the final body through [`MetadataBody::decode`] first.
+//! A body that does not decode halts every replica once it is in the log. The primary that proposes
+//! an op runs the final body through [`MetadataBody::decode`] first.
 
 use super::{
     ChangePassword, CompleteConsumerGroupRevocation, ConsumerGroupRequest, CreateConsumerGroup,

@@ -105,8 +105,8 @@ pub enum ClientResponse<'a> {
 }
 
 impl<'a> ClientResponse<'a> {
-    /// Decodes the payload of a successful reply to `code`. For commands that answer nothing
-    /// the payload is not looked at.
+    /// Decodes the payload of a successful reply to `code`. For commands that answer nothing the
+    /// payload is ignored.
     ///
     /// # Errors
     ///

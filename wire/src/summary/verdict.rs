@@ -1,4 +1,4 @@
-//! Whether the checksums of a frame hold: what a receiver would find, in the order it looks.
+//! Verifies the checksums of a frame, in the order in which a receiver checks them.
 
 use std::fmt;
 

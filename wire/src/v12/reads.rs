@@ -42,7 +42,7 @@ record! {
         metadata_op: u64,
         /// The view of the partition's group.
         view: u32,
-        /// Of the topic.
+        /// The number of partitions of the topic.
         partitions_count: u32,
         /// The replica that leads this view.
         primary: u8,
@@ -77,7 +77,7 @@ record! {
         wait_micros: u64,
         /// Messages that end the wait.
         min_count: u32,
-        /// Of the reply; its first message may exceed it.
+        /// The size limit of the reply; its first message may exceed it.
         max_bytes: u32,
         /// When the client gives up.
         timeout_micros: u64,
@@ -143,7 +143,7 @@ record! {
         partition: u32,
         /// An offset, or Next.
         strategy: PollingStrategy,
-        /// Of its records.
+        /// The size limit of the records fetched for this target.
         max_bytes: u32,
         /// As in a [`Context`].
         incarnation: u64,

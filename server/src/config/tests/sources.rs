@@ -1,5 +1,5 @@
 //! Where values come from: the file, the environment above it, the defaults below; and what is said
-//! of keys nobody knows.
+//! of unknown keys.
 
 use crate::config::*;
 

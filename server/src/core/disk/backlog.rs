@@ -1,4 +1,8 @@
-//! Runs the [`DiskRule`] for all shards together, and keeps what operators see of it.
+//! Tracks the node's write backlog: data that it has acknowledged and not yet synced.
+//!
+//! All shards share one disk, so the [`DiskRule`], which decides whether that disk keeps up, runs
+//! here on their combined backlog. This module also limits how many partitions may defer their
+//! flushes, and keeps the figures that operators see.
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskVerb};
 use biplane_partition_plane::{Arrears, DiskGrant, DiskPace, DiskRule};
@@ -7,28 +11,32 @@ use serde::Serialize;
 
 use super::sync_rate::{SyncRate, SyncTotals};
 
-/// Syncs that a stop needs for a partition that holds ops: its segment, an offset file and its
-/// folder, its checkpoints and its end file.
+/// The syncs that a stop needs for a partition with deferred ops: its segment, an offset file and
+/// its folder, its checkpoints, and the end file of its segment manifest.
 const HOLDER_SYNCS: u64 = 5;
-/// So many partitions may hold ops on any disk.
+/// This many partitions may defer their flushes, however slow the disk is.
 const HOLDERS_MIN: usize = 16;
 
-/// The disk as operators see it.
+/// The write backlog as it is reported to operators.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct DiskReport {
+    /// The age of the oldest data that is not written yet.
     pub(crate) unwritten_micros: u64,
+    /// The age of the oldest data that is not synced yet.
     pub(crate) unsynced_micros: u64,
     pub(crate) unsynced_bytes: u64,
-    /// The time for which acknowledgements were held back since the start.
+    /// The total time for which the node has withheld acknowledgements since it started.
     pub(crate) behind_micros: u64,
 }
 
+/// The node's write backlog, and the disk rule's latest decision about it.
 #[derive(Debug)]
 pub(in crate::core) struct Backlog {
     rule: DiskRule,
     sync_rate: SyncRate,
     arrears: Arrears,
     pace: DiskPace,
+    /// The ticks in which the disk did not keep up, or the rule's grant was empty.
     behind_ticks: u64,
     /// The last write or sync that failed, and how many ticks ago.
     failure: Option<(DiskError, u64)>,
@@ -58,19 +66,21 @@ impl Backlog {
         self.sync_rate.set_totals(totals);
     }
 
-    /// The partitions with held ops that a stop syncs in half of `stop_ticks`. The handover may
-    /// take the other half.
+    /// Returns how many partitions may defer their flushes: as many as a stop can sync in half of
+    /// `stop_ticks`. The handover of the primaries may take the other half.
     pub(in crate::core) fn holders_max(&self, stop_ticks: u64) -> usize {
         let micros = stop_ticks.saturating_mul(TICK_MICROS) / 2;
         let syncs = self.sync_rate.per_second().saturating_mul(micros) / 1_000_000;
         usize::try_from(syncs / HOLDER_SYNCS).map_or(usize::MAX, |most| most.max(HOLDERS_MIN))
     }
 
-    /// Why the oldest data is not on the disk, unless the disk only does not answer.
+    /// Returns the disk error that explains why the oldest data is not on disk. A disk that merely
+    /// hangs has none.
     pub(in crate::core) fn failure(&self) -> Option<&DiskError> {
         self.failure.as_ref().map(|(error, _)| error)
     }
 
+    /// Remembers the error of a failed disk request, unless it is a read or the disk is full.
     pub(in crate::core) fn note_completion(&mut self, done: &DiskCompletion) {
         if let Err(error) = &done.result
             && error.verb != DiskVerb::Read
@@ -80,9 +90,10 @@ impl Backlog {
         }
     }
 
-    /// `arrears` are those of the tick before.
+    /// Runs the disk rule. `unsynced` is the write backlog of the previous tick.
     pub(in crate::core) fn on_tick(&mut self, arrears: Arrears, is_disk_full: bool) {
         self.arrears = arrears;
+        // A failure that is older than all unsynced data no longer explains the backlog.
         self.failure.take_if(|(_, age)| {
             *age += 1;
             *age > arrears.unsynced_ticks + 1

@@ -1,47 +1,50 @@
-//! Estimates how many files the disk can sync in a second, which is what a stop needs of it.
+//! Estimates how many files the disk can sync in a second. The node limits its unsynced data by
+//! this rate, so that it can sync everything in time when it stops.
 //!
 //! Any measurement is only a lower bound, because the node may have asked for less than the disk
 //! can do. So the estimate is the best of the recent measurements under load, like the bottleneck
-//! bandwidth of BBR. A node whose partitions hold their ops seldom puts its disk under load, and
-//! learns of a change from the duration of single syncs.
+//! bandwidth of BBR. A node whose partitions defer their flushes seldom puts its disk under load,
+//! so it detects a slower disk from the duration of single syncs.
 
 use std::collections::VecDeque;
 
-/// Ticks of one measurement.
+/// The length of one measurement.
 const WINDOW_TICKS: u64 = 50;
-/// The rate until the first measurement: that of a hard disk.
+/// The syncs per second that are assumed until the first measurement: those of a hard disk.
 const ASSUMED_RATE: u64 = 50;
-/// A disk is under load with so many syncs under way on average.
+/// A disk counts as under load if, while it is busy, this many syncs are in flight on average.
 const LOADED_SYNCS: u64 = 4;
-/// Measurements under load are void once single syncs take so many times longer than they did.
+/// Measurements under load are discarded once single syncs have become this many times slower.
 const SLOWDOWN_MAX: u64 = 4;
-/// With fewer files, the fixed cost of a shared sync hides the rate.
+/// The fewest files for which a measurement of shared syncs (syncs of the whole file system)
+/// counts. With fewer, their fixed cost hides the rate.
 const SHARED_FILES_MIN: u64 = 256;
-/// A stop shares each sync among many more files than a running node does, which is faster.
+/// The factor by which shared syncs are assumed to be faster during a stop, when each covers many
+/// more files than on a running node.
 const SHARED_STOP_GAIN: u64 = 2;
-/// Measurements of each kind that are kept.
+/// The number of measurements of each kind that are kept.
 const SAMPLES: usize = 3;
 
-/// The syncs that have succeeded or failed since the start.
+/// Running totals of the syncs that have succeeded or failed since the node started.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SyncTotals {
-    /// Syncs of one file or folder.
+    /// The number of syncs of one file or folder.
     pub singles: u64,
     /// The sum of their durations.
     pub single_micros: u64,
-    /// The time in which at least one of them was under way.
+    /// The time during which at least one of them was in flight.
     pub busy_micros: u64,
-    /// Files that syncs of the whole file system have made durable.
+    /// The number of files that shared syncs (syncs of the whole file system) have made durable.
     pub shared_files: u64,
     /// The sum of the durations of those syncs.
     pub shared_micros: u64,
-    /// Whether the driver still shares syncs.
+    /// Whether the driver still uses shared syncs.
     pub can_share: bool,
 }
 
-/// The latest rates, per second.
+/// The latest measured rates, in files per second, newest first.
 #[derive(Debug, Default)]
 struct Samples(VecDeque<u64>);
 
@@ -55,7 +58,7 @@ impl Samples {
         self.0.iter().copied().max()
     }
 
-    /// The lower one of two.
+    /// Returns the median, or the lower rate if there are two.
     fn median(&self) -> Option<u64> {
         let mut rates = Vec::from(self.0.clone());
         rates.sort_unstable();
@@ -63,17 +66,22 @@ impl Samples {
     }
 }
 
+/// The estimate of the disk's sync rate, and the measurements that it is based on.
 #[derive(Debug)]
 pub(super) struct SyncRate {
     per_second: u64,
-    /// At the start of the present window, and now.
+    /// The totals at the start of the current measurement.
     before: SyncTotals,
+    /// The latest totals from the driver.
     totals: SyncTotals,
     ticks: u64,
+    /// The rates of single syncs under light load.
     light: Samples,
+    /// The rates of single syncs under load.
     loaded: Samples,
-    /// The rate under light load at the last measurement under load.
+    /// The rate under light load at the time of the last measurement under load.
     light_when_loaded: u64,
+    /// The rates of shared syncs.
     shared: Samples,
 }
 
@@ -109,6 +117,7 @@ impl SyncRate {
         self.ticks += 1;
     }
 
+    /// Ends the current measurement, and adds its rates to the samples.
     fn measure(&mut self) {
         let (now, before) = (
             self.totals,
@@ -131,13 +140,16 @@ impl SyncRate {
             return;
         }
         self.light.add(singles, busy_micros);
+        // The disk has become much slower, so the rates measured under load are out of date.
         if self.light.median() < Some(self.light_when_loaded / SLOWDOWN_MAX) {
             self.loaded = Samples::default();
         }
     }
 
+    /// Returns the files per second, or `u64::MAX` if shared syncs work and have too few
+    /// measurements to set a limit.
     fn estimate(&self) -> u64 {
-        // A sandbox may refuse the call, so sharing counts only once it has worked.
+        // A sandbox may refuse the system call, so shared syncs count only once one has worked.
         if !self.totals.can_share || self.totals.shared_files == 0 {
             let measured = self.loaded.best().max(self.light.median());
             return measured.unwrap_or(ASSUMED_RATE);
@@ -164,7 +176,7 @@ mod tests {
         }
     }
 
-    /// Ten turns of so many syncs side by side.
+    /// Adds ten rounds of `at_once` concurrent syncs, each of which takes `micros`.
     fn syncs(at_once: u64, micros: u64) -> impl Fn(&mut SyncTotals) {
         move |totals| {
             totals.singles += 10 * at_once;

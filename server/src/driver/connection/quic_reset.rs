@@ -3,8 +3,8 @@
 //! for its idle timeout.
 //!
 //! A client believes a reset only if it is made with the key of the process that it connected to,
-//! so the key lasts in the data folder. Nodes do not share it: whoever sees a connection's packets
-//! could else get its reset from another node.
+//! so the key lasts in the data folder. Nodes do not share it: an observer of a connection's
+//! packets could otherwise get its reset from another node.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

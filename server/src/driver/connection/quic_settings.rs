@@ -1,4 +1,4 @@
-//! The `quic.*` keys in the terms of quinn.
+//! Translates the `quic.*` keys into quinn's settings.
 //!
 //! What a window lets a client send lies in this process until it is read. So the configured
 //! windows are upper bounds: a connection starts small, and gets more as the budget pays for it.
@@ -48,7 +48,7 @@ pub(crate) struct Windows {
     pub(crate) max: usize,
     /// Streams that it may open with the lease; one without.
     pub(crate) streams: usize,
-    /// Of each stream.
+    /// The receive window of each stream.
     stream: usize,
 }
 

@@ -2,7 +2,7 @@
 //! 10.6). The node sees the same events and handle as for TCP.
 //!
 //! A 0.11 client may open its next stream with the reply. A 0.12 client may as soon as its request
-//! is read, because a waiting read must hold up nothing.
+//! is read, because a waiting read must not block other requests.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -429,7 +429,7 @@ pub(super) struct Source {
 impl Source {
     /// Reads some bytes; `None` at the end of the stream.
     pub(super) async fn read(&mut self, out: &mut [u8]) -> Option<usize> {
-        // More room than a read buffer has is the memory of an admitted request: the client may
+        // A buffer larger than a read buffer is the memory of an admitted request: the client may
         // fill it without waiting. quinn takes a window back by withholding credit for reads.
         let wanted = out.len().min(self.window_max - self.window);
         if out.len() > self.window.max(STAGING_SIZE) && wanted > self.lent {

@@ -41,7 +41,7 @@ impl Slices for ClientFrame {
 #[derive(Debug)]
 pub(crate) struct Handle {
     outbox: Outbox,
-    /// Of the requests in flight.
+    /// The tickets of the requests in flight.
     tickets: VecDeque<Ticket>,
 }
 
@@ -67,7 +67,7 @@ struct Backlog {
     queue: Mutex<Queue>,
     /// Wakes the writer.
     bell: Bell,
-    /// The node wants to know when there is room again.
+    /// Whether the node wants to be notified when the queue has capacity again.
     wanted: AtomicBool,
 }
 
@@ -152,7 +152,7 @@ impl Outlet {
         taken.await.is_some()
     }
 
-    /// Counts what was written, and tells the node if it waits for room.
+    /// Counts what was written, and notifies the node if it waits for capacity.
     pub(super) async fn written(&self, id: ConnectionId, bytes: usize, state: &ListenerState) {
         if self.backlog.written(bytes) {
             let resume = ClientEvent::Input(id, ClientInput::Resume);
@@ -227,7 +227,7 @@ impl Handle {
             return false;
         };
         backlog.wanted.store(true, Ordering::SeqCst);
-        // The writer may have made room in between, before the node asked for it.
+        // The writer may have freed capacity in between, before the node asked for it.
         backlog.is_full() || !backlog.wanted.swap(false, Ordering::SeqCst)
     }
 

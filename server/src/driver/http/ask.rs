@@ -105,7 +105,8 @@ impl Kind {
     }
 }
 
-/// Ends a read whose caller has gone, before it stores an offset for messages that nobody gets.
+/// Ends a read whose caller has gone, before it stores an offset for messages that no client
+/// receives.
 struct Pending<'a>(&'a Web, ConnectionId);
 
 impl Drop for Pending<'_> {

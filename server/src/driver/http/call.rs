@@ -47,7 +47,7 @@ pub(crate) struct Head {
     pub(crate) private_network: bool,
     /// The caller.
     pub(crate) peer: SocketAddr,
-    /// The same, or the client that a forwarding node has vouched for.
+    /// The caller's address, or the client's address that a forwarding node has signed.
     pub(crate) client: SocketAddr,
 }
 
@@ -56,7 +56,7 @@ pub(crate) struct Head {
 pub(crate) struct Caller {
     /// The user.
     pub(crate) account: Account,
-    /// Whether this node's metadata held all that was acknowledged before the request.
+    /// Whether this node's metadata had everything that was acknowledged before the request.
     pub(crate) freshness: Freshness,
     /// The token is from a login that no current metadata has confirmed.
     pub(crate) is_provisional: bool,
@@ -134,7 +134,7 @@ impl Head {
         self.query_with(key, |text| text.parse().ok())
     }
 
-    /// Of the only incarnation that the request may change.
+    /// Returns the creation time of the only incarnation that the request may change.
     pub(crate) fn created_at(&self) -> Result<Option<u64>, Answer> {
         self.query_with("created_at", |text| {
             text.parse().ok().filter(|time| *time > 0)
@@ -165,7 +165,7 @@ pub(crate) fn identifier(text: &str) -> Result<Identifier<'_>, Answer> {
 }
 
 impl Call {
-    /// Notes the partition that the request names, and returns it for the client protocol.
+    /// Records the partition that the request names, and returns it for the client protocol.
     pub(crate) fn aim_at(&self, partition: u32) -> OptionalPartition {
         let _ = self.partition.set(partition);
         OptionalPartition(Some(partition))

@@ -29,10 +29,12 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How long a node that has lost the lead may still take to answer. No less than a connection may
 /// take, so that a request which has not left is tried elsewhere.
 const DEPOSED_LIMIT: Duration = Duration::from_secs(2);
-/// Time between two looks at who leads, while a forwarded request is unanswered.
+/// The time between two checks of which node is the primary, while a forwarded request is
+/// unanswered.
 const WATCH_PERIOD: Duration = Duration::from_millis(200);
 
-/// The raw pair, as a follower looks for it.
+/// Whether the query has `consistency=linearizable`. A follower compares the pair without decoding
+/// it.
 fn asks_for_linearizable(head: &Head) -> bool {
     head.query
         .split('&')

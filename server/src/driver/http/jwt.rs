@@ -266,8 +266,8 @@ impl Tokens {
         self.claims_of(token)?.into_verified()
     }
 
-    /// Names the client of a request for the node to which it is forwarded. The signature holds
-    /// only beside the same `Authorization`.
+    /// Returns a signed statement that names the client of a request, for the node to which the
+    /// request is forwarded. The signature is valid only with the same `Authorization`.
     pub(super) fn vouch_for(&self, client: SocketAddr, authorization: Option<&str>) -> String {
         let signature = self
             .algorithm

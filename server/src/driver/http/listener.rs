@@ -257,7 +257,8 @@ impl Connection {
             let endpoint = admitted.route.endpoint;
             let place = web.in_progress.take(endpoint, caller);
             let held = place.zip(self.client.protect());
-            // Whoever wants to know why the node is busy gets an answer.
+            // Metrics and status are still served, so that an operator can see why the node is
+            // busy.
             if held.is_none() && !matches!(endpoint, Endpoint::Metrics | Endpoint::Status) {
                 return Err(too_busy());
             }

@@ -33,7 +33,7 @@ impl Serialize for Size {
 pub(crate) struct OptionsJson<'a> {
     explicit: Options32<'a>,
     derived: Options32<'a>,
-    /// Of a topic. It is not stored.
+    /// The replication factor of a topic. It is not stored.
     replication_factor: Option<u8>,
 }
 

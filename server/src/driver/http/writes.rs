@@ -25,12 +25,12 @@ const REPLAY_BUDGET: Duration = Duration::from_secs(30);
 const REPLAY_PAUSE: Duration = Duration::from_millis(50);
 /// How long an attempt that is not answered is waited for.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
-/// How long a partition write is waited for, with its wait for a place.
+/// How long a partition write may take, including its wait for a permit.
 const PARTITION_LIMIT: Duration = Duration::from_secs(10);
 /// Partition writes in flight of the node.
 pub(super) const NODE_WRITES_MAX: usize = 128;
 
-/// A place among the partition writes in flight.
+/// A permit for one partition write in flight.
 struct Place {
     web: Arc<Web>,
     entry: Arc<Entry>,
@@ -38,7 +38,8 @@ struct Place {
     _of_node: Lease,
 }
 
-/// Waits for a place. The session's comes first, so that no session fills the node's line.
+/// Waits for a write permit. The session's share is taken first, so that no session fills the
+/// node's queue.
 async fn place(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<Place, Answer> {
     let started = Instant::now();
     let Some(of_session) = runtime::timeout(HTTP_WAIT, entry.writes.take(1)).await else {
@@ -171,7 +172,7 @@ impl Web {
     /// future.
     ///
     /// # Errors
-    /// The answer of the error: no place became free in time, or there is no session.
+    /// The answer of the error: no permit became free in time, or there is no session.
     pub(crate) async fn submit_partition(
         self: &Arc<Self>,
         call: &Call,

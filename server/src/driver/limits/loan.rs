@@ -1,4 +1,4 @@
-//! The descriptors that are set aside for clients, and that storage borrows while they are unused.
+//! The descriptors that are reserved for clients, and that storage borrows while they are unused.
 
 use std::sync::{Arc, Weak};
 

@@ -29,7 +29,7 @@ pub(crate) struct Lease {
     amount: usize,
 }
 
-/// A place in the queue. A waiter that gives up must not hold up those behind it.
+/// A position in the queue. A waiter that gives up must not block those behind it.
 struct Waiter<'a>(&'a Arc<Share>, oneshot::Receiver<Lease>);
 
 impl Share {

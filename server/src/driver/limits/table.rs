@@ -71,7 +71,7 @@ impl Unwritten {
 /// One direction of a connection.
 #[derive(Debug, Default)]
 struct Transfer {
-    /// Bytes of the budget that are held until the other end sends or reads them.
+    /// The bytes of the budget that stay in use until the other end sends or reads them.
     held: AtomicUsize,
     completed: AtomicU64,
 }
@@ -80,7 +80,7 @@ struct Transfer {
 #[derive(Debug)]
 pub(crate) struct Client {
     number: u64,
-    /// Of its TCP socket.
+    /// The inode of the connection's TCP socket.
     pub(super) inode: OnceLock<u64>,
     traffic: Arc<Traffic>,
     receiving: Transfer,
@@ -177,7 +177,8 @@ impl State {
         }
     }
 
-    /// The newest connection of the user who has the most; of `newcomer` in a tie.
+    /// Returns the newest connection of the user who has the most connections. In a tie, that user
+    /// is `arriving_user`.
     fn surplus(&self, newcomer: u32) -> Option<Arc<Client>> {
         let users = self.by_user.iter();
         let (_, numbers) =

@@ -15,7 +15,7 @@ use super::table::{Client, Table};
 use crate::driver::os::platform;
 use crate::driver::os::runtime::{self, TcpStream};
 
-/// Time between two probes, and between two looks at the sockets.
+/// The time between two probes, and between two scans of the sockets.
 const PERIOD: Duration = Duration::from_secs(10);
 /// Periods for which the host of a client may answer nothing.
 const PERIODS_MAX: u32 = 6;

@@ -152,7 +152,8 @@ impl Host {
         }
     }
 
-    /// Notes a new replica link, and starts a lookup: the peer may have dialed from a new address.
+    /// Records a new replica link, and starts a lookup: the peer may have dialed from a new
+    /// address.
     pub(crate) fn note_link(&self, far_end: IpAddr) -> Option<Linked> {
         let Self::Name(name) = self else {
             return None;

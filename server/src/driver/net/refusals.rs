@@ -43,7 +43,7 @@ impl RefusalCounts {
         RULES.into_iter().zip(counts).collect()
     }
 
-    /// Of every rule together.
+    /// Returns the number of refusals under all rules together.
     pub(crate) fn total(&self) -> u64 {
         self.counts().iter().map(|(_, count)| count).sum()
     }

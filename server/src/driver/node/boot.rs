@@ -104,7 +104,8 @@ impl Node {
         self.core.set_identity(identity.clone());
     }
 
-    /// Writes the configuration in effect, with the bound addresses, for whoever started the node.
+    /// Writes the configuration in effect, with the bound addresses, for the user or program that
+    /// started the node.
     fn write_current(config: &Config, folder: &Path) -> Result<(), BootError> {
         let path = folder.join(formats::CURRENT_CONFIG);
         let written = || -> io::Result<()> {

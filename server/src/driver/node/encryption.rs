@@ -1,7 +1,8 @@
 //! Encryption at rest (chapter 10 section 2), and the checks that a node has the right key.
 //!
-//! No batch says which key encrypted it, and older peers do not compare keys. So a node also judges
-//! its key by the stored messages, and where it has none, by the fingerprint in its data folder.
+//! No batch says which key encrypted it, and older peers do not compare keys. So a node also checks
+//! its key against the stored messages, and where it has none, against the fingerprint in its data
+//! folder.
 //!
 //! | Key | Stored messages | Fingerprint | The node |
 //! |---|---|---|---|
@@ -9,7 +10,7 @@
 //! | none | | present | refuses |
 //! | set | some decrypt | | starts, and writes the fingerprint |
 //! | set | none decrypts | | refuses |
-//! | set | none | the key's | starts, and judges by the first message that arrives |
+//! | set | none | the key's | starts, and checks the key against the first message that arrives |
 //! | set | none | another | refuses |
 //! | set | none | none | the same as with the key's, and takes no send while it is refilled |
 //!

@@ -407,7 +407,7 @@ impl Node {
         if let Some(quic) = self.quic.take() {
             quic.shut_down().await;
         }
-        // The process may go on, and a listener without connections has nobody else to end it.
+        // The process may go on, and a listener without connections would otherwise never be ended.
         for door in std::mem::take(&mut self.doors) {
             door.end_if_closing(&self.listener).await;
         }

@@ -39,7 +39,8 @@ pub struct Addresses {
 pub struct LocalCluster {
     addresses: Vec<Addresses>,
     running: Vec<Running>,
-    /// Bound and not listening, so that the system gives these ports to nobody else.
+    /// Sockets that are bound and not listening, so that the system gives their ports to no other
+    /// socket.
     reserved: Vec<Socket>,
 }
 

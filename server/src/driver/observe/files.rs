@@ -217,7 +217,7 @@ mod tests {
         writer.0.lock().write(b"one\n", start).unwrap();
         writer.0.lock().write(b"two\n", start + AGE_MAX).unwrap();
         // The closed one was written to just now, so it is not old by its own time stamp until a
-        // later look.
+        // later check.
         assert_eq!(
             names(folder.path()).len(),
             1,

@@ -1,7 +1,7 @@
 //! Export of logs and traces by OTLP over HTTP (chapter 10 section 4).
 //!
 //! Each signal has the SDK's bounded queue and a thread that sends batches. A full queue drops new
-//! records, so a collector that is down or slow never holds up the node.
+//! records, so a collector that is down or slow never blocks the node.
 
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;

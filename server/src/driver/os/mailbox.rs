@@ -65,7 +65,7 @@ impl<T> Clone for Post<T> {
 }
 
 impl<T> Post<T> {
-    /// Waits for room. False when the loop is gone.
+    /// Sends `item`, and waits while the queue is full. Returns false if the loop is gone.
     pub(crate) async fn send(&self, item: T) -> bool {
         let sent = match self.sender.try_send(item) {
             Ok(()) => true,
@@ -86,7 +86,8 @@ impl<T> Post<T> {
         sent
     }
 
-    /// As [`Post::post`] without a ring, for the loop itself: it must look before it sleeps.
+    /// Like [`Post::post`], but does not wake the loop. It is for the loop itself, which must check
+    /// the queue before it sleeps.
     pub(crate) fn post_quietly(&self, item: T) {
         let _ = self.sender.try_send(item);
     }

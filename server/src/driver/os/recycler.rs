@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 /// Bytes kept at most by default.
 const KEPT_BYTES_MAX: usize = 64 << 20;
-/// Calls of [`FramePool::trim`] over which a pool in use judges its need. That need swings with the
-/// backlog of the disk and the peers, over several seconds.
+/// Calls of [`FramePool::trim`] over which a pool in use measures how much memory it needs. That
+/// need swings with the backlog of the disk and the peers, over several seconds.
 const BUSY_PERIODS: u32 = 10;
 
 /// Memory by its size.
@@ -32,9 +32,9 @@ impl Default for FramePool {
 struct Kept {
     by_size: BTreeMap<usize, Vec<Spare>>,
     bytes: usize,
-    /// The fewest bytes kept since the last look: so many were not needed.
+    /// The fewest bytes kept since the last check, which is how many were not needed.
     bytes_min: usize,
-    /// Periods that have ended since that look.
+    /// The periods that have ended since the last check.
     periods: u32,
     /// Memory has come or gone in the present period.
     is_used: bool,
@@ -75,7 +75,7 @@ impl Recycler for FramePool {
         kept.by_size.entry(size).or_default().push(spare);
         kept.bytes += size;
         kept.is_used = true;
-        // Sizes that were wanted once make room for those that are wanted now.
+        // Evict buffers of sizes that were needed earlier, in favour of those needed now.
         while kept.bytes > self.bytes_max {
             let other = kept.by_size.keys().copied().find(|other| *other != size);
             freed.extend(kept.pop(other.unwrap_or(size)));

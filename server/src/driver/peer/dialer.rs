@@ -30,7 +30,7 @@ const GOOD_LINK: Duration = Duration::from_secs(1);
 /// A connection attempt gets the sweep period, within these bounds: less would not do for a slow
 /// network, more would only wait for a host that is down.
 const CONNECT_LIMITS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
-/// The old link of the peer is about to be forgotten; look again after this.
+/// The old link of the peer is about to be forgotten; the dialer checks again after this pause.
 const LINKED_PAUSE: Duration = Duration::from_millis(20);
 
 /// How an attempt ended.

@@ -2,7 +2,7 @@
 //!
 //! The peer is not authenticated yet, so nothing that it does may cost more than a little: a small
 //! task, 256 bytes, one of the slots for the handshake's budget, and now and then a log line. Part
-//! of the slots is kept for the addresses of the roster, so that strangers elsewhere cannot keep a
+//! of the slots is kept for the addresses of the roster, so that unknown hosts cannot keep a
 //! replica from coming back.
 
 use std::net::SocketAddr;

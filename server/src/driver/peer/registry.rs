@@ -197,7 +197,7 @@ impl Registry {
         }
     }
 
-    /// Makes room for the next link of the peer.
+    /// Frees the peer's slot for its next link, if `link` still occupies it.
     pub(super) fn free(&self, peer: ReplicaId, link: &Link) {
         let mut inner = self.inner.lock();
         if let Some(slot) = Self::own_slot(&mut inner, peer, link) {

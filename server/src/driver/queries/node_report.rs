@@ -22,7 +22,7 @@ const PARTITION_SERIES_MAX: usize = 24;
 pub(crate) struct NodeReport {
     #[serde(flatten)]
     pub(crate) core: CoreReport,
-    /// Of Biplane; clients are told the version of Apache Iggy that it matches.
+    /// The version of Biplane. Clients are told the version of Apache Iggy that it matches.
     pub(crate) version: &'static str,
     /// When each listener's certificate expires, in seconds since the epoch.
     pub(crate) certificates: Vec<(&'static str, i64)>,

@@ -350,7 +350,7 @@ pub(crate) struct FileView {
 }
 
 impl FileView {
-    /// Of a folder that the caller has locked.
+    /// Returns a view of a folder that the caller has locked.
     pub(crate) fn of(root: &Path) -> Self {
         Self {
             root: root.into(),

@@ -15,7 +15,7 @@ pub(super) const SUFFIX: &str = ".batches";
 /// Bytes after which a chunk takes no further batch. Its name needs all of it, so it is built in
 /// memory. Earlier releases wrote chunks of 64 MiB.
 pub(in crate::tools) const CHUNK_BYTES_MAX: usize = 8 << 20;
-/// Room for the batch that fills a chunk, so that most chunks are not moved.
+/// Spare capacity for the batch that fills a chunk, so that most chunks are not moved.
 const LAST_BATCH_BYTES: usize = 2 << 20;
 
 /// Why a chunk is not known to be intact.

@@ -1,7 +1,7 @@
 //! Says until when a generation has lacked nothing, so that an idle cluster needs no new ones.
 //!
-//! It is written without the lease. What it says is true of the cluster, whoever writes to the
-//! backup meanwhile, and no restore depends on it.
+//! It is written without the lease. What it says is true of the cluster, whichever run writes to
+//! the backup meanwhile, and no restore depends on it.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ const FILE: &str = "pulse.json";
 struct Pulse {
     cluster: String,
     restores: BTreeSet<String>,
-    /// Of the generation since which nothing has changed. Later ones have the same content.
+    /// The number of the generation since which nothing has changed. Later ones have the same
+    /// content.
     number: u64,
     /// In microseconds since the epoch.
     at: u64,

@@ -12,7 +12,7 @@ use super::{
 use crate::tools::files::Lock;
 use crate::tools::store::{StoreError, TRANSFERS};
 
-/// Of a file that a killed run was writing to a folder.
+/// The suffix of a file that a killed run was writing to a folder.
 const UNFINISHED: &str = ".tmp";
 /// Finding the unused files takes every kept manifest. With more than so many, only some runs look
 /// for them, so that this is the average.

@@ -12,7 +12,7 @@ use super::Archive;
 use super::chunk::{Chunk, ChunkBuilder};
 use crate::tools::store::{Store, StoreError, TRANSFERS};
 
-/// Of the chunks that are read ahead, unless it is only one.
+/// The most bytes of chunks that are read ahead. A single chunk may be larger.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 
 /// Writes chunks in the background.

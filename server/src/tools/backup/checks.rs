@@ -1,4 +1,4 @@
-//! Which files of the last generation a run reads, to find damage while the cluster can mend it.
+//! Which files of the last generation a run reads, to find damage while the cluster can repair it.
 
 use std::collections::BTreeMap;
 

@@ -280,7 +280,7 @@ impl<'a> Job<'a> {
         let mut stock = if at < goal { self.stock()? } else { Vec::new() };
         let skips = self.primary.lead.skips.clone();
         // A damaged chunk is copied again with the same end. That gives it the same name, which
-        // mends the earlier generations too.
+        // repairs the earlier generations too.
         let mut damaged_ends = Vec::new();
         while at < goal {
             if let Some(skip) = skips.iter().find(|it| it.contains(&at)) {
@@ -331,7 +331,8 @@ impl<'a> Job<'a> {
     fn stock(&mut self) -> Result<Vec<Chunk>, Interruption> {
         let mut listed = self.listed.to_vec();
         listed.retain(|chunk| self.primary.may_have_end_of(chunk));
-        // The chunks of one manifest are of one history, so the newest match vouches for the rest.
+        // The chunks of one manifest are of one history, so if the newest chunk matches, the older
+        // ones do too.
         while let Some(last) = listed.last()
             && !self.is_on_primary(last)?
         {

@@ -16,7 +16,7 @@ pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupE
     }
     let archive = Archive::open(location, Access::List, timeout)?;
     let mut failure = None;
-    // Of the newest generation that can be read.
+    // The freeze of the newest generation that can be read.
     let mut last_freeze = None;
     for generation in archive.generations() {
         match archive.manifest(generation) {

@@ -99,7 +99,7 @@ struct Search {
 }
 
 impl Search {
-    /// Takes one standing from each node of the roster.
+    /// Finds the primary, given one status from each node of the roster.
     fn judge(&mut self, standings: &[&SurveyStatus]) -> Option<Primary> {
         let leads = standings.iter().enumerate();
         let leads = leads.filter_map(|(node, standing)| match standing {

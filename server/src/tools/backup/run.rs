@@ -85,7 +85,7 @@ impl Outcome {
     }
 }
 
-/// What the cluster held.
+/// What the cluster contained.
 struct Content {
     payload: Vec<u8>,
     snapshot: Snapshot,

@@ -25,7 +25,7 @@ pub(super) struct Connection {
     /// The link owns it.
     pub(super) socket: RawFd,
     pub(super) protocol: Protocol,
-    /// Of the partition that its requests go to; zero in protocol 0.11.
+    /// The context of the partition that its requests go to; zero in protocol 0.11.
     pub(super) context: Context,
 }
 

@@ -21,7 +21,7 @@ use crate::driver::os::clock::wall_micros;
 
 /// All parts of the requests except their headers.
 struct Requests {
-    /// Of all streams.
+    /// The partitions of all streams.
     partitions: Vec<(Destination, Context)>,
     batch: Vec<u8>,
 }

@@ -28,7 +28,7 @@ pub(super) struct Usage {
 }
 
 impl Sample {
-    /// Looks at a process.
+    /// Samples the resource usage of a process.
     pub(super) fn of(pid: u32) -> io::Result<Self> {
         let system = look(ProcessesToUpdate::Some(&[Pid::from_u32(pid)]));
         let process = system.process(Pid::from_u32(pid));

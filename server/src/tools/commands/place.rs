@@ -47,7 +47,7 @@ impl Place {
         Reader::new(cluster, Some(&self.stream), Some(&self.topic))
     }
 
-    /// Names the topic in an error of the cluster. `deed` is what the user tried, such as "read".
+    /// Names the topic in an error of the cluster. `action` is what the user tried, such as "read".
     pub(super) fn explain(&self, error: Error, deed: &str) -> Error {
         use ErrorCode as E;
         match error.code() {

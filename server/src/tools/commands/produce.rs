@@ -29,9 +29,9 @@ use crate::tools::{deadline, terminal, words};
 const PAYLOAD_MAX: u64 = 64_000_000;
 /// What a request has beside the payload and the headers of its one message, encrypted or not.
 const REQUEST_OVERHEAD: usize = 2048;
-/// Between two looks at the number of partitions.
+/// The time between two checks of the number of partitions.
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
-/// How long it waits for input before it looks for a signal.
+/// How long it waits for input before it checks for a signal.
 const INPUT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Args)]

@@ -55,7 +55,7 @@ pub(super) fn duration(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Bytes, or [`UNLIMITED`]. Nobody means bits by `10gb`.
+/// Parses a size in bytes, or [`UNLIMITED`]. `10gb` means bytes too, never bits.
 pub(super) fn size(text: &str) -> Result<u64, String> {
     if is_unlimited(text) {
         return Ok(UNLIMITED);

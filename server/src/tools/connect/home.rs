@@ -1,5 +1,5 @@
-//! What commands keep in the user's folder: the profiles of `biplane login`, and a note from each
-//! running `biplane dev`.
+//! What commands keep in the user's folder: the profiles of `biplane login`, and an address file
+//! from each running `biplane dev`.
 
 use std::fs;
 use std::io::Write as _;
@@ -35,7 +35,7 @@ pub(in crate::tools) struct Profile {
     pub(in crate::tools) addresses: Vec<String>,
     pub(in crate::tools) cert_file: Option<PathBuf>,
     pub(in crate::tools) token: String,
-    /// Of a token that `biplane login` created, and so may delete.
+    /// The name of a token that `biplane login` created, and so may delete.
     pub(in crate::tools) token_name: Option<String>,
 }
 
@@ -109,8 +109,8 @@ impl Profile {
     }
 }
 
-/// Says where a `biplane dev` listens. It counts only while its lock is held, so that no command
-/// follows the note of a process that was killed.
+/// The file that says where a `biplane dev` listens. It counts only while it is locked, so that no
+/// command uses the addresses of a process that was killed.
 pub(in crate::tools) struct DevNote {
     path: PathBuf,
     _locked: fs::File,

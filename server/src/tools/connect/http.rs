@@ -135,7 +135,8 @@ impl Web {
         Ok(seeds)
     }
 
-    /// The first name of an address holds, which is the user's if they gave one.
+    /// Records the host name of an address. The first name is kept, which is the user's if they
+    /// gave one.
     pub(super) fn note_name(&self, address: SocketAddr, host: &str) {
         let is_name = matches!(ServerName::try_from(host), Ok(ServerName::DnsName(_)));
         self.names
@@ -392,7 +393,8 @@ impl Web {
         }
     }
 
-    /// A ping comes first where a dead node would leave a change in doubt, or cost a long wait.
+    /// A ping comes first where a dead node would leave the outcome of a change unknown, or cost a
+    /// long wait.
     fn opening(&self, address: SocketAddr, request: Request<'_>) -> Opening {
         let may_wait = request.limit > READ_LIMIT && self.balancers.verdict(address) != Some(false);
         if self.balancers.may_have(address) && (may_wait || !request.is_repeatable) {

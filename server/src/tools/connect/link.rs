@@ -76,7 +76,7 @@ pub(in crate::tools) struct Client {
     version: ClientVersion<'static>,
     id: ClientId,
     secret: [u8; 32],
-    /// Of the last request. No number is used twice, not even to repeat a request.
+    /// The number of the last request. No number is used twice, not even to repeat a request.
     number: AtomicU64,
 }
 

@@ -147,7 +147,7 @@ impl Splitter {
         splitter
     }
 
-    /// Bytes of memory held.
+    /// Returns the bytes of memory in use.
     #[must_use]
     pub(super) fn memory(&self) -> usize {
         self.buffer.capacity()
@@ -242,7 +242,8 @@ impl Splitter {
         }
     }
 
-    /// Moves to the next place that is a header beyond doubt; `false` when more bytes are needed.
+    /// Moves to the next position that is certainly a header. Returns `false` if more bytes are
+    /// needed.
     fn find_header(&mut self, at_end: bool) -> bool {
         let places = (self.pending().len() + 1).saturating_sub(HEADER_SIZE);
         for place in 0..places {
@@ -290,7 +291,7 @@ impl Splitter {
         };
         match Summary::new(header, body).verdict() {
             Verdict::Sound(_, Some(_)) => Certainty::Yes,
-            // Nothing vouches for this body but the place where it ends.
+            // No checksum covers this body, so the only evidence is what follows its end.
             verdict if !verdict.is_acceptable() => Certainty::No,
             _ if bytes.len() < size + HEADER_SIZE && !at_end => Certainty::Open,
             _ if followed() => Certainty::Yes,
@@ -341,7 +342,7 @@ impl Splitter {
     }
 }
 
-/// What a header says about itself, its body not looked at.
+/// Checks a header on its own, without its body.
 fn header_verdict(header: &[u8; HEADER_SIZE]) -> Verdict {
     super::v12::verdict(header, &[])
 }

@@ -14,7 +14,7 @@ use super::stream::{Found, Splitter};
 const EARLY_SIZE_MAX: usize = 4 * 1024 * 1024;
 /// Segments that may wait, for each direction.
 const EARLY_COUNT_MAX: usize = 8 * 1024;
-/// Directions remembered at once; the one silent for longest makes room.
+/// Directions remembered at once; the one silent for longest is evicted.
 const DIRECTIONS_MAX: usize = 4 * 1024;
 /// Memory of all directions together; one that would exceed it loses its unfinished frame.
 const MEMORY_MAX: usize = 512 * 1024 * 1024;
@@ -75,7 +75,7 @@ impl Reassembly {
         }
     }
 
-    /// Bytes of memory held.
+    /// Returns the bytes of memory in use.
     #[cfg(test)]
     pub(super) const fn memory(&self) -> usize {
         self.memory
@@ -195,7 +195,8 @@ impl Stream {
         self.drain(sink);
     }
 
-    /// Of two segments at one place the longer one is kept.
+    /// Buffers a segment that arrived out of order. If two start at the same position, the longer
+    /// one is kept.
     fn put_aside(&mut self, start: u64, payload: &[u8]) {
         if payload.is_empty() {
             return;
@@ -240,7 +241,7 @@ impl Stream {
         }
     }
 
-    /// Gives up everything that is held.
+    /// Gives up everything that is buffered.
     fn give_up(&mut self, sink: &mut StreamSink<'_>) {
         self.early.clear();
         self.early_size = 0;

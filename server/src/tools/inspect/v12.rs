@@ -1,5 +1,5 @@
-//! What client protocol 0.12 adds to a frame. Each frame is judged alone, because a capture need
-//! not hold the login that names its protocol.
+//! What client protocol 0.12 adds to a frame. Each frame is checked on its own, because a capture
+//! need not hold the login that names its protocol.
 
 use std::fmt::Debug;
 

@@ -74,7 +74,7 @@ pub(super) struct Piece {
     pub(super) size: u64,
     pub(super) index_size: u64,
     pub(super) max_timestamp: u64,
-    /// Of the checksums of its batches.
+    /// The sum of the checksums of its batches.
     pub(super) sum: u64,
     pub(super) last: LastBatch,
     /// Offset, timestamp and position.

@@ -17,7 +17,8 @@ use crate::tools::words;
 
 /// The messages that have expired by the first pass of retention.
 pub(super) struct Forecast {
-    /// Of a node that starts now, in microseconds since the epoch.
+    /// The time of the first retention pass of a node that starts now, in microseconds since the
+    /// epoch.
     first_pass_at: u64,
     is_cleaner_enabled: bool,
     /// By the names of stream and topic.

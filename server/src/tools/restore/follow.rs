@@ -20,10 +20,10 @@ use crate::tools::source::{Source, SourceError};
 use crate::tools::store::{Access, Location, StoreError};
 use crate::tools::words;
 
-/// Between two looks at the backup.
+/// The shortest pause between two polls of the backup.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A pause is so many times as long as the look before it, which a large manifest makes costly.
+/// A pause is this many times as long as the poll before it, which a large manifest makes costly.
 const PAUSE_FACTOR: u32 = 20;
 /// After so long the age, or the same trouble, is told again.
 const REMINDER: Duration = Duration::from_secs(60);
@@ -120,8 +120,8 @@ struct Follower<'a> {
     standby: Standby,
     gauges: Gauges,
     scrub: Scrub,
-    /// Name and metadata of the generation that this process has copied last. `None` makes the
-    /// next look run a round.
+    /// Name and metadata of the generation that this process has copied last. `None` makes the next
+    /// poll run a round.
     generation: Option<(String, String)>,
     told_at: Instant,
     trouble: Option<(String, Instant)>,
@@ -166,7 +166,7 @@ impl Follower<'_> {
         standby.round(self.node, source, Run::Follower(&self.gauges), progress)
     }
 
-    /// Uses the time until the next look for removals that were put off, and for the scrub.
+    /// Uses the time until the next poll for removals that were put off, and for the scrub.
     fn rest(&mut self, pause: Duration) -> Result<(), FileError> {
         self.standby.sweep_for(&Run::Follower(&self.gauges))?;
         let end = Instant::now() + pause;
@@ -178,7 +178,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Whether a later look may succeed without an operator.
+    /// Whether a later poll may succeed without an operator.
     fn may_pass(&self, error: &RestoreError) -> bool {
         match error {
             RestoreError::Source(SourceError::Archive(error)) => match error {

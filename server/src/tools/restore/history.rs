@@ -64,7 +64,7 @@ pub(super) fn check_metadata(
 }
 
 /// Compares the metadata, and the last batch of each partition that both have. Its checksum covers
-/// the time of its append, so it vouches for those before it.
+/// the time of its append, so a match implies that the earlier batches match too.
 pub(super) fn check(
     target: &Target,
     record: &Record,

@@ -402,7 +402,8 @@ impl Run<'_> {
     }
 }
 
-/// Of the copy of a node they are not known beforehand.
+/// Returns the offsets that the source has of a partition. If the source is the copy of a node,
+/// they are not known beforehand, and the range covers all offsets.
 fn offsets(source: &Source<'_>, spec: &GroupSpec) -> Range<u64> {
     let part = (source.manifest()).map(|manifest| history::part(manifest, spec));
     part.map_or(0..u64::MAX, |part| part.first..part.end)

@@ -32,7 +32,7 @@ pub(super) const METRICS: &str = "standby.prom";
 const HANDOVER: &str = "restore.handover";
 /// Commands that read the folder of a standby share a lock on it.
 const READERS: &str = "restore.readers";
-/// How often both sides of a handover look.
+/// How often both sides of a handover poll.
 pub(super) const HANDOVER_PERIOD: Duration = Duration::from_millis(20);
 /// What a finish writes beside `metadata` and `streams`.
 const MARKS: [&str; 5] = [
@@ -42,7 +42,8 @@ const MARKS: [&str; 5] = [
     RESTORE_ID,
     Origin::FILE,
 ];
-/// What a start that has failed may have noted about the identity and the generation of its finish.
+/// The files in which a failed start may have recorded the identity and the generation with which
+/// the restore was finished.
 const START_NOTES: [&str; 7] = [
     "redo.in-use",
     "commits",
@@ -123,7 +124,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Changes nothing that is there. `source` is the folder that is read, unless that is a bucket.
-    /// With `patience` a follower is asked to end, and gets that long.
+    /// With `follower_timeout`, a follower is asked to end, and gets that long to do so.
     pub(super) fn lock(
         node: &Node,
         source: Option<&Path>,

@@ -59,7 +59,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         _ => {}
     }
     let (files, mut findings) = (FileView::of(path), Vec::new());
-    // A later level may keep messages where this build does not look.
+    // A later feature level may store messages in files that this build does not read.
     boot::levels::check(&files)
         .map_err(|error| error.source)
         .at(path)?;

@@ -62,7 +62,7 @@ impl fmt::Display for Address {
 pub(super) struct Bucket {
     objects: Arc<Objects>,
     timeout: Duration,
-    /// Of a writer.
+    /// The lease, if the bucket was opened for writing.
     lease: Option<Lease>,
 }
 
@@ -94,7 +94,8 @@ impl Store for Bucket {
                 .map(|found| found.is_some())
         };
         if !has_marker()? {
-            // Before the second look, so that a run that begins now does not make it foreign.
+            // List before the marker is checked again, so that a run that begins now does not make
+            // the bucket seem foreign.
             let is_empty = access == Access::Write && objects.is_empty()?;
             let may_use = is_empty || has_marker()? || objects.find(MANIFEST)?.is_some();
             match (access, may_use) {

@@ -21,7 +21,8 @@ const EXPORT_LIMIT: Duration = Duration::from_secs(20);
 const BYTES: &str = "application/octet-stream";
 
 impl Web {
-    /// Notes for the metrics that a backup is complete. An empty survey checks the caller's rights.
+    /// Records for the metrics that a backup is complete. An empty survey checks the caller's
+    /// rights.
     pub(super) async fn note_backup(&self, call: &Call, caller: &Caller) -> Served {
         let survey = SurveyQuery::default();
         let answer = self.export(call, caller, Query::Survey(survey)).await?;

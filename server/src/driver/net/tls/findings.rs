@@ -14,7 +14,7 @@ use super::{
 };
 use crate::config::Config;
 
-/// Of all files, not only of the first that is wrong.
+/// The problems and warnings of all TLS files, not only of the first file that is wrong.
 #[derive(Default)]
 pub(crate) struct Findings {
     /// Files with which a listener cannot start.

@@ -15,7 +15,7 @@ use super::trust::Bundle;
 use super::{Credentials, FileKeys, TlsError, invalid, lifetime, provider};
 use crate::driver::os::reload::{Check, Reloaded};
 
-/// A chain and its key, as the files last held them.
+/// A certificate chain and its key, as last read from their files.
 pub(super) type Served = Reloaded<CertifiedKey>;
 
 /// Whether peers trust the issuer of a chain, which is from this file.
@@ -24,7 +24,7 @@ type IssuerCheck = dyn Fn(&[CertificateDer<'_>], &Path) -> Result<(), TlsError> 
 /// Where a listener's certificate comes from.
 pub(super) struct Source {
     pub(super) keys: FileKeys,
-    /// Of the chain and the key.
+    /// The paths of the certificate chain and of the key.
     pub(super) files: Option<(PathBuf, PathBuf)>,
     /// Without a file of the chain, a certificate is generated for this name.
     pub(super) generated: Option<String>,
@@ -126,7 +126,8 @@ impl Source {
     }
 }
 
-/// Why a leaf is refused whoever has issued it. Peers ask for the `required` name or address.
+/// Returns why a leaf certificate is refused regardless of its issuer. Peers ask for the `required`
+/// name or address.
 pub(super) fn flaw(leaf: &CertificateDer<'_>, required: Option<&str>) -> Option<String> {
     let now = expiry::now();
     match (Fields::of(leaf), required) {

@@ -20,7 +20,7 @@ impl Host {
             system: System::new(),
             folder,
         };
-        // Use is counted from one look to the next; this is the first.
+        // CPU usage is measured between two refreshes, so take the first one now.
         host.refresh();
         host
     }

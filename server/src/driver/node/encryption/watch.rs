@@ -1,4 +1,4 @@
-//! Judges the key of a node that started without messages.
+//! Verifies the key of a node that started without messages.
 //!
 //! Messages reach such a node as commits, which the partitions show to the cipher, or as segment
 //! files of a state transfer, which a thread looks for until the node is ready. An empty node
@@ -137,7 +137,8 @@ impl Cipher for Watched {
 }
 
 impl State {
-    /// True for the first verdict, which alone counts.
+    /// Records which key decrypted a message, if any. Returns true for the first result, which is
+    /// the only one that counts.
     fn judge(&self, decrypting: Option<&Key>) -> bool {
         match decrypting {
             Some(key) => _ = self.proven.set(key.fingerprint().to_owned()),
@@ -171,8 +172,8 @@ impl Evidence {
         Ok(watch)
     }
 
-    /// Waits for the first message, and trusts the key as soon as it may. `None` when the node has
-    /// ended, or the boot has judged the key.
+    /// Waits for the first message, and trusts the key as soon as that is safe. Returns whether the
+    /// key is right, or `None` if the node has ended or the boot has already checked the key.
     fn verdict(&self, folder: PathBuf, status: &Status) -> Option<bool> {
         let (state, mut search_at) = (&self.state, Instant::now());
         if state.is_judged.load(SeqCst) && state.is_trusted.load(SeqCst) {

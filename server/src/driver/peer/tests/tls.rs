@@ -205,7 +205,7 @@ fn older_versions_and_other_protocols_are_refused() {
     let other = |config: &mut ClientConfig| config.alpn_protocols = vec![b"h2".to_vec()];
     let error = session_with(addresses[2], other, &[&TLS13]).expect_err("another protocol");
     println!("ALPN h2: {error}");
-    // Whoever names no protocol gets a session and then no answer.
+    // A client that names no protocol gets a session and then no answer.
     let none = |config: &mut ClientConfig| config.alpn_protocols.clear();
     if let Ok(mut stream) = session_with(addresses[2], none, &[&TLS13]) {
         let _ = stream.write_all(&hello(Some([1; 32])));

@@ -51,7 +51,7 @@ pub(super) struct Files {
     pub(super) restrains_reads: AtomicBool,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
-    /// Of large reads.
+    /// The memory pool for large reads.
     pub(super) memory: Arc<dyn Recycler>,
 }
 

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 /// A multiple of any block.
 const PIECE: usize = 256 << 10;
-/// A piece that takes so long has itself stood behind writes, and the rest would starve in pieces.
+/// A piece that takes this long has itself waited behind writes, so the rest of the read would
+/// starve if it were also read in pieces.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// How much of a read the disk gets at once.

@@ -35,7 +35,7 @@ enum Fate {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Content,
-    /// Of the files that have replaced others.
+    /// The directory entries of the files that have replaced others.
     Names,
 }
 

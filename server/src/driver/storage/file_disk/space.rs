@@ -26,7 +26,8 @@ const INODES_RESERVED: u64 = 16;
 /// With fewer free inodes the disk counts as full, unless that is a twentieth of all.
 const INODES_MIN: u64 = 1024;
 const MIN_FREE_DEFAULT_MAX: u64 = 256 << 20;
-/// Of the blocks that ext4 keeps from users, it keeps a fiftieth of all from root too, up to this.
+/// ext4 keeps some blocks from ordinary users. It keeps a fiftieth of all blocks from root too, up
+/// to this many bytes.
 const EXT4_OWN_MAX: u64 = 16 << 20;
 /// Between two checks.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -157,7 +158,7 @@ fn reserve_inodes(folder: &Path) -> io::Result<()> {
 pub(crate) struct SpaceWatch {
     is_full: Arc<AtomicBool>,
     lacks_inodes: Arc<AtomicBool>,
-    /// The count of written bytes at which no room is left.
+    /// The count of written bytes at which no free space is left.
     written_max: Arc<AtomicU64>,
     guard: Arc<ReserveGuard>,
     /// Tells of a failed write; dropping it ends the thread.

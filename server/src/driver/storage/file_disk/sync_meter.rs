@@ -116,7 +116,7 @@ pub(crate) struct SyncTimes {
 }
 
 impl SyncMeter {
-    /// Runs a sync and notes how long it took, also where it fails.
+    /// Runs a sync and records how long it took, also where it fails.
     pub(super) fn time<T>(&self, of: Synced, sync: impl FnOnce() -> T) -> T {
         let began = self.load.lock().begin();
         let result = sync();

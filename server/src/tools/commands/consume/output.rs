@@ -40,7 +40,7 @@ pub(super) struct Output {
     writer: BufWriter<File>,
     format: Format,
     is_terminal: bool,
-    /// It is no regular file, so a write waits for whoever reads.
+    /// Whether the output is not a regular file, so that a write may wait for the reader.
     may_block: bool,
     /// The first failure since the last flush.
     failure: Option<io::Error>,

@@ -23,7 +23,7 @@ use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
 use crate::tools::words;
 
-/// Of a reply, unless its first message is larger.
+/// The largest size of a reply, unless its first message is larger.
 const REPLY_BYTES: u32 = 4 << 20;
 /// Partitions in one request.
 const TARGETS_MAX: usize = 1000;
@@ -31,7 +31,7 @@ const TARGETS_MAX: usize = 1000;
 const WAIT: Duration = Duration::from_millis(300);
 /// Longer than a link waits: at this deadline a node may answer with less than it has.
 const TIMEOUT_MICROS: u64 = 30_000_000;
-/// Between two looks at the partitions of the topic, or of the member.
+/// The time between two checks of the partitions of the topic, or of the member.
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 /// Reads in no group's name. It stores no offset.
 const LOOKER: Consumer<'static> = Consumer {
@@ -58,7 +58,7 @@ pub(super) struct Planned {
     wait: Duration,
 }
 
-/// What one reply held.
+/// The content of one reply.
 #[derive(Default)]
 pub(super) struct Page {
     pub(super) messages: u64,
@@ -78,7 +78,7 @@ pub(super) struct Reader<'a> {
     args: &'a ConsumeArgs,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
-    /// `None` when the next look is due at once.
+    /// `None` when the next check is due at once.
     reviewed: Option<Instant>,
     /// The partition that a request names first, so that a full one does not starve the others.
     turn: u32,
@@ -372,7 +372,7 @@ impl<'a> Reader<'a> {
 
     pub(super) fn recover(&mut self, error: Error, attempts: &mut Attempts) -> Outcome<()> {
         self.reviewed = None;
-        // A topic that was created again lacks the group until the next look.
+        // A topic that was created again lacks the group until the next check.
         let error = if is_missing_group(&error) {
             AGAIN
         } else {
@@ -390,7 +390,7 @@ pub(super) fn limits(wait: Duration) -> ReadLimits {
     ReadLimits::new(wait.as_micros() as u64, 1, REPLY_BYTES, TIMEOUT_MICROS)
 }
 
-/// Of one message.
+/// Returns a request that polls one message.
 pub(super) fn poll<'a>(
     session: &Session<'a>,
     partition: u32,

@@ -11,7 +11,8 @@ use super::output::{Delivery, Format};
 use crate::tools::commands::headers;
 use crate::tools::terminal;
 
-/// Of the payload. A multiple of three, so that base64 pads only the last piece.
+/// The payload bytes that are rendered at once. A multiple of three, so that base64 pads only the
+/// last piece.
 const PIECE_BYTES: usize = 48 << 10;
 
 /// The fields of a JSON line that precede the payload.

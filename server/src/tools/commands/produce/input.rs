@@ -161,7 +161,8 @@ struct Open<'a> {
     began: (Instant, u64),
     /// Counts the chunks.
     turn: u32,
-    /// Of the topic. It changes only between chunks, whose batches are sent in any order.
+    /// The topic's number of partitions. It changes only between chunks, whose batches are sent in
+    /// any order.
     partitions: u32,
     next_id: u128,
 }

@@ -61,7 +61,8 @@ impl Identity {
         Ok(grant.insert(current).keys.clone())
     }
 
-    /// Notes that the store calls these keys expired; whether others can be had.
+    /// Records that the store rejects these keys as expired. Returns whether other keys can be
+    /// obtained.
     pub(super) fn expire(&self, keys: &Credentials) -> bool {
         let Self::Assumed(session) = self else {
             return false;

@@ -2,7 +2,7 @@
 //!
 //! A run writes `leases/ID.claim` and then lists that folder. Of two runs at least one sees the
 //! other, and withdraws. The holder rewrites `leases/ID.alive` now and then. When it has been
-//! silent for long, by the store's clock, another run removes its claim and looks again.
+//! silent for long, by the store's clock, another run removes its claim and lists the folder again.
 //!
 //! A renewal writes first and then looks for the claim, which is never written twice. So either the
 //! holder learns that its claim is gone, or the other run sees the renewal.

@@ -228,7 +228,7 @@ impl Objects {
         Ok(self.list_until("", 1)?.is_empty())
     }
 
-    /// Takes pages until they end, or have held `enough` objects.
+    /// Fetches pages until they end, or have listed `enough` objects.
     fn list_until(&self, start: &str, enough: usize) -> Result<Vec<Listed>, StoreError> {
         let prefix = format!("{}{start}", self.address.prefix);
         let mut objects = Vec::new();

@@ -22,7 +22,7 @@ const BRIEF: Duration = Duration::from_secs(2);
 const WARN_AFTER: Duration = Duration::from_secs(5);
 /// Bounds what a wrong server can make this process hold. A manifest for 50 TB stays below.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
-/// Of a server's own words in an error.
+/// The most characters of a server's own message that an error repeats.
 const MESSAGE_LETTERS_MAX: usize = 300;
 /// The header in which a store gets the checksum of an upload, and returns it if it has checked it.
 pub(super) const CHECKSUM: &str = "x-amz-checksum-sha256";

@@ -19,7 +19,7 @@ const IDLE_CONNECTIONS_MAX: usize = 2 * TRANSFERS;
 
 pub(super) struct Settings {
     region: String,
-    /// Of another store than Amazon's.
+    /// The endpoint of a store other than Amazon's.
     endpoint: Option<String>,
     style: Option<UrlStyle>,
     pub(super) authorities: Authorities,

@@ -5,7 +5,7 @@
 //!
 //! The cache belongs to the mounted file system, which all its bind mounts and all mount namespaces
 //! share. The mount id differs in each of those, so it serves only where nothing better is known.
-//! Any doubt gives another number, which costs a jump of the offsets and never a message.
+//! Any uncertainty gives another number, which costs an offset jump and never a message.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;

@@ -15,7 +15,7 @@ const XFS: FsWord = 0x5846_5342;
 #[derive(Debug)]
 pub(crate) struct FileSystem {
     device: u64,
-    /// It reports the failures since it was opened, and those that nobody had seen by then.
+    /// It reports the failures since it was opened, and those that no process had seen by then.
     folder: File,
     /// XFS flushes the cache of its device only for a file, or when its log has work.
     unnamed: Option<File>,
@@ -63,7 +63,7 @@ fn reports_failures(release: &str) -> bool {
     version[..] >= [5, 17][..]
 }
 
-/// Makes durable at least what is below `folder` on its device, whoever has written it.
+/// Makes durable at least what is below `folder` on its device, whichever process wrote it.
 pub(crate) fn sync_tree(folder: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(folder)?)?)
 }

@@ -10,7 +10,7 @@ use crate::driver::os::platform::Memory;
 
 /// The highest limit of open files that the system accepts by default.
 pub(crate) const DESCRIPTORS_MAX: u64 = 1 << 20;
-/// A pipe that has room takes this much at once.
+/// A pipe that is not full accepts this many bytes at once.
 pub(crate) const PIPE_BYTES: usize = 4096;
 /// The folder that describes CPUs and NUMA nodes.
 pub(crate) const CPU_TOPOLOGY: Option<&str> = Some("/sys/devices/system");
