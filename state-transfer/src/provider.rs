@@ -20,6 +20,7 @@ mod span;
 use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_vsr::Delays;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{
     ClusterId, GroupId, MANIFEST_ENTRIES_MAX, Manifest, ManifestEntry, Message, Op, ReplicaId,
     RequestStateTransferHeader, View,
@@ -35,7 +36,7 @@ use self::span::Span;
 use crate::limits::ProvideLimits;
 
 /// The ticks between two sweeps of unused digests.
-const SWEEP_TICKS: u32 = 6_000;
+const SWEEP_TICKS: u32 = ticks_from_secs(60) as u32;
 
 /// The most offers that are kept while no peer pulls from them. Beyond that, the oldest is dropped.
 const OFFERS_AT_REST_MAX: usize = 256;

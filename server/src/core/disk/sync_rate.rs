@@ -8,8 +8,10 @@
 
 use std::collections::VecDeque;
 
+use biplane_vsr::constants::ticks_from_millis;
+
 /// The length of one measurement.
-const WINDOW_TICKS: u64 = 50;
+const WINDOW_TICKS: u64 = ticks_from_millis(500);
 /// The syncs per second that are assumed until the first measurement: those of a hard disk.
 const ASSUMED_RATE: u64 = 50;
 /// A disk counts as under load if, while it is busy, this many syncs are in flight on average.

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use biplane_journal::DiskErrorKind;
 use biplane_metadata_plane::io::HaltReason;
+use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::ReplicaId;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, FusedFuture as _};
@@ -26,9 +27,9 @@ use crate::driver::storage::boot_folder::BootFolder;
 /// Items of one kind served before the others get their turn.
 const BUDGET: usize = 128;
 /// Ticks between two releases of unused frame memory.
-const TRIM_TICKS: u64 = 100;
+const TRIM_TICKS: u64 = ticks_from_secs(1);
 /// Ticks between two warnings about a full disk.
-const FULL_WARNING_TICKS: u64 = 6_000;
+const FULL_WARNING_TICKS: u64 = ticks_from_secs(60);
 
 /// Exit statuses of chapter 09 section 3.
 const EXIT_FAILURE: u8 = 1;

@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use biplane_vsr::constants::ticks_from_millis;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tracing::debug;
 
@@ -19,7 +20,7 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(10);
 /// Bytes that the kernel holds unsent for a slow link.
 const UNSENT_BYTES_LEAST: u32 = 128 << 10;
 /// Ticks over which the rate of a link is taken.
-const RATE_TICKS: u64 = 10;
+const RATE_TICKS: u64 = ticks_from_millis(100);
 /// Silence after which the kernel probes the other end, and again after as much.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 /// The same for a connection whose peer claims to have another one. The shortest the kernel knows.

@@ -27,6 +27,7 @@ use biplane_journal::{
     DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
     DiskView,
 };
+use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Recycler, ReplicaId};
 use rustix::fs::Access;
 use rustix::io::Errno;
@@ -50,7 +51,7 @@ const SYNCS_MAX: usize = 32;
 /// With this many requests waiting, the loop is the bottleneck. It counts as such for some ticks,
 /// since a crowd also arrives in small groups.
 const CROWD_REQUESTS: usize = 12;
-const CROWD_TICKS: u64 = 50;
+const CROWD_TICKS: u64 = ticks_from_millis(500);
 /// The largest read that the node's loop executes itself.
 const QUICK_READ_MAX: u32 = 2 << 20;
 /// Held while a process runs on the folder.

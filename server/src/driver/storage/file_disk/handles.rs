@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_journal::{DiskPath, QueueId};
+use biplane_vsr::constants::ticks_from_secs;
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
@@ -21,7 +22,7 @@ use crate::driver::limits::descriptors::retrying;
 const CLOSED_SHARE: usize = 8;
 const CLOSED_MAX: usize = 512;
 /// The ticks between two sweeps, which close the files that no request has used since the last.
-const SWEEP_TICKS: u64 = 1_000;
+const SWEEP_TICKS: u64 = ticks_from_secs(10);
 
 type Key = (QueueId, DiskPath);
 
