@@ -110,7 +110,7 @@ pub struct Puller {
     artifacts_at_once: usize,
     has_place: Since,
     /// Whether an install failed after it had begun. A transfer must then replace what it removed,
-    /// whatever repair does.
+    /// even if repair catches up.
     owed: bool,
 }
 

@@ -1,6 +1,7 @@
 //! Recovery of a log that has a witness.
 //!
-//! | Record | Witness | Outcome | |---|---|---|
+//! | Record | Witness | Outcome |
+//! |---|---|---|
 //! | intact | names it | good, with the view stamp of the witness |
 //! | intact | absent or damaged | good, and witnessed now |
 //! | intact | names its op as damaged | good; without a seal its view stamp is unknown |
