@@ -94,6 +94,33 @@ fn every_part_of_the_protocol_names_its_code_and_a_test_that_runs() {
     report(&problems);
 }
 
+/// The tables name functions and tests like this: `a`, `Type::b` in `path.rs`.
+#[test]
+fn every_function_and_test_in_the_tables_is_in_its_file() {
+    let page = read(&root().join(PROTOCOL_PAGE));
+    let rows = page.lines().filter(|line| line.starts_with("| "));
+    let (mut problems, mut count) = (Vec::new(), 0);
+    for cell in rows.flat_map(|row| row.split(" | ").skip(1)) {
+        let mut names = Vec::new();
+        for word in cell.split('`').skip(1).step_by(2) {
+            if !word.ends_with(".rs") {
+                names.extend(word.rsplit("::").next());
+                continue;
+            }
+            let source = read(&root().join(word));
+            for name in names.drain(..) {
+                count += 1;
+                let forms = ["fn {}(", "fn {}<", "const {}:"].map(|it| it.replace("{}", name));
+                if !forms.iter().any(|form| source.contains(form)) {
+                    problems.push(format!("{word} defines no `{name}`"));
+                }
+            }
+        }
+    }
+    assert!(count > 100, "the tables have another form");
+    report(&problems);
+}
+
 #[test]
 fn a_command_that_would_run_no_test_is_found() {
     let runs = |rest: &str| check_test_command(&format!("cargo test --workspace --test {rest}"));
