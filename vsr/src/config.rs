@@ -33,8 +33,8 @@ pub struct Config {
     pub group: GroupId,
     /// When prepares are forwarded.
     pub forward: Forward,
-    /// Whether this replica halts when the primary forks its own log (metadata), or only drops the
-    /// prepare (partition).
+    /// Whether this replica halts (metadata), or only drops the prepare (partition), when the
+    /// primary sends a prepare whose parent is not its own previous one.
     pub halt_on_fork: bool,
     /// Whether a client may have at most one request in the pipeline and the queue together
     /// (metadata).

@@ -49,7 +49,8 @@ pub struct Delays {
     /// them.
     pub shortcuts: ReplicaSet,
     /// The peers whose data folders are newer than this node's. While they are connected, the
-    /// [first election](crate::Replica::hear_all_first) waits for them, however slow they are.
+    /// [first election after a start](crate::Replica::hear_all_first) waits for them, however slow
+    /// they are.
     pub awaited: ReplicaSet,
     is_congested: bool,
     routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,

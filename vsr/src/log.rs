@@ -150,7 +150,7 @@ impl Log {
     }
 
     /// Whether the entry for `op` may or may not be part of the log: it is unreadable, or not
-    /// verified yet. A `DoViewChange` neither offers nor nacks such an op.
+    /// verified yet. A `DoViewChange` marks such an op neither as present nor as nacked.
     #[must_use]
     pub fn is_unsure(&self, op: Op) -> bool {
         match self.slot(op) {

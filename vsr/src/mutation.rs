@@ -5,6 +5,25 @@
 //! can be switched off for the current thread. Unless [`COMPILED_IN`] is true, each point is the
 //! constant `false`. The bugs of all these crates are listed here, so that there is one switch.
 //! Each comment in the list describes the faulty behaviour.
+//!
+//! The names of the bugs are public, and some use words of their own. Their comments use the
+//! standard ones:
+//!
+//! | In a name | Meaning |
+//! |---|---|
+//! | bare, mints | lacks its messages, assigns offsets |
+//! | cut | truncation |
+//! | denied, denial | nacked, nack |
+//! | doubted, unjudged | unverified |
+//! | healed | repaired |
+//! | held | stored durably |
+//! | horizon | the last time that a replica forgot a receipt |
+//! | look | a comparison of the replicas' states |
+//! | name, names | the header or identity of an op; supplies it |
+//! | place | the op at which something happens |
+//! | question | a probe |
+//! | void | no longer valid |
+//! | work | the messages served to a member of a consumer group |
 
 use std::cell::Cell;
 
@@ -32,7 +51,8 @@ macro_rules! mutated {
 
 pub(crate) use mutated;
 
-/// Declares [`Bug`] with the variants of all three lists, and [`Mutation`] with those of `closed`.
+/// Declares [`Bug`] with the variants of all three lists, and [`Mutation`] with those of `closed`,
+/// which never changes.
 ///
 /// Callers may cast a [`Bug`] to its number, so a new one goes to the end of `later`.
 macro_rules! bugs {
@@ -94,35 +114,37 @@ bugs! {
         SessionOutlivesUser,
         /// Node: members of consumer groups stay when their node is lost.
         LostMembersStay,
-        /// Budget: bytes that were flushed still count as pending.
+        /// Memory budget: bytes that were flushed still count as unflushed.
         BudgetStaysFull,
         /// Lease: after a power cut a single node continues at the end of its files, without an
         /// offset jump.
         LeaseNotSkipped,
-        /// Salvage: the damaged redo files are removed before the node is marked as recovering.
+        /// Recovery from damaged redo files: they are removed before the node is marked as
+        /// recovering.
         SalvageMarksLast,
-        /// Agreement: a refilled node keeps the root user that it was started with.
+        /// Node: a refilled node keeps the root user that it was started with.
         RootNotAdopted,
-        /// Agreement: a group stays with the node that won its election, and is not handed over to
-        /// the metadata primary.
+        /// Node: a group stays with the node that won its election, and is not handed over to the
+        /// metadata primary.
         GroupsStayApart,
-        /// Agreement: a node takes timestamps from its own clock, even if its peers' clocks
-        /// disagree.
+        /// Node: it takes timestamps from its own clock, even if its peers' clocks disagree.
         OwnClockWins,
         /// Protocol 0.12: a send without a receipt is executed, however old it is.
         HorizonIgnored,
-        /// Protocol 0.12: a row of the deduplication window counts as a receipt.
+        /// Protocol 0.12: a client's recent request numbers, kept for deduplication, count as a
+        /// receipt.
         RowWithoutReceipt,
-        /// Protocol 0.12: the batch of an unknown producer is executed if its sequence is 0.
+        /// Protocol 0.12: the batch of an unknown idempotent producer is executed if its sequence
+        /// number is 0.
         UnknownProducerAccepted,
         /// Protocol 0.12: a primary overlooks the producers of the batches that it inherited.
         InheritedProducerForgotten,
-        /// Protocol 0.12: a backup answers a fetch target with `TransientNotAccepted`, so the
-        /// reader keeps asking that backup.
+        /// Protocol 0.12: a backup answers for one partition of a multi-partition poll with
+        /// `TransientNotAccepted`, so the reader keeps asking that backup.
         FetchTargetKeepsRoute,
         /// Protocol 0.12: a poll raises the stored offset although it is refused.
         OffsetRaisedBeforeRefusal,
-        /// Rights: a grant outlives its stream or topic.
+        /// Permissions: one that is granted on a stream or topic outlives it.
         GrantsOutliveIds,
         /// Lease: a view that may have lost messages gives their offsets to new ones.
         JumpIsOmitted,
@@ -174,7 +196,7 @@ bugs! {
         GapUnreported,
         /// Old entries above the head of an adopted log are kept.
         LeftoversStay,
-        /// A `DoViewChange` offers a prepare that is still being written.
+        /// A `DoViewChange` marks a prepare as present that is still being written.
         WritingIsPresent,
         /// Replacing an entry also truncates the valid entries above it from the disk.
         CutTakesWhatItKeeps,
@@ -253,7 +275,8 @@ bugs! {
         /// Partitions: a backup asks again for an empty state that is ahead of the log.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         EmptyStateAgain,
-        /// Partitions: a `RequestStartView` of a far higher view does not wait for metadata.
+        /// Partitions: a probe with a far higher view, which may come from another incarnation,
+        /// does not wait for metadata.
         FarQuestionHeard,
         /// Partitions: the wait for a replica in a far higher view ends as soon as the views are
         /// close.

@@ -183,7 +183,8 @@ impl PeerQuery {
         Self::marked(random, Mark::Query)
     }
 
-    /// Creates a query for the peers' positions. See [`PeerQuery::is_for_positions`].
+    /// Creates a query for the peers' positions, for an election among replicas whose logs are in
+    /// memory.
     #[must_use]
     pub fn for_positions(random: u64) -> Self {
         Self::marked(random, Mark::Positions)

@@ -31,7 +31,7 @@ pub enum Source {
 pub enum Promotion {
     /// Prepare it.
     Prepare,
-    /// Keep it queued for now, with all requests behind it.
+    /// Keep it queued for now, with all requests after it.
     Wait,
     /// Reject it with this status code.
     Deny(u32),

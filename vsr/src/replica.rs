@@ -83,22 +83,23 @@ type Handled = Result<(), Ignored>;
 /// change of role.
 #[derive(Debug, Default)]
 struct Controls {
-    /// See [`Replica::set_mute`].
+    /// Whether a primary withholds its heartbeats, because the caller knows that it cannot commit.
     is_mute: bool,
-    /// See [`Replica::set_partial`].
+    /// Whether the plane lacks part of the state that the applied ops produced. The replica then
+    /// starts no view.
     is_partial: bool,
-    /// See [`Replica::set_cut_off`].
+    /// Whether the node has had no contact with a quorum for a heartbeat timeout.
     is_cut_off: bool,
     /// Extra ticks that the primary waits before it retransmits, because prepares may still be in
-    /// transit. See [`Delays::live`](crate::Delays::live).
+    /// transit.
     retransmit_delay: u32,
-    /// See [`Replica::limit_pipeline`].
+    /// A limit on the prepares in flight, for the sake of a peer with a smaller pipeline.
     depth_max: Option<u16>,
-    /// See [`Replica::force_lead`].
+    /// An operator's pending command to lead without a quorum.
     forced: Option<Box<forced_lead::ForcedLead>>,
     /// Whether a forced lead was refused here, and the group has had no primary since.
     accepts_loss: bool,
-    /// See [`Replica::hand_over`] and [`Replica::retire`]. It continues during the view change.
+    /// The planned transfer of the primary's role to a peer. It continues during the view change.
     handover: Option<handover::Handover>,
 }
 
@@ -120,12 +121,14 @@ pub struct Replica {
     log: Log,
     op_head: Op,
     last_timestamp: u64,
+    /// The headers of the last adopted `StartView`, until their prepares are fetched.
     adoption: Adoption,
     commit: CommitPoint,
+    /// How far the replica has acknowledged its log.
     acknowledged: Acknowledged,
     /// The op that must commit before the recovered state may answer clients.
     recovery_barrier: Op,
-    /// Set if the log is kept only in memory. See [`Replica::resume`].
+    /// The position and membership of the replica, if its log is kept only in memory.
     in_memory: Option<Box<InMemory>>,
     peers: Peers,
     /// The newest heartbeat sent or accepted. A new primary continues from this counter.
@@ -230,6 +233,7 @@ impl Replica {
         if self.halted.is_some() {
             return;
         }
+        // Prepares that arrived out of order may now follow the head.
         self.process_early_prepares(cx);
         self.advance_handover(cx);
         self.try_start_view(cx);
@@ -278,7 +282,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Like [`Self::check_origin`], and also rejects the replica's own frames. Use it for frames
+    /// Like [`Self::check_frame_ids`], and also rejects the replica's own frames. Use it for frames
     /// that are never forwarded.
     fn check_sender(&self, frame: &FramePrefix, group: GroupId) -> Handled {
         self.check_origin(frame, group)?;

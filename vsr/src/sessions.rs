@@ -33,7 +33,7 @@ use crate::mutation::mutated;
 pub const SLOTS_MAX: usize = 65_536;
 /// The minimum number of slots in a table.
 pub const SLOTS_MIN: usize = 2;
-/// The number of replies that a session caches.
+/// The number of replies that a session caches, in a ring buffer.
 pub const RING_MAX: usize = 5;
 /// The request number of a logout that the server issues when a connection is lost.
 pub const REQUEST_DISCONNECT: RequestNumber = RequestNumber(u64::MAX);
@@ -55,7 +55,8 @@ pub struct Session {
     /// The cached replies, oldest first, with unique request numbers. The reply to `Register` has
     /// number 0.
     ring: Vec<Message>,
-    /// The commit number of the newest reply. The session with the lowest one is evicted first.
+    /// The commit number of the newest reply: the op that it answers. The session with the lowest
+    /// one is evicted first.
     latest_commit: u64,
 }
 

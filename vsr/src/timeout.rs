@@ -47,7 +47,7 @@ struct Timer {
     deadline: u64,
     /// The number of backoffs or postponements since the timer started. No timer uses both.
     attempts: u16,
-    /// The ticks that [`TimerSet::defer`] has added since the timer started.
+    /// The ticks that [`TimerSet::delay`] has added since the timer started.
     deferred: u16,
 }
 
@@ -176,6 +176,7 @@ impl TimerSet {
     }
 
     /// Adds `ticks` to a timer that would expire on the next tick, at most once after each start.
+    /// Coalesced heartbeats use this.
     pub(crate) fn postpone(&mut self, name: TimerName, ticks: u64) {
         if self.is_due_next(name) && self.timer(name).attempts == 0 {
             let timer = self.timer_mut(name);
@@ -201,9 +202,9 @@ impl TimerSet {
         }
     }
 
-    /// Delays a timer that would expire on the next tick, by at most `ticks` in total since its
-    /// start. Each call adds at most one interval, so that the caller checks again whether the
-    /// delay is still needed.
+    /// Delays a timer that would expire on the next tick, because a link is congested. The delay is
+    /// at most `ticks` in total since its start. Each call adds at most one interval, so that the
+    /// caller checks again whether the delay is still needed.
     pub(crate) fn defer(&mut self, name: TimerName, ticks: u16) {
         if self.is_due_next(name) {
             let timer = self.timer_mut(name);

@@ -55,8 +55,8 @@ pub(crate) struct Checkpoint {
     pub(crate) prepares: Vec<Message>,
     /// Set by a clean stop if the replica has acknowledged no op that this checkpoint lacks.
     pub(crate) is_member: bool,
-    /// Set by an install over a diverged replica: no record of the tail log may continue this
-    /// state.
+    /// Set when an install has replaced state that contradicted the group's log: no record of the
+    /// tail log may continue this state.
     pub(crate) invalidates_records: bool,
     /// Whether the tail log may have later ops, so that the folder is not complete by itself. A
     /// clean stop clears it.

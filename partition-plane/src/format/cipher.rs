@@ -2,7 +2,8 @@
 //! headers is stored as `nonce ‖ ciphertext ‖ tag` (spec chapter 10 section 2).
 //!
 //! The plane knows only this layout. The key, the algorithm and the nonces belong to the host's
-//! [`Cipher`], so the plane stays deterministic if the cipher is.
+//! [`Cipher`], so the plane stays deterministic if the cipher is. After a key rotation, `all_keys`
+//! lists the current key and the previous ones.
 
 use biplane_wire::batch::FRAME_HEADER_SIZE;
 use biplane_wire::{BatchHeader, FrameBuffer, RoutedRequestHeader, xxh3};

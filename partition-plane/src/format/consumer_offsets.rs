@@ -4,7 +4,8 @@
 //! There are two layers. *Committed* offsets are equal on every replica. *Eager* offsets exist only
 //! on the primary: a poll with auto-commit advances them before its store commits, so that the next
 //! poll does not return the same messages. The files follow the committed layer. A key whose file
-//! is out of date is *dirty* until a write of the newest value completes.
+//! is out of date is *dirty* until a write of the newest value completes. A *promise* in the public
+//! API is a pending store: one that is admitted and not yet committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -220,8 +221,9 @@ impl ConsumerOffsets {
     /// Returns the next file to write or remove, if any, and marks its key as clean.
     pub fn take_dirty(&mut self) -> Option<FileChange> {
         let first = *self.dirty.first()?;
-        // When a group's offset moves to its counterpart key, write the new file before removing
-        // the old one. Otherwise a crash in between would leave the group without an offset.
+        // A group has either a "last read" key or a "nothing read" key. When it changes from one to
+        // the other, write the new file before removing the old one. Otherwise a crash in between
+        // would leave the group without an offset.
         let successor = (first.counterpart()).filter(|counterpart| {
             self.dirty.contains(counterpart) && self.committed.contains_key(counterpart)
         });

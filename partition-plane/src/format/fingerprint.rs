@@ -6,8 +6,8 @@
 //! request_checksum:  bits 127..126 = 01 | session 62 | digest 64
 //! ```
 //!
-//! The tag `01` marks the field as a fingerprint. A client's own checksum has only 64 bits, and a
-//! producer sets bit 127.
+//! The tag `01` marks the field as a fingerprint. The field has two other uses: a client's own
+//! checksum has only 64 bits, and the id and sequence number of an idempotent producer set bit 127.
 
 use std::num::NonZeroU64;
 

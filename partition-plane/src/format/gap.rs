@@ -2,8 +2,9 @@
 //! accepted, or for offsets that were skipped.
 //!
 //! A gap batch is a valid batch with the size and the offsets of what it replaces. So the segments
-//! stay contiguous, and every version can verify and transfer them. Polls skip it. It is marked by
-//! an origin timestamp derived from the base timestamp, which a producer cannot know in advance.
+//! stay contiguous, and every version can verify and transfer them. Polls skip it. It is recognised
+//! by its origin timestamp, the header field that otherwise has the producer's clock. There that
+//! field is derived from the base timestamp, which a producer cannot know in advance.
 
 use std::ops::Range;
 
@@ -21,6 +22,7 @@ const MARK: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
 /// The target size of one gap batch.
 const BYTES: u64 = 256 << 10;
 const HEADER: u64 = BATCH_HEADER as u64;
+/// The size of a message without a payload.
 const FRAME: u64 = FRAME_HEADER_SIZE as u64;
 
 /// Whether the batch at the start of `bytes` is a gap batch.

@@ -65,7 +65,7 @@ impl GapRuns {
         self.runs.iter()
     }
 
-    /// Returns all runs, or `None` while some segment is unmeasured.
+    /// Returns all runs, or `None` while the runs of some segment are unknown.
     pub(crate) fn complete(&self) -> Option<Vec<GapRun>> {
         self.unmeasured.is_empty().then(|| self.runs.clone())
     }
@@ -99,8 +99,8 @@ impl GapRuns {
         self.unmeasured.extend(other.unmeasured.get(&segment.start));
     }
 
-    /// Returns the bytes of a segment that count towards a size limit. An unmeasured segment counts
-    /// as 0, so that retention removes nothing too early.
+    /// Returns the bytes of a segment that count towards a size limit. A segment whose runs are
+    /// unknown counts as 0, so that retention removes nothing too early.
     pub(crate) fn counted_bytes(&self, segment: &Segment) -> u64 {
         if self.unmeasured.contains(&segment.start) {
             return 0;
@@ -109,7 +109,7 @@ impl GapRuns {
         segment.size.saturating_sub(gaps)
     }
 
-    /// Returns an offset in each segment whose counted bytes are less than its size.
+    /// Returns an offset in each segment that has gap runs, or may have some.
     pub(crate) fn discounted_offsets(&self) -> impl Iterator<Item = u64> {
         let runs = self.runs.iter().map(|run| run.offsets.start);
         runs.chain(self.unmeasured.iter().copied())

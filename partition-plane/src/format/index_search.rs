@@ -26,6 +26,7 @@ pub(crate) struct IndexSearch {
     pub(crate) segment: u64,
     /// The segment's next offset, its newest timestamp and its size.
     end: IndexEntry,
+    /// The offset or timestamp at which the poll starts.
     wanted: Start,
     /// The closest entry so far at or before the wanted message.
     pub(crate) before: IndexEntry,
@@ -60,6 +61,7 @@ impl IndexSearch {
 
     /// Returns the next read, or `None` when the search is over.
     pub(crate) fn read(&self, paths: &Paths) -> Option<DiskOp> {
+        // Entries need be no closer than `INDEX_STRIDE` bytes: the reader scans the rest.
         let is_near = self.after.position - self.before.position <= INDEX_STRIDE;
         let is_first = matches!(self.wanted, Start::Offset(offset) if offset <= self.before.offset);
         let page = self.page();

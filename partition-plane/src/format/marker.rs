@@ -100,6 +100,8 @@ impl Marker {
     }
 }
 
+/// Whether this is a delete of an offset under the client id that the server uses for all its own
+/// requests.
 fn is_own_delete(operation: Operation, client: ClientId) -> bool {
     operation == Operation::DeleteConsumerOffset && client.0 == AUTO_COMMIT_CLIENT
 }

@@ -12,7 +12,8 @@ use super::offset_request;
 
 /// The client id of these requests, including the stores that a poll with auto-commit submits.
 pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
-/// The token of these requests. Hosts do not use this value.
+/// The token of these requests, which shows that no client waits for the reply. Hosts do not use
+/// this value.
 pub(crate) const OWN_TOKEN: u64 = u64::MAX;
 
 /// Builds a request that stores `offset` under `key` or, without an offset, deletes the key.

@@ -31,7 +31,8 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    /// Compares the owner's cluster history with the one that has this id.
+    /// Compares the owner's cluster history with the one that has this id. The `Kinship` says
+    /// whether they are the same, different, or unknown because an id is missing.
     pub(crate) fn compare_history(self, history_id: Option<u64>) -> Kinship {
         History::with_id(self.history_id).compare(History::with_id(history_id))
     }

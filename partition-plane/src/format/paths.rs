@@ -29,7 +29,7 @@ pub(crate) const TOMBSTONE: &str = ".deleted";
 /// install did not finish.
 pub(crate) const INSTALL_MARKER: &str = "install.begun";
 
-/// The file that says how often the node had replaced the partition's folder when it created this
+/// The file that counts how often the node had replaced the partition's folder when it created this
 /// one.
 pub(crate) const REFILLS: &str = "refills";
 /// The file in which a clean stop saves what it knew about the sends of protocol 0.12 sessions, to
@@ -189,6 +189,7 @@ impl Paths {
     }
 }
 
+/// Returns the folder of the kept writes of all partitions.
 pub(crate) fn kept_folder() -> DiskPath {
     DiskPath::new("kept-writes").expect("letters and a dash")
 }
@@ -202,8 +203,8 @@ pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
 
 pub(crate) const KEPT_MARKER_SUFFIX: &str = ".kept";
 
-/// Returns the marker file that records that these kept writes exist. It lies outside their folder,
-/// so that the loss of that folder is noticed.
+/// Returns the file whose presence records that these kept writes exist. It lies outside their
+/// folder, so that the loss of that folder is noticed.
 pub(crate) fn kept_marker(kept_writes: &DiskPath) -> DiskPath {
     let name = format!("{}{KEPT_MARKER_SUFFIX}", kept_writes.name());
     DiskPath::new(&name).expect("a part of a path")

@@ -13,7 +13,8 @@ use crate::format::batch;
 use crate::format::poll_reply::{BodyPart, PollReply};
 use crate::format::segments::BatchMeta;
 
-/// Size of the prefix of a poll body: partition id, current offset and message count.
+/// Size of the prefix of a poll body: partition id, current offset (that of the partition's last
+/// committed message) and message count.
 pub const PREFIX_BYTES: usize = 16;
 
 /// Where a poll starts.

@@ -142,6 +142,7 @@ mod tests {
             is_unmarked: true,
             ..Floor::at(2, Op(9))
         };
+        // 57 is the revision that created the partition.
         let bytes = floor.encode(57);
         assert_eq!(Floor::decode(&bytes, 57), Some(floor));
         for is_unmarked in [true, false] {

@@ -7,8 +7,9 @@
 //! was requested.
 //!
 //! Segments may begin at different offsets on the peer, so byte positions may not match. If the
-//! peer's manifest has an entry of the kind [`BY_OFFSETS`], a chunk request may name an [`Edge`] as
-//! its artifact, and a message offset instead of a byte position. The chunk echoes both.
+//! peer's list of artifacts (its *manifest*) has an entry of the kind [`SUPPORTS_OFFSET_REQUESTS`],
+//! a chunk request may name a [`HoleEdge`] as its artifact, and a message offset instead of a byte
+//! position. The chunk repeats both.
 
 pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;

@@ -1,7 +1,7 @@
 //! Builds every disk op that destroys messages, so that each such op is logged with a reason.
 //!
 //! Code that removes, truncates, overwrites or quarantines messages must call a method of
-//! [`Reason`]. The table in `docs/protocol/removal.md` lists the evidence that each reason needs.
+//! [`RemovalReason`]. The table in `docs/protocol/removal.md` lists the evidence that each reason needs.
 //! Files without messages use the free functions, which reject a path that can contain messages.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
@@ -22,7 +22,8 @@ pub(crate) enum Reason {
     Purged,
     /// The partition's log has committed a drop marker.
     Dropped,
-    /// Confirmed metadata says that retention is due, and the log cannot carry a drop marker.
+    /// Retention is due by topic options that a read index has confirmed, and the log cannot carry
+    /// a drop marker, for example because of an older peer.
     DueUnlogged,
     /// `segments.end` records that their removal had begun before a restart.
     RemovalResumed,
@@ -170,13 +171,13 @@ pub(crate) fn target(op: &DiskOp) -> &DiskPath {
     }
 }
 
-/// Returns the partition id in a name that [`Reason::remove_folder`] has given to a folder.
+/// Returns the partition id in a name that [`RemovalReason::remove_folder`] has given to a folder.
 pub(crate) fn deleted_partition(name: &str) -> Option<u32> {
     let (partition, number) = name.split_once(DELETED)?;
     number.parse::<u64>().ok().and(partition.parse().ok())
 }
 
-/// Whether `op` is the rename with which [`Reason::remove_folder`] begins.
+/// Whether `op` is the rename with which [`RemovalReason::remove_folder`] begins.
 pub(crate) fn begins_folder_removal(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Rename { to, .. } if deleted_partition(to.name()).is_some())
 }

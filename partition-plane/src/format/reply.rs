@@ -9,18 +9,18 @@ use biplane_wire::{
     ReplicaId, ReplyHeader, RoutedRequestHeader, View,
 };
 
-/// The body for a committed store or delete of a consumer offset: an empty result section.
+/// The body for a committed store or delete of a consumer offset: an empty list of results.
 const OFFSET_OK: [u8; 4] = [0; 4];
-/// The body for a committed send whose offset is not known: a count of zero confirmations.
+/// The body for a committed send whose offset is not known: an empty list of offsets.
 const NO_CONFIRMATION: [u8; 4] = [0; 4];
 
 /// The maximum number of buffers in the pool.
 const CONFIRMATIONS_MAX: usize = 64;
 const CONFIRMED_BYTES: usize = 24;
 
-/// A pool of buffers for *confirmations*, the replies to committed sends. The oldest buffer is
-/// reused once its connection has released it. So the one frame that a primary builds for every
-/// batch needs no allocation.
+/// A pool of buffers for the replies to committed sends. The oldest buffer is reused once its
+/// connection has released it. So the one frame that a primary builds for every batch needs no
+/// allocation.
 #[derive(Debug, Default)]
 pub(crate) struct Confirmations {
     sent: VecDeque<Message>,
@@ -83,7 +83,8 @@ pub(crate) fn committed(
     }
 }
 
-/// Encodes the body of a confirmation: a count of 1, the partition, and the base offset.
+/// Encodes the body of the reply to a committed send: a count of 1, the partition, and the base
+/// offset.
 fn confirmed(partition: PartitionKey, base_offset: u64) -> [u8; CONFIRMED_BYTES] {
     let mut body = [0; CONFIRMED_BYTES];
     let words = [1, partition.stream, partition.topic, partition.partition];

@@ -50,8 +50,9 @@ const EXTENSION_WORDS: usize = 6;
 /// first and has the same seed.
 const CHECKPOINT_MAGIC: u64 = u64::from_le_bytes(*b"biplchk1");
 const CHECKPOINT_WORDS: usize = 3;
-/// A word after the damaged segments that encodes `has_exact_keys`.
+/// A word after the damaged segments that encodes `offset_files_must_exist`.
 const EXACT_KEYS_MARK: u64 = SUM_MARK - 1;
+/// The size of a segment's *summary*: its totals and its last index entry.
 pub(super) const SUMMARY_WORDS: usize = 9;
 const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
 
@@ -82,7 +83,8 @@ impl ScrubPosition {
 pub(crate) struct EndRecord {
     /// The number of this write of the file. It selects the slot.
     pub(crate) sequence: u64,
-    /// See [`RecoveryOptions::page_cache_id`](crate::RecoveryOptions::page_cache_id).
+    /// Identifies the operating system's page cache. If it is the same at the next startup, no
+    /// unsynced write was lost. 0 means unknown.
     pub(crate) page_cache_id: u64,
     /// The start of the oldest segment. Retention has removed everything below it.
     pub(crate) first: u64,
@@ -172,8 +174,8 @@ pub(crate) struct SegmentTable {
     pub(crate) gap_runs: Option<Vec<GapRun>>,
     /// The consumer offsets that have a file.
     pub(crate) keys: Vec<ConsumerKey>,
-    /// Whether every listed key has its file or a tombstone, even after a crash. A missing file is
-    /// then damage.
+    /// Whether every listed key has its file, or a `.deleted` file in its place, even after a
+    /// crash. A missing file is then damage.
     pub(crate) has_exact_keys: bool,
 }
 

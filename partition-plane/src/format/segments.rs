@@ -5,6 +5,9 @@
 //! every write of the plan has completed, so a failed flush is simply planned again and overwrites
 //! in place. When a new segment begins (a *roll*) depends only on committed ops. So every replica
 //! ends its segments at the same batch, however it groups its flushes.
+//!
+//! An index has about one entry for each *stride* of 64 KiB. A segment's *summary* is a copy with
+//! only its last index entry.
 
 mod cursor;
 mod totals;
@@ -120,6 +123,7 @@ impl FlushPlan {
 pub struct Segments {
     list: VecDeque<Segment>,
     segment_size: u64,
+    /// Where the segments contain gap batches.
     pub(crate) gap_runs: GapRuns,
     pub(crate) sums: Sums,
     /// A cache, computed on first use and cleared when a sealed segment changes.
@@ -345,7 +349,7 @@ impl Segments {
         (self.active().summary(), self.sums.of(self.active()))
     }
 
-    /// Returns what [`Self::end`] will return after `plan` is applied.
+    /// Returns what [`Self::summary_and_sum`] will return after `plan` is applied.
     pub(crate) fn end_after(&self, plan: &FlushPlan) -> (Segment, Option<u64>) {
         let mut after = Self::recovered(vec![self.active().summary()], self.segment_size);
         after.sums.set(self.active(), self.sums.of(self.active()));

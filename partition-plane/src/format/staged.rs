@@ -35,17 +35,19 @@ pub(crate) enum Relation {
     /// The staging file has only the bytes that follow the local segment.
     Continues(Prefix),
     /// Like `Replaces`, but the segment was expected to begin with the local one, and so far has
-    /// not. If that remains so, the replica may have diverged.
+    /// not. If that remains so, the local messages may contradict the group's log.
     Contradicts(Prefix),
 }
 
 /// A staged segment, up to its last verified batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StagedSegment {
-    /// A summary of the segment. Its `index_size` is that of the staged index file.
+    /// A summary of the segment: its totals and its last index entry. Its `index_size` is that of
+    /// the staged index file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
     pub(crate) relation: Relation,
+    /// The runs of consecutive gap batches in it.
     pub(crate) gap_runs: Vec<GapRun>,
 }
 

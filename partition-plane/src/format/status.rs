@@ -27,7 +27,8 @@ pub const INVALID_OFFSET: u32 = 4100;
 pub(crate) const NOT_OWNED: u32 = 5009;
 /// A file could not be made durable.
 pub const CANNOT_SYNC: u32 = 10009;
-/// The send may be a retry that the replica can no longer recognise, because
-/// [`Terms::created_after`](crate::Terms::created_after) is too early. The client must reconnect.
-/// This code is only for the host, and is not part of the client protocol.
+/// The send may be a retry that the replica can no longer recognise: it may have been created
+/// before the replica last forgot a receipt, going by
+/// [`Terms::created_after`](crate::Terms::created_after). The client must reconnect. This code is
+/// only for the host, and is not part of the client protocol.
 pub const BEFORE_HORIZON: u32 = u32::MAX;

@@ -191,6 +191,7 @@ pub(crate) struct Record {
     pub(crate) revision: u64,
     /// A number that rises with each record of a partition, even where op numbers repeat.
     pub(crate) serial: u64,
+    /// The view and the log view that a checkpoint at this op would record.
     pub(crate) views: OpViews,
     pub(crate) prepare: Message,
 }

@@ -45,7 +45,8 @@ pub(crate) fn frame(id: u128, delta: u32, time: u32, payload: &[u8], headers: &[
     out
 }
 
-/// Builds an unstamped batch, as a producer sends it, from any encoded messages.
+/// Builds an unstamped batch, as a producer sends it, from any encoded messages. `origin_timestamp`
+/// is the producer's clock.
 pub(crate) fn batch_of(frames: &[Vec<u8>], origin_timestamp: u64) -> Vec<u8> {
     let length = BATCH_HEADER + frames.iter().map(Vec::len).sum::<usize>();
     let mut header = BatchHeader::new();

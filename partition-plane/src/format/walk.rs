@@ -76,7 +76,8 @@ pub(crate) struct Walk {
     fallback: Option<u64>,
     /// The length of the batch at `at`, if the last read did not contain all of it.
     needed: u64,
-    /// The running hash of all bytes so far, if they were all read and good.
+    /// The running hash of all bytes so far, if they were all read and good. It becomes the
+    /// segment's digest.
     pub(crate) digest: Option<Box<SegmentPrefix>>,
 }
 
@@ -224,8 +225,8 @@ pub(crate) struct IndexCheck {
     entries: Vec<IndexEntry>,
     /// The number of leading entries that have matched a batch.
     matched: usize,
-    /// Whether some batch begins a stride or more after the entry before it, as in the files of
-    /// older builds.
+    /// Whether some batch begins `INDEX_STRIDE` bytes or more after the entry before it, as in the
+    /// files of older builds.
     pub(crate) is_coarse: bool,
 }
 

@@ -74,7 +74,8 @@ impl Acknowledged {
     }
 
     /// Whether the durable commit point `recorded` covers the holes below `entry`. If not,
-    /// [`Self::to_record`] rises to cover them. An entry that is only in memory needs no record.
+    /// [`Self::commit_to_persist`] rises to cover them. An entry that is only in memory needs no
+    /// record.
     pub(crate) fn check_holes(&mut self, entry: Option<&PrepareEntry>, recorded: Op) -> bool {
         // The journal writes in order. So a skipped op that was appended before this entry is
         // durable with it, and one that was appended later is still a hole on disk.

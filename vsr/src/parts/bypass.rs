@@ -1,6 +1,6 @@
 //! Tracks the slow backups that a primary bypasses.
 //!
-//! Prepares travel along a ring, so one slow backup delays all replicas behind it. The primary then
+//! Prepares travel along a ring, so one slow backup delays all replicas after it. The primary then
 //! also sends each prepare directly to the next replica. The slow backup still gets every prepare,
 //! so a bypass costs bandwidth. After a short delay, only small prepares bypass the backup; after a
 //! retransmission timeout, all do.
@@ -37,7 +37,7 @@ impl Size {
 pub(crate) struct Bypass {
     /// The backups that small prepares bypass.
     late: ReplicaSet,
-    /// The subset of `late` that all prepares bypass.
+    /// The subset of `for_small` that all prepares bypass.
     slow: ReplicaSet,
     /// The bypassed backup that is acknowledging in time again, and how many times in a row it has.
     streak: Option<(ReplicaId, u8)>,

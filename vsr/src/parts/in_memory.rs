@@ -65,7 +65,8 @@ pub(crate) struct InMemory {
     disconnected: Vec<Disconnected>,
     /// The disconnected peers that may still be connected to another replica.
     linked_elsewhere: ReplicaSet,
-    /// The peers that rank below another connected peer, and the tick until which that applies.
+    /// The *outranked* peers: those whose position is below that of another connected peer, so that
+    /// this replica must not help to elect them. The number is the tick until which that applies.
     /// They stay outranked across a view whose head this replica did not reach, because its own
     /// position does not outrank them.
     outranked: (ReplicaSet, u64),
@@ -73,11 +74,13 @@ pub(crate) struct InMemory {
     normal_until: u64,
     /// The tick since which it has had a quorum of answers and no primary.
     quorum_since: Option<u64>,
-    /// The tick from which it may again pass on its turn as primary-elect.
+    /// The tick from which it may again pass on its turn as primary-elect, by moving to a better
+    /// replica's view.
     may_pass_at: u64,
     /// The peers that the caller knows to track positions too.
     pub(crate) current_peers: ReplicaSet,
-    /// The result that [`crate::Replica::take_election`] returns.
+    /// The result of the last election by position, until [`crate::Replica::take_election`] returns
+    /// it.
     pub(crate) elected: Option<ElectedByPosition>,
 }
 
@@ -170,7 +173,7 @@ impl InMemory {
     }
 
     /// Records that the replica leaves status Normal. Outranked peers stay so for another
-    /// `comparing_ticks`, in which the replica compares them again.
+    /// `ranking_ticks`, in which the replica ranks them again.
     pub(crate) fn end_normal(&mut self, now: u64, comparing_ticks: u64) {
         self.normal_until = now;
         self.outranked.1 = now + comparing_ticks;

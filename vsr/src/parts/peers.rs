@@ -20,8 +20,11 @@ pub(crate) struct Peers {
     /// The peers that are disconnected from a quorum, not just from this replica. None of them is
     /// in `connected`.
     gone: ReplicaSet,
-    /// See [`Delays::shortcuts`].
+    /// The backups to which the primary also sends each prepare directly, because the ring is slow
+    /// before them.
     shortcuts: ReplicaSet,
+    /// The slow backups. The primary also sends prepares directly to the replica after each of
+    /// them.
     pub(crate) bypass: Bypass,
 }
 
@@ -106,6 +109,10 @@ impl Peers {
     /// Returns the ticks in which the fastest `backups` acknowledge a prepare of this replica, on
     /// its current routes. If too few backups are reliable, any of them may be needed, so it
     /// returns the delay of the slowest.
+    ///
+    /// `delays` has the host's measurements: for each peer the `straight` round trip and the extra
+    /// time if it is `relayed`, or else the `live` round trip for all. Nothing arrives from its
+    /// `silent` peers.
     pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
         let unreliable = self.bypass.unreliable().union(delays.silent);
         let mut hops = self.next_hops(self.own, Size::Large).peekable();

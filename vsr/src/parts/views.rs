@@ -24,10 +24,12 @@ pub(crate) struct Views {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SinceBoot {
-    /// The replica has not been Normal yet. See [`crate::Replica::hear_all_first`].
+    /// The replica has not been Normal yet. Its peers may have started from data of different ages.
     NeverNormal {
+        /// Whether an election waits one probe interval for every connected peer, so that the
+        /// newest data wins.
         hears_all_first: bool,
-        /// See [`crate::Delays::awaited`].
+        /// The peers with newer data. Such an election waits for them without a time limit.
         awaited: ReplicaSet,
     },
     /// The replica has been Normal, and `log_view` started with a log that ended at `head`.

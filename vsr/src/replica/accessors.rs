@@ -209,6 +209,7 @@ impl Replica {
             commit_max: self.commit_max(),
             primary: self.primary(),
             is_primary: self.is_primary(),
+            // A replica has *ceded* its role while it has not been Normal since its start.
             ceded: self.views.start_head().is_none(),
             recovery_barrier: self.recovery_barrier,
             transfer_stage: self.transfer_stage,

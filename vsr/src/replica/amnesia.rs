@@ -2,7 +2,9 @@
 //! answers to peer queries.
 //!
 //! An amnesic replica queries its peers for their views, follows the current primary, and votes
-//! again only once it is refilled. [`crate::role::amnesia`] explains that recovery with an example.
+//! again only once it is refilled. Meanwhile its caller keeps an *amnesia marker* on disk, so that
+//! a restart does not end the recovery. If the whole group turns out to be empty, the replica has a
+//! `JoinMode` instead of a refill. [`crate::role::amnesia`] has an example.
 
 use biplane_wire::{
     Command, Message, Op, RepairRangeReplyHeader, ReplicaId, RequestPreparesHeader,
@@ -23,8 +25,9 @@ use crate::timeout::TimerName;
 use crate::unready::Unready;
 
 impl Replica {
-    /// Like [`Replica::open`] with [`crate::Start::Used`], for a replica that may have lost its
-    /// durable state. `extent` is how far the plane's state reaches, or 0 if it has none.
+    /// Like [`Replica::open`] with [`crate::Start::Used`], the start of a group that has run here
+    /// before, for a replica that may have lost its durable state. `extent` is how far the plane's
+    /// state reaches, or 0 if it has none.
     ///
     /// The caller writes a durable marker and calls [`Replica::amnesia_marked`]. It passes frames
     /// to [`Replica::answer_query`] and [`Replica::take_answer`]. When [`Replica::is_refilled`] is
@@ -184,8 +187,8 @@ impl Replica {
             standing.position = Some(self.position());
             let asker = request.frame.replica();
             standing.view = match &self.in_memory {
-                // Keeps an outranked peer from counting this answer: it counts only answers from
-                // its own view, and no election is in view 0.
+                // Keeps a peer whose position is below another's from counting this answer: it
+                // counts only answers from its own view, and no election is in view 0.
                 Some(log) if log.is_outranked(asker, self.timers.now()) => View(0),
                 _ => self.superblock.durable().view,
             };

@@ -20,7 +20,7 @@ use crate::timeout::TimerName;
 
 impl Replica {
     /// Handles a `Prepare`. The checks follow the table in chapter 03 section 6.4 of the
-    /// specification, in which the first matching row decides.
+    /// specification, in which the first matching row decides. "Row" in this file refers to it.
     pub(super) fn on_prepare<P: Plane>(
         &mut self,
         message: Message,
@@ -287,8 +287,8 @@ impl Replica {
         self.view_is_durable() && self.log_view_is_durable()
     }
 
-    /// Whether `op` is as durable as the plane requires, and verified. A prepare that a peer merely
-    /// offered may still belong to another log, and a `DoViewChange` would not include it.
+    /// Whether `op` is as durable as the plane requires, and verified. An unverified prepare from a
+    /// peer may still belong to another log, and a `DoViewChange` would not include it.
     fn is_acknowledgeable(&self, op: Op) -> bool {
         self.log.is_durable(op) && self.log.is_verified(op)
     }

@@ -4,7 +4,8 @@
 //! The journal may have holes, because prepares are written as they arrive and not in order. It may
 //! have *strays*: prepares written for a view that was never recorded as the log view, which show
 //! by a view above the recorded one. Below the commit point it may have entries left over from
-//! older views. There the hash chain shows which prepares were committed.
+//! older views. There the hash chain shows which prepares were committed. An entry that was not
+//! verified when it was written has the reserved view `VIEW_UNVERIFIED`.
 
 use biplane_wire::{Message, Op, View};
 
@@ -63,6 +64,7 @@ impl Replica {
                 replica.views.raise(view);
                 replica.start_normal();
             }
+            // The group has run on this node before.
             Start::Used {
                 await_transfer,
                 view_floor,
@@ -174,7 +176,7 @@ impl Replica {
         }
     }
 
-    /// Replaces `VIEW_UNSURE` with the current view in all entries in memory. That value is meant
+    /// Replaces `VIEW_UNVERIFIED` with the current view in all entries in memory. That value is meant
     /// only for the boot that reads it. An entry may be sent to peers once it is verified, and they
     /// would take a view that no replica ever reaches for a sign of another incarnation.
     fn clear_unsure_views(&mut self) {

@@ -80,9 +80,9 @@ impl Replica {
         }
     }
 
-    /// Reports that the local state now includes every op up to `floor`, although they were not
-    /// applied one by one: transferred state was installed, or the disk turned out to have their
-    /// effects. If `floor` is not above the applied op, only `commit_max` is updated.
+    /// Reports that the local state now includes every op up to the op `floor`, although they were
+    /// not applied one by one: transferred state was installed, or the disk turned out to have
+    /// their effects. If `floor` is not above the applied op, only `commit_max` is updated.
     ///
     /// Entries up to `floor` are dropped from the log, except the one at `floor` if it is the
     /// committed prepare. Entries above it stay if they chain to it or are part of the view's log.

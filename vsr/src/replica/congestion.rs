@@ -10,7 +10,7 @@ use crate::delays::Delays;
 use crate::role::Role;
 use crate::timeout::TimerName;
 
-/// The number of round trips by which each timer is deferred. An election takes several, and the
+/// The number of round trips by which each timer is delayed. An election takes several, and the
 /// measured delay lags behind a growing queue.
 const ROUND_TRIPS: [(TimerName, u16); 5] = [
     (TimerName::Heartbeat, 2),
@@ -21,7 +21,7 @@ const ROUND_TRIPS: [(TimerName, u16); 5] = [
 ];
 
 impl Replica {
-    /// Defers the timers that would expire on the next tick.
+    /// Delays the timers that would expire on the next tick.
     pub(super) fn defer_timers_for_congestion(&mut self, delays: &Delays) {
         for (name, round_trips) in ROUND_TRIPS {
             if self.timers.is_due_next(name) {

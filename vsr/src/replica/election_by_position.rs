@@ -9,10 +9,10 @@
 //! earlier loss. The group must still find its most complete log, and report if acknowledged ops
 //! may be gone.
 //!
-//! So the primary-elect queries its peers' positions (see [`crate::parts::in_memory`]). An answer
-//! counts if its sender is durably in this view, and so acknowledges nothing in an older one. With
-//! a quorum of answers, the primary-elect passes its turn to the replica with the highest position.
-//! If that is its own, it leads with its own log.
+//! So the primary-elect queries its peers' positions. An answer counts if its sender is durably in
+//! this view, and so acknowledges nothing in an older one. With a quorum of answers, the
+//! primary-elect *passes its turn* to the replica with the highest position, by moving to that
+//! replica's next view. If that position is its own, it leads with its own log.
 //!
 //! # Example
 //!
@@ -34,8 +34,8 @@
 //!   returns, it finds that the new log lacks its applied op, and detaches.
 //!
 //! A may also be alive and lack only its link to the primary-elect. So a replica that is not a
-//! member compares its peers' positions while it waits, and its answer then does not count for a
-//! peer that ranks below another.
+//! member ranks its peers' positions while it waits, and its answer then does not count for an
+//! *outranked* peer: one that ranks below another.
 //!
 //! # Invariants
 //!
@@ -75,7 +75,7 @@ use crate::suffix_merge::{MergedLog, Vote};
 /// replicas.
 const ABSENT_TIMEOUTS: u64 = 12;
 /// The number of view change timeouts without a primary after which a replica that is not a member
-/// compares its peers. The result stays valid for as long.
+/// ranks its peers. The result stays valid for as long.
 const COMPARING_TIMEOUTS: u64 = 3;
 /// The number of view change timeouts for which the first election after a start waits for a better
 /// replica that is still probing.
@@ -110,7 +110,7 @@ impl Replica {
     }
 
     /// Queries the positions of those `peers` whose answers this replica needs. The primary-elect,
-    /// and a replica that compares its peers, ask all of them. Any other replica asks only the
+    /// and a replica that ranks its peers, ask all of them. Any other replica asks only the
     /// primary-elect, and only if it is not a member and the primary-elect may be an older peer.
     pub(super) fn ask_positions<P>(&mut self, peers: ReplicaSet, cx: &mut Context<'_, P>) {
         let Some(in_memory) = &self.in_memory else {
@@ -344,7 +344,8 @@ impl Replica {
     }
 
     /// Makes the replica's own log, up to its position, the log of this view. State without a
-    /// position is assigned one above the op `highest`.
+    /// position is assigned one above the op `highest`, which the outcome reports as
+    /// `has_new_base`.
     pub(super) fn lead_with_own_log<P: Plane>(
         &mut self,
         highest: Op,
@@ -384,8 +385,8 @@ impl Replica {
         }
     }
 
-    /// Prepares the plane's [`Plane::after_loss`] request if this view may have lost ops. It runs
-    /// before the `StartView` is sent, so that the message includes the op.
+    /// Prepares the plane's [`Plane::after_loss`] request, an offset jump, if this view may have
+    /// lost ops. It runs before the `StartView` is sent, so that the message includes the op.
     pub(super) fn prepare_loss_marker<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let elected = self.in_memory.as_ref().and_then(|log| log.elected);
         if elected.is_some_and(|outcome| outcome.may_have_lost)

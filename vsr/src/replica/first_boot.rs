@@ -13,8 +13,8 @@ use crate::role::amnesia::Amnesia;
 
 impl Replica {
     /// Returns the blank peers with which this replica waits to form a new group by majority. The
-    /// caller stores them with its amnesia marker, and passes them to
-    /// [`Replica::recall_cofounders`] after a restart.
+    /// caller stores them with its amnesia marker (its durable record that the replica is amnesic),
+    /// and passes them to [`Replica::recall_cofounders`] after a restart.
     #[must_use]
     pub fn cofounders(&self) -> ReplicaSet {
         let amnesia = self.role.amnesia();

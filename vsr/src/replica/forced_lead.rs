@@ -77,6 +77,7 @@ impl Replica {
             return false;
         }
         let voters = forced.query.members() + u8::from(self.is_member());
+        // A failed round means that every replica was primary-elect once, without success.
         let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
         if may_elect
             || forced.query.answers().any(|peer| peer.is_normal)

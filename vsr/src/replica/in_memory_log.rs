@@ -2,7 +2,7 @@
 //! resuming after a restart, and detaching when its state no longer matches the group's log.
 //!
 //! A crash loses such a log, so these replicas need extra checks before they acknowledge an op or
-//! adopt a `StartView`. [`crate::parts::in_memory`] defines position, member and detached.
+//! adopt a `StartView`. The state for that is `InMemory`, which a replica with a durable log lacks.
 
 use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
@@ -118,10 +118,8 @@ impl Replica {
         self.is_normal() && self.view_of_checkpoint(self.commit_min()).is_some()
     }
 
-    /// Sets the peers that are known to track positions: see [`Standing::has_positions`]. Any other
-    /// peer may vote with an empty log although it has state.
-    ///
-    /// [`Standing::has_positions`]: crate::Standing::has_positions
+    /// Sets the peers whose release is known to track positions. Any other peer may vote with an
+    /// empty log although it has state.
     pub fn set_current_peers(&mut self, peers: ReplicaSet) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.current_peers = peers;
@@ -154,7 +152,8 @@ impl Replica {
     }
 
     /// Ends the detachment. Call it when the plane's state is the result of op 0 of the group's
-    /// log, or just before [`Replica::install_floor`] makes it the result of a later op.
+    /// log, or just before [`Replica::install_floor`] reports that transferred state is the result
+    /// of a later op.
     pub fn attach(&mut self) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.attach();

@@ -27,7 +27,8 @@ impl Replica {
     }
 
     /// Whether the superblock's commit point covers the holes below `op`. If not, it requests that
-    /// write, which must complete before `op` is acknowledged: see [`crate::parts::acknowledged`].
+    /// write, which must complete before `op` is acknowledged. Otherwise a restart could take a
+    /// hole for the end of the log, and nack `op`.
     pub(super) fn holes_are_recorded<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) -> bool {
         let recorded = self.superblock.durable().commit;
         let is_recorded = self.acknowledged.check_holes(self.log.entry(op), recorded);

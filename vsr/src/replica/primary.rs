@@ -282,6 +282,7 @@ impl Replica {
     /// before each tick that it does not skip, and skips no tick while a primary has uncommitted
     /// ops.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
+        // `awaited` are the peers with newer data, which the first election waits for.
         self.views.set_awaited(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
         if self.timers.is_running(TimerName::Prepare) {
@@ -293,12 +294,14 @@ impl Replica {
             }
         }
         if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
-            // The primary's heartbeats wait behind a long frame, so their absence proves nothing.
+            // One long frame occupies the link from the primary. Its heartbeats are queued after
+            // it, so their absence proves nothing.
             self.timers.suppress_next_tick(TimerName::Heartbeat);
         }
         if delays.is_congested() && !self.config.group.is_metadata() {
             self.defer_timers_for_congestion(delays);
         }
+        // This is the time in which the nearest backups would acknowledge a small prepare.
         if let Some(expected) = delays.nearest_quorum {
             let rounds = 1 + u64::from(self.peers.bypass.bypassed(Size::Small).len());
             let waited = self.timers.elapsed(TimerName::Prepare);
@@ -418,7 +421,7 @@ impl Replica {
         self.controls.is_partial = is_partial;
     }
 
-    /// See [`Replica::set_partial`].
+    /// Whether the plane lacks part of the state that the applied ops produced.
     #[must_use]
     pub fn is_partial(&self) -> bool {
         self.controls.is_partial

@@ -108,7 +108,8 @@ impl Replica {
         self.enter_view_change(view, cx);
     }
 
-    /// Starts a view change at once when all peers probe too: see [`crate::role::probe`].
+    /// Starts a view change at once when all peers probe too. No replica is primary then, so no
+    /// answer will come.
     fn elect_if_all_probe<P>(&mut self, cx: &mut Context<'_, P>) {
         if let Role::Recovering {
             probe,

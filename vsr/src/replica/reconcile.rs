@@ -73,8 +73,8 @@ impl Replica {
     /// - An entry of a log that is not recorded yet gets the current view, which is higher. It was
     ///   never acknowledged, and is not part of the older log.
     /// - An entry that is unverified, or that replaces an unreadable one before the log view is
-    ///   recorded, gets `VIEW_UNSURE`. The older log may have had another prepare there, which this
-    ///   replica acknowledged.
+    ///   recorded, gets the reserved view `VIEW_UNVERIFIED`. The older log may have had another
+    ///   prepare there, which this replica acknowledged.
     fn journaled_form(&self, message: &Message, trust: Trust) -> Message {
         let header = message.header::<PrepareHeader>();
         let view = header.frame.view();
@@ -334,7 +334,7 @@ impl Replica {
         }
     }
 
-    /// Verifies the committed entries above `op` that peers offered and that chain to it. It is
+    /// Verifies the committed entries above `op` that came from peers and that chain to it. It is
     /// used only if the view has no header at its commit point, so that they cannot be verified
     /// from above.
     fn verify_descendants(&mut self, op: Op) {

@@ -4,6 +4,8 @@
 //! A repaired prepare comes from a peer's journal, not from the primary, and its frame identifies
 //! no repair session. So only its content can prove it right: the adopted or merged log lists it,
 //! it is the parent of a verified prepare, or its op is committed and it chains to a verified one.
+//! A committed prepare that cannot be proven yet enters the log as `Trust::FromPeer`. The *repair
+//! window* is the range of ops above the applied one that the log accepts.
 
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
@@ -176,6 +178,7 @@ impl Replica {
             }
             Err(reason) => Ingest::Ignored(reason),
         };
+        // A primary-elect that requests prepares singly, by identity, now asks for the next one.
         if was_asked && outcome == Ingest::Journaled {
             self.ask_by_identity(cx.out);
         }

@@ -51,6 +51,7 @@ impl Replica {
             return Err(Ignored::Transferring);
         }
         let overrules = self.is_overruled_by(header);
+        // After an operator's forced lead, the new log may lack committed ops.
         if !overrules {
             self.accept_loss_for(header);
         }

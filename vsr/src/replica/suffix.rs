@@ -60,7 +60,7 @@ impl Replica {
     /// Returns what a `DoViewChange` says about `op`.
     ///
     /// A nack states that this replica never acknowledged the op. So an unreadable or unverified
-    /// entry is neither nacked nor offered: it may have been acknowledged, and it may be wrong.
+    /// entry is neither nacked nor present: it may have been acknowledged, and it may be wrong.
     fn suffix_entry(&self, op: Op) -> VoteEntry {
         const UNKNOWN: VoteEntry = VoteEntry {
             header: None,

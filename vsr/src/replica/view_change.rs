@@ -31,7 +31,8 @@ impl Replica {
         self.views.hear_all_first();
     }
 
-    /// Returns the failed round of view changes that precedes the current view change, if any.
+    /// Returns the round of view changes that precedes the current one, if every replica was
+    /// primary-elect in it and none could start its view.
     #[must_use]
     pub fn failed_round(&self) -> Option<FailedRound> {
         self.role
@@ -276,8 +277,8 @@ impl Replica {
         election.elect = Some(Box::new(elect));
     }
 
-    /// Handles a view that has not started within a probe interval: stops waiting for slow voters,
-    /// or falls back to an election by position.
+    /// Handles a view that has not started within a probe interval: stops waiting for slow voters.
+    /// If the log is in memory, it falls back to electing the replica with the highest position.
     pub(super) fn on_slow_election<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.in_memory.is_none() && self.views.hears_all_first() {
             return self.merge_votes(cx);

@@ -20,12 +20,12 @@
 //! Replica A is the primary of view 3. A and B have committed op 50, and C has only op 40. Then B
 //! restarts with an empty disk.
 //!
-//! 1. The caller writes a durable marker, so that a restart of B begins again here.
+//! 1. The caller writes a durable *amnesia marker*, so that a restart of B begins again here.
 //! 2. B queries its peers, until all have answered or a view-change quorum that is not amnesic.
-//!    Every view in which B voted is durable on one of them, so the highest answer, 3, is a floor
-//!    for B's view. If A is down, B keeps waiting, and C cannot be elected with op 40.
+//!    Every view in which B voted is durable on one of them, so the highest answer, 3, is the
+//!    minimum for B's view. If A is down, B keeps waiting, and C cannot be elected with op 40.
 //! 3. B probes with the incarnation of this boot. It adopts only a `StartView` that is newer than
-//!    its loss: one that echoes that incarnation, or has a view above the floor. A answers with
+//!    its loss: one that repeats that incarnation, or has a view above that minimum. A answers with
 //!    head 52. Every op that B acknowledged, and that survived, is at or below that head.
 //! 4. B is a backup now, and acknowledges the ops that it has. It refills its log by repair or
 //!    state transfer. If A fails meanwhile, B probes again and does not vote.
@@ -88,7 +88,7 @@ enum AmnesiaStage {
     Querying { blank_since: Option<u64> },
     /// No replica has any op that this one could have acknowledged, so there is nothing to recover.
     GroupEmpty(JoinMode),
-    /// The replica follows, or probes for, a primary of the view `floor` or above.
+    /// The replica follows, or probes for, a primary of the view `min_view` or above.
     Following {
         floor: View,
         /// The last view it adopted.
@@ -128,11 +128,13 @@ pub(crate) struct Amnesia {
     /// added only when it answers `RangeEvicted`, because its answer to the query does not show
     /// whether it has a log.
     without_log: ReplicaSet,
-    /// See [`crate::Replica::recall_cofounders`].
+    /// The peers that were blank before this replica restarted. They still count as blank while
+    /// they are empty.
     recalled_blank: ReplicaSet,
-    /// See [`crate::Replica::trust`].
+    /// The peers whose answers count. Of those that exchange node reports, the caller trusts only
+    /// the ones whose settings it has compared.
     trusted: ReplicaSet,
-    /// Whether the caller allows the query to end. See [`crate::Replica::trust`].
+    /// Whether the caller allows the query to end.
     may_conclude: bool,
     /// The first answer of each peer that is not trusted yet.
     untrusted_answers: BTreeMap<ReplicaId, Standing>,
@@ -256,15 +258,16 @@ impl Amnesia {
         true
     }
 
-    /// Records that a peer has no op 1, if the frame answers this query's `RequestPrepares`.
+    /// Records that a peer has no op 1, if this `RangeEvicted` frame, the refusal of a repair
+    /// request, answers this query's `RequestPrepares`.
     pub(crate) fn on_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if header.nonce() == self.query.nonce() && header.op() == Op(1) {
             self.without_log.insert(header.frame.replica());
         }
     }
 
-    /// Ends the query if the answers suffice, and returns the view floor. `view` is the replica's
-    /// current view.
+    /// Ends the query if the answers suffice, and returns the lowest view that the replica may
+    /// follow. `view` is its current view.
     pub(crate) fn conclude(
         &mut self,
         config: &Config,

@@ -1,6 +1,6 @@
 //! The census of an election by position: the positions that a replica has collected from its peers
-//! in one view, and the ranking that chooses the next primary from them.
-//! `replica/election_by_position.rs` explains the election.
+//! in one view, and the ranking that chooses the next primary from them. A group whose logs are
+//! only in memory elects this way when too few members are left for an ordinary view change.
 
 use biplane_wire::{Op, ReplicaId};
 
@@ -21,7 +21,7 @@ pub(crate) struct Census {
 pub(crate) struct Candidate {
     pub(crate) replica: ReplicaId,
     pub(crate) position: Position,
-    /// See [`crate::Plane::extent`].
+    /// How far its state reaches, or 0 if it has none.
     pub(crate) extent: u64,
     pub(crate) is_member: bool,
     /// Whether it is amnesic: it may have lost its durable views as well as its log.
@@ -65,8 +65,8 @@ impl Census {
         }
     }
 
-    /// Returns the peers that rank below another peer. As primary-elect they would pass their turn
-    /// to that peer, if they could reach it.
+    /// Returns the peers that rank below another peer. As primary-elect they would let that peer
+    /// lead, if they could reach it.
     pub(crate) fn outranked(&self, quorum: u8) -> ReplicaSet {
         let voters = || self.candidates.iter().filter(|peer| !peer.is_amnesic);
         let mut outranked = ReplicaSet::EMPTY;

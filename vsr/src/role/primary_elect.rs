@@ -16,7 +16,8 @@ pub(crate) struct PrimaryElect {
     /// The ops fetched from peers. Until the view starts, they are not part of the log that this
     /// replica's `DoViewChange` describes.
     fetched: Vec<Fetched>,
-    /// The identity of the prepare that it last requested by identity.
+    /// The identity of the prepare that it last requested from all peers, because ordinary repair
+    /// did not supply it.
     pub(crate) asked: Option<Checksum>,
 }
 
@@ -30,7 +31,7 @@ pub(crate) struct Fetched {
 
 impl PrimaryElect {
     /// Creates the state from the result of a merge. The replica already has the ops up to
-    /// `covered`.
+    /// `complete_through`.
     pub(crate) fn new(merged: MergedLog, covered: Op) -> Self {
         Self {
             covered: covered.min(merged.head),
@@ -81,7 +82,7 @@ impl PrimaryElect {
     /// The replica never acknowledged them, and under its old log view they would contradict the
     /// other replicas of that log view. So they become strays. An op that replaced an unreadable
     /// entry may equal what was acknowledged there, so it becomes a suspect, which is neither
-    /// offered nor nacked.
+    /// present nor nacked.
     pub(crate) fn abandon(self, log: &mut Log, commit_max: Op) {
         let fetched = self.fetched.into_iter();
         let uncommitted = fetched.filter(|it| it.op > commit_max && !mutated!(FetchedIsOwn));

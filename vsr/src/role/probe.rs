@@ -71,8 +71,8 @@ impl Probe {
         self.attempts = 0;
     }
 
-    /// Returns what the next expiry of the probe timer would start. An amnesic replica never stops
-    /// probing.
+    /// Returns what the next expiry of the probe timer would start: the first probe
+    /// (`Begins::Question`) or an election. An amnesic replica never stops probing.
     pub(crate) fn begins(mut self, config: &Config, is_amnesic: bool) -> Option<Begins> {
         if self.count_attempt(config) || is_amnesic {
             (self.attempts == 1).then_some(Begins::Question)

@@ -3,6 +3,7 @@
 //!
 //! A transferred table has all cached replies but no slot numbers, so its sessions are packed into
 //! the first slots. A snapshot keeps the slot numbers, and only the newest reply of each session.
+//! A *ring* here is the ring buffer of a session's cached replies.
 
 use biplane_wire::{Checksum, ClientId, Command, Message, RequestNumber, xxh3};
 use thiserror::Error;

@@ -67,6 +67,7 @@ impl ClientTable {
             Some(fence) => (fence.watermark, fence.watermark_checksum, fence.reply),
             None => Default::default(),
         };
+        // `RING_MAX` is the number of replies that a session caches.
         let mut ring: Vec<Message> = Vec::with_capacity(super::RING_MAX);
         ring.extend(remembered);
         ring.push(reply);

@@ -1,5 +1,8 @@
 //! Checks batch verification, stamping and slicing against the test vectors of spec chapter 06
 //! section 23, and that each kind of corruption is rejected (chapter 01 section 12.4).
+//!
+//! A *frame* here is one encoded message. The batch builders take indexes into the four sample
+//! messages `FRAMES`, and `T` is the base time of the vectors.
 
 use biplane_wire::xxh3;
 

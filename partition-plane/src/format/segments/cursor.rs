@@ -57,6 +57,7 @@ impl Cursor {
     }
 
     /// Returns the part of the flush for the batches `range`, which `fill` has just appended.
+    /// `creates` says whether the flush must create the segment's files.
     pub(super) fn part(
         &mut self,
         batches: &[BatchMeta],

@@ -1,5 +1,5 @@
-//! Tests of the segment list: when a new segment begins, which index entries a flush writes, and
-//! where a read starts.
+//! Tests of the segment list: when a new segment begins (a *roll*), which index entries a flush
+//! writes, and where a read starts.
 
 use super::*;
 
@@ -12,6 +12,7 @@ fn batch(base_offset: u64, count: u32, len: u64) -> BatchMeta {
     }
 }
 
+/// Returns consecutive batches of two messages each, with these sizes.
 fn run(lens: &[u64]) -> Vec<BatchMeta> {
     (0..)
         .zip(lens)
@@ -162,6 +163,7 @@ fn index_entries_survive_a_round_trip_without_their_torn_tail() {
     assert_eq!(IndexEntry::decode_all(&bytes), entries);
 }
 
+/// Thinning drops the index entries of most small flushes.
 #[test]
 fn a_thinned_index_has_few_entries_and_none_far_from_the_next() {
     let (mut segments, mut entries) = (Segments::fresh(0, 1 << 20), Vec::new());

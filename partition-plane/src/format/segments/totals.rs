@@ -76,6 +76,7 @@ mod tests {
                 4 | 8 => drop(segments.remove_oldest()),
                 _ => segments.apply(segments.plan(vec![batch])),
             }
+            // Drops all but the last index entry of each sealed segment from memory.
             segments.trim_indexes();
             let anew = Segments::recovered(segments.iter().cloned().collect(), 1);
             assert!(segments.gaps().eq(anew.gaps()));

@@ -6,6 +6,8 @@
 //! entry  number of the file 8 | its salt 8 | synced length 8 | XXH3 8
 //! ```
 //!
+//! A file's `Name` is its number and its *salt*, the seed of its checksums.
+//!
 //! Zeros follow the entries, so appending an entry does not change the file's length. Each entry is
 //! valid by itself, and a reader skips one that does not verify. So a torn or damaged manifest has
 //! less information, but never wrong information.
