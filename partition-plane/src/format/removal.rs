@@ -1,8 +1,9 @@
 //! Builds every disk op that destroys messages, so that each such op is logged with a reason.
 //!
 //! Code that removes, truncates, overwrites or quarantines messages must call a method of
-//! [`RemovalReason`]. The table in `docs/protocol/removal.md` lists the evidence that each reason needs.
-//! Files without messages use the free functions, which reject a path that can contain messages.
+//! [`RemovalReason`]. The table in `docs/protocol/removal.md` lists the evidence that each reason
+//! needs. Files without messages use the free functions, which reject a path that can contain
+//! messages.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 

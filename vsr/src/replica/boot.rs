@@ -176,9 +176,9 @@ impl Replica {
         }
     }
 
-    /// Replaces `VIEW_UNVERIFIED` with the current view in all entries in memory. That value is meant
-    /// only for the boot that reads it. An entry may be sent to peers once it is verified, and they
-    /// would take a view that no replica ever reaches for a sign of another incarnation.
+    /// Replaces `VIEW_UNVERIFIED` with the current view in all entries in memory. That value is
+    /// meant only for the boot that reads it. An entry may be sent to peers once it is verified,
+    /// and they would take a view that no replica ever reaches for a sign of another incarnation.
     fn clear_unsure_views(&mut self) {
         let view = self.view();
         let marked = |stored: &&mut PrepareEntry| stored.header().frame.view() == VIEW_UNSURE;
