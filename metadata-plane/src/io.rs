@@ -32,9 +32,9 @@ pub enum Input {
     },
     /// A client request for the metadata log, after preflight.
     ///
-    /// The header is a routed one: client and session are those bound to the connection, and the
-    /// group is the metadata group. The operations are the clients' metadata operations (128 to
-    /// 149), except that `TruncatePartition` replaces `DeleteSegments`.
+    /// The header is a `RoutedRequestHeader`, in which the host has set the client and session of
+    /// the connection, and the metadata group. The operations are the clients' metadata operations
+    /// (128 to 149), except that `TruncatePartition` replaces `DeleteSegments`.
     Submit {
         /// The host's id for this request, which the answer echoes.
         token: u64,
@@ -64,8 +64,8 @@ pub enum Input {
     /// A consumer group member has finished its work on a partition that it must give up. The plane
     /// ignores this unless the replica is a caught-up primary. The host may repeat it.
     CompleteRevocation(RevocationKey),
-    /// A partition group of this node is in this view. New groups start above the views of
-    /// deleted ones, see [`CreatedViews`](crate::preflight::CreatedViews).
+    /// A partition group of this node is in this view. The plane records the highest such view,
+    /// because new groups must start above the views of deleted ones.
     PartitionView(View),
 }
 
@@ -83,7 +83,7 @@ pub enum Output {
         message: Message,
     },
     /// The reply frame for a submitted request: a committed reply, a cached reply, or a refusal
-    /// whose code is in the frame's result section.
+    /// whose error code is at the start of the frame's body.
     Reply {
         /// Token of the request.
         token: u64,

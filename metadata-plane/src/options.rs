@@ -59,6 +59,9 @@ pub(crate) fn check_create(
 ) -> Result<BTreeMap<&'static str, Setting>, ErrorCode> {
     let mut settings = BTreeMap::new();
     for (key, value) in options.iter() {
+        // Two keys outside the catalogue are also accepted: `primaries`, which chooses whether one
+        // node leads all partitions of the topic (`gathered`) or the nodes share them (`spread`),
+        // and `partition_resize_policy`, whose value `fixed` forbids changing the partition count.
         match (key, value.as_str()) {
             (PRIMARIES, Some(GATHERED | SPREAD)) | (RESIZE_POLICY, Some(FIXED)) => {}
             (PRIMARIES, _) => return Err(ErrorCode::InvalidOptionValue),

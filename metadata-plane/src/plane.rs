@@ -77,6 +77,7 @@ pub struct MetadataPlane {
     config: Config,
     /// The consensus core (Viewstamped Replication).
     replica: Replica,
+    /// The replicated state: the metadata and the client table.
     machine: StateMachine,
     storage: Storage,
     /// Fetches missing prepares from peers (journal repair).
@@ -97,17 +98,23 @@ pub struct MetadataPlane {
     waiters: Waiters,
     /// Client requests that wait for conflicting ops to be applied before they are admitted.
     queued_requests: request_queue::RequestQueue,
+    /// Permissions for deleted streams and topics, which the primary must remove.
     stale_grants: StaleGrants,
+    /// When this replica applied the creation of each user and access token, in ticks.
     ages: CredentialAges,
     removed_tokens: credentials::RemovedTokens,
-    /// See [`MetadataPlane::user_updates`].
+    /// A counter that rises whenever a user may have been deactivated, or may have lost an access
+    /// token.
     user_updates: u64,
-    /// See [`Tick::is_silent`].
+    /// Whether the host knows that this replica cannot commit, for example because its disk hangs.
     is_silent: bool,
     pending_logouts: PendingLogouts,
+    /// Decides when `Output::Confirmed` tells the host that the state is recent.
     confirmation: Confirmation,
+    /// Separates the ops that were committed while this node was up from older ones.
     new_op_bound: NewOpBound,
     liveness: PeerLiveness,
+    /// The peers that have become members. At a first boot the primary waits for enough of them.
     first_boot_members: FirstBootMembers,
     rounds: ReadIndexRounds,
     /// Tracks whether the replica stays behind the commit point, for readiness.
@@ -116,15 +123,16 @@ pub struct MetadataPlane {
     applied_at_boot: Op,
     /// The highest op that was known to be committed when the plane was opened.
     committed_at_boot: Op,
-    /// See [`MetadataPlane::conflict`].
+    /// How the ops committed here contradict the cluster's history, if they do.
     conflict: Option<String>,
-    /// The op that must be applied or truncated before partitions may open. See
-    /// [`MetadataPlane::is_topology_settled`].
+    /// The last op of the log found at boot that may delete partitions, and is not known to be
+    /// committed. No partition may open until it is applied or truncated.
     pending_removal_op: Option<Op>,
     /// Owner and name of the expired access tokens that wait for deletion. The next one is last.
     expired_tokens: Vec<(u32, String)>,
     /// The highest op that a checkpoint or a state transfer has removed from the log.
     evicted_through: Op,
+    /// The link delays that the host has measured.
     delays: vsr::Delays,
     wall_micros: u64,
     ticks: u64,
@@ -349,6 +357,7 @@ impl MetadataPlane {
             // Applying ops frees pipeline slots and may make a new primary caught up, so queued
             // requests may now become prepares.
             self.refresh_machine_status();
+            // The core turns the requests at the front of its queue into prepares.
             let promoted = self
                 .replica
                 .promote(&mut self.machine, &mut self.core_outputs);
@@ -470,6 +479,8 @@ impl MetadataPlane {
             if self.replica.is_primary() {
                 self.confirmation.on_quorum_ack(header.op(), self.ticks);
             }
+            // A partition from an older op may already have messages, so it is announced as
+            // `PartitionLearnt` and not as `PartitionCreated`.
             let is_new = self.new_op_bound.is_new(header.op());
             for change in &committed.topology {
                 self.emit_topology_change(change.clone().learnt_unless_new(is_new), out);

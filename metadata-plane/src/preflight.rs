@@ -180,6 +180,7 @@ pub fn rewrite_for_early_rolls<'a>(
     rewrite_with(SEGMENT_BYTES_MIN, state, caller, operation, body, supplied)
 }
 
+/// `roll_bytes` is the least size at which the cluster can end a segment and begin the next.
 fn rewrite_with<'a>(
     roll_bytes: u64,
     state: &MetadataState,

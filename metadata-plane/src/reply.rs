@@ -3,6 +3,9 @@
 //! A committed reply is a pure function of the prepare and of the result of applying it, so all
 //! replicas cache the same bytes. A refusal echoes the request's header fields (protocol
 //! specification, chapter 01, section 14 and chapter 05, section 3.4).
+//!
+//! The body of most replies begins with a *result section*, which says whether the operation
+//! succeeded or gives its error code.
 
 use biplane_wire::response::RawPersonalAccessToken;
 use biplane_wire::{

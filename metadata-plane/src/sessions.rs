@@ -1,5 +1,7 @@
 //! Converts the client table of the consensus core to and from the form in which a snapshot stores
 //! it. The table is part of the snapshot so that retries are still deduplicated after a restart.
+//!
+//! That form is called an *image*. A *slot* is a session's index in the table.
 
 use biplane_vsr::sessions::{ClientTable, Fence, SlotSnapshot};
 use biplane_wire::{Checksum, ClientId, Message, RequestNumber};

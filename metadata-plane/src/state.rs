@@ -176,6 +176,8 @@ impl MetadataState {
         match body {
             MetadataBody::Register => Ok(Applied::default()),
             MetadataBody::Logout => Ok(self.remove_member(prepared.client)),
+            // `WithAssignments`: the primary has added the numbers and first view of the new
+            // partitions.
             MetadataBody::CreateTopicWithAssignments(body) => self.create_topic(body, now),
             MetadataBody::CreatePartitionsWithAssignments(body) => {
                 self.create_partitions(body, now)

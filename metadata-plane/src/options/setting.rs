@@ -5,9 +5,10 @@ use super::SEGMENT_BYTES_MAX;
 use super::text::{duration_micros, size_bytes};
 use biplane_wire::{TlvBuilder, TlvField, TlvKind};
 
-/// The upper limit of `messages_required_to_save`.
+/// The upper limit of `messages_required_to_save`, the number of messages in memory at which a
+/// partition flushes them.
 const MESSAGES_TO_SAVE_MAX: u32 = 16_777_216;
-/// The upper limit of `size_of_messages_required_to_save`.
+/// The upper limit of `size_of_messages_required_to_save`, the same threshold in bytes.
 const BYTES_TO_SAVE_MAX: u64 = 1 << 30;
 
 /// Compression of stored messages.
@@ -96,7 +97,7 @@ pub enum Setting {
     BytesToSave(u64),
 }
 
-/// The default of every key, ascending by key, which is the order of canonical blocks.
+/// The default of every key, ascending by key, which is the order in which they are replicated.
 pub(super) const DEFAULTS: [Setting; 9] = [
     Setting::Compression(Compression::None),
     Setting::ConsumerOffsetDurability(Durability::Replicated),

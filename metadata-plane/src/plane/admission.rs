@@ -60,7 +60,8 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let client = request.header::<RoutedRequestHeader>().client();
-        // An exemption from deduplication covers one submission only.
+        // An earlier submission may have been exempted from deduplication, because it was known not
+        // to be in the log. That does not cover this one.
         self.machine.unlogged.remove(&client);
         self.route_request(token, request, expected, out);
     }
@@ -157,6 +158,8 @@ impl MetadataPlane {
             Ok(prepared) => prepared,
             Err(reason) => return out.push(Output::Evicted { token, reason }),
         };
+        // A topic whose expiry or size limit is set gets a hidden option, which lets its segments
+        // roll early for retention.
         let body = retention::marked(operation, &body).map_or(body, Into::into);
         if !self.fits_frame(body.len()) {
             let reason = EvictionReason::InvalidRequestBody;
@@ -282,6 +285,7 @@ impl MetadataPlane {
         if caught_up && self.machine.table.check_register(client, user_id).is_err() {
             return self.end_register(origin, client, Err(Failure::OwnedByAnother), out);
         }
+        // A repeated login of protocol 0.12 keeps its session.
         if caught_up && let Some(kept) = self.machine.reusable_session(client, user_id) {
             return self.end_register(origin, client, Ok((kept.epoch, kept.watermark.0)), out);
         }
@@ -294,6 +298,8 @@ impl MetadataPlane {
             &[],
         );
         let waiter = Waiter::Register { origin, client };
+        // `logins_refused` is `Some` if the host wants a login refused, and no session evicted,
+        // when the table is full. That is decided when the login leaves the core's queue.
         let may_find_it_full = self.machine.logins_refused.is_some() && self.is_table_nearly_full();
         let admitted =
             if !caught_up || !self.first_boot_members.allows_ops(&self.replica) || may_find_it_full

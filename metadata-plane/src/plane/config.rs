@@ -162,7 +162,7 @@ pub struct Config {
     pub seed: u64,
 }
 
-/// How a node starts; see [`Start::options`](super::Start::options).
+/// How a node starts: the rule for a first boot, and what the host knows about lost data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BootOptions {
@@ -170,8 +170,8 @@ pub struct BootOptions {
     /// so after two view change timeouts. That is less safe: a node that lost its disk and a node
     /// that never started also look like such a majority.
     pub first_boot_waits_for_all: bool,
-    /// Whether to become primary with the local log if the group finds no primary. See
-    /// [`biplane_vsr::Replica::force_lead`].
+    /// Whether to become primary with the local log if the group finds no primary (a forced lead).
+    /// Acknowledged ops may be lost.
     pub force_lead: bool,
     /// Whether other files show that this node has run before. Missing metadata then means data
     /// loss, and not a first boot.

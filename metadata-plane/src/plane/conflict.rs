@@ -35,6 +35,7 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
                 ));
             }
             let suffix = Suffix::of_start_view(typed).ok()?;
+            // Only the last applied op and its successor, by its parent, can be compared.
             let named = [applied, applied.next()].map(|op| suffix.at(op)?.header);
             let mut named = named.into_iter().flatten();
             named.find_map(|header| in_prepare(replica, header))

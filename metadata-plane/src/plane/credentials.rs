@@ -23,7 +23,8 @@ const REMOVALS_MAX: usize = 4_096;
 /// How long a session stays valid after it has deleted its own token.
 const GRACE_TICKS: u64 = ticks_from_secs(5);
 
-/// A fingerprint of one access token. It is equal on all replicas, and does not reveal the token.
+/// A reference to one access token, which a session keeps. It is equal on all replicas, and does
+/// not reveal the token.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -35,12 +36,12 @@ pub struct TokenMark {
 }
 
 impl TokenMark {
-    /// Rebuilds a fingerprint from its fields.
+    /// Rebuilds a reference from its fields.
     pub fn new(id: u64, expiry: Option<u64>) -> Self {
         Self { id, expiry }
     }
 
-    /// Returns the fingerprint of a token.
+    /// Returns the reference to a token.
     pub fn of(token: &Token) -> Self {
         Self::new(xxh3(token.hash.as_bytes()), token.expiry)
     }
@@ -78,6 +79,7 @@ impl RemovedTokens {
             && let Ok(wanted) = DeletePersonalAccessTokenPrepared::decode(body)
             && let Some(token) = state.users().token(wanted.user_id, wanted.name.as_str())
         {
+            // Client id 0 marks an op that the primary has proposed itself.
             let is_expiry = wanted.only_if_expired || header.client() == ClientId(0);
             let removal = Removal {
                 owner: wanted.user_id,
@@ -129,8 +131,8 @@ impl MetadataPlane {
         self.stored_token_name(owner, mark).or_else(removed)
     }
 
-    /// Returns the owner and fingerprint of the token with this hash, if it exists or its removal
-    /// is remembered.
+    /// Returns the owner of the token with this hash and a reference to it, if it exists or its
+    /// removal is remembered.
     #[doc(hidden)]
     pub fn trace_token(&self, hash: &str) -> Option<(u32, TokenMark)> {
         if let Some((owner, token)) = self.state().users().token_by_hash(hash) {

@@ -40,6 +40,7 @@ impl MetadataPlane {
         let above = headers
             .filter(|header| removes_data(header.operation()))
             .map(PrepareHeader::op);
+        // A node that recovers lost data keeps its partitions closed until the recovery ends.
         let recovering = self.is_recovering().then_some(Op::ZERO);
         // An unreadable record may be such an op.
         let mut ops = (applied.0 + 1..=self.replica.op_head().0).map(Op);
@@ -62,8 +63,8 @@ impl MetadataPlane {
         self.pending_removal_op.is_none()
     }
 
-    /// Emits `Replaced` once the deleting ops found at boot are applied or truncated, and any
-    /// recovery has ended.
+    /// Tells the host to compare its partitions with the state (`Replaced`), once the deleting ops
+    /// found at boot are applied or truncated, and any recovery has ended.
     pub(super) fn announce_settled_topology(&mut self, out: &mut Vec<Output>) {
         let status = self.replica.status();
         let reached = |op: Op| status.commit_min >= op.min(status.op_head);

@@ -11,8 +11,9 @@ use biplane_wire::{Op, ReplicaId, View};
 
 use super::peer_liveness::PeerLiveness;
 
-/// The flag by which the answer to a peer query reports that its sender is empty and waits for the
-/// first primary. See [`Replica::awaits_founder`].
+/// The flag by which the answer to a peer query reports that its sender is empty, has never run,
+/// and waits for replica 0, the first primary (the "founder" in `awaits_founder`). It travels in
+/// the answer's `extent` field.
 const AWAITS_FIRST_PRIMARY: u64 = 1 << 63;
 
 /// The peers that are known to have become members.

@@ -98,7 +98,8 @@ impl MetadataPlane {
     }
 
     /// Returns the result of `round`, or `None` while it may still show the state to be current. A
-    /// caller that has waited for [`FRESHNESS_TICKS`] uses [`MetadataPlane::doubt`] instead.
+    /// caller that has waited for [`FRESHNESS_TICKS`] uses the estimate of [`MetadataPlane::doubt`]
+    /// instead.
     pub fn freshness(&self, round: u64) -> Option<Freshness> {
         let is_alone = self.config.replica_count == 1 && self.replica.is_caught_up_primary();
         if is_alone || self.rounds.reached >= round {

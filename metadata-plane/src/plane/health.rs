@@ -64,8 +64,9 @@ impl MetadataPlane {
         self.liveness.mark_lost_now(peer, self.ticks);
     }
 
-    /// Sets the peers whose answers an amnesic replica may use. See
-    /// [`biplane_vsr::Replica::trust`].
+    /// Sets the peers whose answers an amnesic replica may count: those whose settings the host has
+    /// found to match. `may_conclude` says whether it may act on the answers yet, by a first boot
+    /// or a refill.
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
             let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);

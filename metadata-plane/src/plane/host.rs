@@ -16,8 +16,9 @@ use crate::io::{Input, Output};
 pub struct Start {
     /// The wall clock, in microseconds since the epoch.
     pub wall_micros: u64,
-    /// The last [`MetadataPlane::highest_partition_view`] that the host has stored, so that new
-    /// partitions start above the views of deleted ones. 0 for a host that runs no partitions.
+    /// The highest view that any partition has reached, as the host last stored it from
+    /// [`MetadataPlane::highest_partition_view`]. New partitions start above it, so that frames of
+    /// deleted ones are dropped. 0 for a host that runs no partitions.
     pub partition_view: View,
     /// The boot options. By default a new cluster waits for all of its replicas, and `force_lead`
     /// is off.
@@ -26,8 +27,9 @@ pub struct Start {
     /// [`MetadataPlane::logins_refused`], and frees slots by logging out sessions of its choice. By
     /// default such a login evicts a session.
     pub keeps_sessions: bool,
-    /// Whether the host compares its settings with those of its peers. An empty replica then waits
-    /// for [`MetadataPlane::trust`] before it joins them. By default it trusts every peer.
+    /// Whether the host compares its settings with those of its peers. An empty replica then joins
+    /// only the peers that the host approves with [`MetadataPlane::trust`]. By default it accepts
+    /// every peer.
     pub vets_peers: bool,
 }
 

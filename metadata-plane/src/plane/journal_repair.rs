@@ -25,12 +25,14 @@ impl PrepareSource for LogSource<'_> {
         self.0.get(op).cloned()
     }
 
+    /// Returns the first op in the range that the log has.
     fn next_held(&self, from: Op, to: Op) -> Option<Op> {
         self.0.next_held(from, to)
     }
 }
 
 impl MetadataPlane {
+    /// Returns the replica's status in the form that the repair crate reads.
     fn group_view(&self) -> GroupView {
         GroupView::of(&self.replica.status(), self.puller.is_scheduled(), false)
     }
@@ -73,6 +75,7 @@ impl MetadataPlane {
         for output in outputs {
             match output {
                 RepairOutput::Send { to, message } => out.push(Output::Send { to, message }),
+                // The peers' logs no longer have the ops, so a state transfer must fetch the state.
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
                 #[allow(deprecated)]
                 RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
@@ -88,6 +91,7 @@ impl MetadataPlane {
     /// and against the headers of the view's log.
     pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>, out: &mut Vec<Output>) {
         let view = self.group_view();
+        // The core may also have asked for a single prepare by its identity, outside a repair.
         if self.requester.admits(&view, frame.header()).is_err()
             && !self.replica.has_asked_for(frame.header())
         {
@@ -112,6 +116,7 @@ impl MetadataPlane {
             }
             Ingest::Ignored(_) => return,
         };
+        // `HeldOp::Other` stands for an op without messages, which every metadata op is.
         self.requester.on_ingested(op, outcome, HeldOp::Other);
     }
 
@@ -138,6 +143,7 @@ impl MetadataPlane {
             return;
         }
         self.repair(out, |requester, view, need, budget, outputs| {
+            // `NoHistory`: only partitions need to examine the repaired ops here.
             requester.on_done(view, need, reply, &NoHistory, budget, outputs);
         });
     }
@@ -168,6 +174,7 @@ impl MetadataPlane {
         if request.frame.cluster() != self.config.cluster || !self.is_peer(to) {
             return;
         }
+        // A request whose nonce is the identity of a prepare asks for just that prepare.
         if let Some(message) = self.replica.answer_by_identity(request) {
             return out.push(Output::Send { to, message });
         }

@@ -71,6 +71,7 @@ pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
         damage.retain(|it| is_used || exists(&it.path));
         return Ok(damage);
     };
+    // This identity names the owner of the folder: cluster, replica and replica count.
     let identity = record.1.identity;
     let log_config = WalConfig::metadata(QUEUE_LOG, identity.cluster, u64::MAX, u32::MAX);
     Ok(FolderContents::read(identity, log_config, disk)?.damage)
@@ -203,8 +204,8 @@ impl FolderContents {
                 Err(error) => return Ok(Err(error.into())),
             };
             let decoded = match decode_snapshot(file.payload.as_bytes()) {
-                // If the file's checksum is valid, a decoding error is no damage: the writer may be
-                // a newer release.
+                // `sealed` says that the file has a valid checksum. A decoding error is then no
+                // damage: the writer may be a newer release.
                 Err(error) if !file.sealed => return Ok(Err(error.into())),
                 decoded => decoded?,
             };
@@ -223,6 +224,7 @@ impl FolderContents {
         let path = self.files.log_config.path.clone();
         let mut log = read_log(&self.files.log_config, disk, self.floor())?;
         let recorded = self.files.superblock.record;
+        // Damage just above the recorded commit point may hide acknowledged ops.
         log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
         // The log is first written after the first superblock. So a witness without a superblock
         // means that the superblock was lost, and that this is no first boot.

@@ -32,16 +32,20 @@ impl MetadataPlane {
     pub(super) fn on_tick(&mut self, wall_micros: u64, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
         self.ticks += 1;
+        // The timeouts of all parts adapt to the measured link delays.
         self.replica
             .heed_delays(&self.delays, &mut self.core_outputs);
         let behind = self.delays.behind(self.replica.primary());
         self.requester.heed_delays(&behind);
         self.puller.heed_delays(&behind);
         self.provider.heed_delays(&self.delays);
+        // A peer whose link is busy with one long frame (`occupied`) counts as alive.
         self.liveness.set_occupied(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });
         self.liveness.tick(&self.replica, self.ticks, out);
         self.advance_first_boot();
+        // A peer is gone once a quorum has lost its links to it. It is then replaced as primary
+        // without a timeout.
         for peer in self.gone_peers().iter() {
             self.replica.note_gone(peer);
         }
@@ -71,6 +75,7 @@ impl MetadataPlane {
         self.retry_logouts(out);
         self.ages.tick(&self.machine.state, self.ticks);
         self.expire_tokens();
+        // A rebalance of a consumer group adds a temporary member, which must leave again.
         self.remove_placeholder();
         self.tick_transfer(out);
         self.tick_repair(out);
@@ -88,6 +93,7 @@ impl MetadataPlane {
         let table = sessions::image(&self.machine.table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
         let saved = SavedSnapshot::new(op, payload.into());
+        // The snapshot is this replica's own, so the log's record at its op is the committed one.
         self.with_disk(out, |storage, disk| {
             storage.begin_checkpoint(saved, FloorRecord::Committed, disk)
         });

@@ -102,6 +102,8 @@ impl MetadataPlane {
             &mut requests,
         )?;
         let mut replica = open_replica(&config, &found, amnesic)?;
+        // Nodes that start together may have data from different times. The first election waits
+        // for all connected peers, so that the newest data wins.
         replica.hear_all_first();
         replica.recall_cofounders(storage.mark().first_boot_peers());
         if options.force_lead {
@@ -135,6 +137,7 @@ impl MetadataPlane {
             has_log_capacity: true,
             is_log_open: false,
         };
+        // The log keeps the entry at the snapshot's op, if it can be trusted.
         let has_floor_entry = replica.log().contains(floor);
         let evicted_through = floor
             .previous()
@@ -306,6 +309,7 @@ fn read(
         _ => None,
     });
     let kept = kept.filter(|path| path.as_str().ends_with(&suffix));
+    // `fenced` lists the files in which the log keeps the damaged bytes that it has cut out.
     for path in kept.chain(found.files.log.fenced()) {
         tracing::warn!(%path, "quarantined unusable metadata");
     }
@@ -408,6 +412,7 @@ fn open_replica(
 /// and the entry an old one that never committed. The entry is then trusted only if an unbroken
 /// hash chain leads to a later prepare whose commit point covers it.
 fn floor_record(config: &Config, found: &FolderContents) -> FloorRecord {
+    // `SnapshotNewer`: a crash came between the writes of the snapshot and of the superblock.
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
         return FloorRecord::Committed;
     }

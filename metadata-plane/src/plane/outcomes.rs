@@ -182,6 +182,7 @@ impl MetadataPlane {
                 let failure = match self.machine.table.get(client) {
                     Some(_) => Failure::OwnedByAnother,
                     None => {
+                        // The count exists only if the host wants logins refused at a full table.
                         self.machine
                             .logins_refused
                             .iter_mut()

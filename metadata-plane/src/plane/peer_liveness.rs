@@ -152,6 +152,8 @@ impl PeerLiveness {
         peer.is_amnesic = last_answer.membership != Membership::Member;
         peer.last_normal =
             (last_answer.is_normal && !peer.is_amnesic).then_some((last_answer.view, now));
+        // The metadata plane uses the answer's `extent` field for the bits of the lost links. An
+        // older peer sends none.
         peer.has_lost = last_answer.extent.unwrap_or(0);
         peer.last_answer = Some(last_answer);
         peer.supports_queries = Some(last_answer.extent.is_some());

@@ -20,7 +20,8 @@ pub struct Expected {
     pub created_at: Option<u64>,
     /// The partition count of the topic that the request purges or resizes.
     pub partitions_count: Option<u32>,
-    /// The [incarnation](Partition::incarnation) of that topic's last partition.
+    /// The [incarnation](Partition::incarnation) of that topic's last partition: a number that
+    /// changes when the partition is created again or purged.
     pub last_incarnation: Option<u64>,
 }
 

@@ -32,6 +32,7 @@ impl MetadataPlane {
         let moves = |address: GroupAddress| {
             let topic = state.streams().topic_by_id(address.0, address.1)?;
             let group = topic.groups().get(&address.2).filter(|it| it.is_uneven())?;
+            // A logout rebalances eagerly: it assigns all partitions anew, round-robin.
             Some((address, group.moved_by_eager(&topic.partition_ids())))
         };
         groups.into_iter().filter_map(moves).collect()

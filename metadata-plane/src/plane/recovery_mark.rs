@@ -67,6 +67,7 @@ pub(super) struct RecoveryMark {
     /// The peers that this node saw empty during a first boot by majority.
     first_boot_peers: ReplicaSet,
     has_folder: bool,
+    /// The pending disk ops, which run one at a time and are retried until they succeed.
     steps: Steps,
 }
 
@@ -150,7 +151,7 @@ impl RecoveryMark {
         self.refilled_revision
     }
 
-    /// See [`biplane_vsr::Replica::cofounders`].
+    /// Returns the peers that this node saw empty during a first boot by majority.
     pub(super) fn first_boot_peers(&self) -> ReplicaSet {
         self.first_boot_peers
     }

@@ -3,15 +3,15 @@
 //! Permissions refer to users, streams and topics by id, and ids are reused. Also, some checks run
 //! only at admission. Both need a state that no op in flight is about to change:
 //!
-//! - Every request waits behind an update or deletion of a user, and is then checked again.
-//! - The creation of a stream or topic waits behind a deletion, and until no stale grant (a
-//!   permission for a deleted stream or topic) is left.
-//! - A change of a user or of permissions waits behind another, and until no stale grant is left.
-//! - A request that expects a `created_at` waits behind every update or deletion, and is then
-//!   checked.
-//! - So does a change of the partition count, which also waits behind a new topic or new
-//!   permissions.
-//! - A request that expects certain partitions also waits behind every resize and purge.
+//! - Every request waits for an update or deletion of a user, and is then checked again.
+//! - The creation of a stream or topic waits for a deletion, and until no stale grant (a permission
+//!   for a deleted stream or topic) is left.
+//! - A change of a user or of permissions waits for another, and until no stale grant is left.
+//! - A request whose preconditions (`Expected`) name the `created_at` of its target waits for every
+//!   update or deletion, and is then checked.
+//! - So does a change of the partition count, which a topic's options may forbid
+//!   (`fixed_partitions`). It also waits for a new topic or new permissions.
+//! - A request that expects certain partitions also waits for every resize and purge.
 //!
 //! Requests keep their order, so none starves.
 
@@ -245,6 +245,7 @@ impl MetadataPlane {
         match replaced.or_else(|| self.lockout(&header, request.body())) {
             Some(code) => self.refuse(token, &header, code, out),
             None if is_fixed => out.push(refusal(PARTITION_RESIZE_DISABLED)),
+            // Protocol 0.12 uses this status for a topic whose partitions are not as expected.
             None if is_outdated => out.push(refusal(HISTORY_UNAVAILABLE)),
             None => self.prepare(token, header, request, out),
         }

@@ -11,6 +11,7 @@ use biplane_wire::{Message, Operation, ReplyHeader, RoutedRequestHeader, v12};
 pub(super) fn may_be_other_request(table: &ClientTable, request: &RoutedRequestHeader) -> bool {
     let session = table.get(request.client());
     let session = session.filter(|session| session.epoch == request.session());
+    // `is_key` recognises the client ids of protocol 0.12, whose sessions are not checked here.
     let Some(session) = session.filter(|session| !v12::is_key(session.client)) else {
         return false;
     };
@@ -22,6 +23,7 @@ pub(super) fn may_be_other_request(table: &ClientTable, request: &RoutedRequestH
     let has_same_body = !checksum.is_zero() && checksum == first.request_checksum();
     // Compare the operations too, because a purge and a deletion have the same body.
     as_sent(first.operation()) != as_sent(request.operation())
+        // A reply from before the session's `Register` belongs to an earlier login.
         || first.op().0 < session.epoch && !has_same_body
 }
 

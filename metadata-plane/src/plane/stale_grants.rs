@@ -95,6 +95,7 @@ impl StaleGrants {
         }
         // Only a client's update grants the entries anew. The primary's own removal may have been
         // built before a later deletion, and so may still contain stale entries.
+        // Client id 0 marks an op that the primary has proposed itself.
         let is_granted = operation == O::UpdatePermissions && header.client() != ClientId(0);
         let update = is_granted
             .then(|| UpdatePermissions::decode(body).ok())

@@ -29,6 +29,7 @@ const ANSWERED_BY_PLANE: u32 = 0;
 pub(crate) struct StateMachine {
     pub(crate) state: MetadataState,
     pub(crate) table: ClientTable,
+    /// Allocates the numbers and the first view of new partitions.
     pub(crate) numbers: GroupNumbers,
     /// The timestamp of the last op that was applied here, or 0 if it is not known.
     pub(crate) applied_timestamp: u64,
@@ -47,8 +48,8 @@ pub(crate) struct StateMachine {
     /// The number of Registers that a primary has prepared and not applied. They are counted only
     /// while the table is nearly full.
     pub(crate) registers: usize,
-    /// The number of logins that have found the table full. `None` without
-    /// [`Start::keeps_sessions`](super::Start::keeps_sessions).
+    /// The number of logins that have found the table full. `None` if the host lets such a login
+    /// evict a session instead.
     pub(crate) logins_refused: Option<u64>,
     /// For each of these clients, a request that is known not to be in the log. It counts as new,
     /// although a higher request number has committed.
@@ -124,6 +125,7 @@ impl StateMachine {
     /// Returns the existing session for a repeated login of protocol 0.12. That login must not
     /// start a new epoch, because the session's other connections use the current one.
     pub(crate) fn reusable_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
+        // `is_key` recognises the client ids of protocol 0.12.
         (self.table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
     }
 
@@ -179,7 +181,8 @@ impl StateMachine {
                 .check_register(request.client(), request.user_id())
                 .is_ok(),
             Operation::Logout => self.has_session(request.client(), request.session()),
-            // A server proposes these ops itself, so they have no session.
+            // A server proposes these ops itself, so they have no session. The rebalance client is
+            // a temporary member that evens out a consumer group.
             Operation::CompleteConsumerGroupRevocation => true,
             _ if [ClientId(0), PLACEHOLDER].contains(&request.client()) => true,
             _ => matches!(self.check(request), Check::New),
@@ -192,6 +195,7 @@ impl Plane for StateMachine {
         Durability::Disk
     }
 
+    /// Is called on the primary for each new prepare.
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
         // Bodies are final before admission, so this only updates the bookkeeping.
         self.numbers.raise_from(header.operation(), body);
@@ -204,9 +208,9 @@ impl Plane for StateMachine {
         if header.op() > self.op_limit {
             return Err("the log is full until a checkpoint is done");
         }
-        // Do not acknowledge a body that cannot be applied, or it might commit. A prepare that the
-        // cluster has already agreed on is accepted unchecked, because the log would otherwise have
-        // a gap for ever.
+        // Do not acknowledge a new prepare of the primary (`Live`) whose body cannot be applied, or
+        // it might commit. A prepare that the cluster has already agreed on is accepted unchecked,
+        // because the log would otherwise have a gap for ever.
         if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
             return Err("the body does not decode");
         }
@@ -222,6 +226,7 @@ impl Plane for StateMachine {
         // The partition numbers of a truncated prepare stay used, since gaps in them are harmless.
     }
 
+    /// Decides whether the request at the front of the core's queue becomes a prepare now.
     fn promote(&mut self, request: &FrameBuffer) -> Promotion {
         let header = request.header::<RoutedRequestHeader>();
         // A request that commits after the eviction of its session may leave no trace in the table,

@@ -132,6 +132,7 @@ pub(crate) struct Storage {
 
 /// The files as they were read at boot.
 pub(super) struct LoadedFiles {
+    /// The owner of the folder: cluster, replica and replica count.
     pub(super) identity: Identity,
     pub(super) superblock: LoadedSuperblock,
     /// Whether `superblock` differs from what is on disk, and so must be written again.
@@ -223,7 +224,8 @@ impl Storage {
         self.checkpoint.is_some() || !self.mark.is_prepared()
     }
 
-    /// Whether the records that the log had at boot are durable. See [`Wal::is_open`].
+    /// Whether the records that the log had at boot are synced and listed in the witness. They must
+    /// not be acknowledged before that.
     pub(crate) fn is_log_open(&self) -> bool {
         self.wal.is_open()
     }

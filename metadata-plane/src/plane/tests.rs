@@ -23,6 +23,7 @@ fn deprecated_wrappers_keep_their_effects() {
         seed: 1,
     };
     let disk = MemoryDisk::new();
+    // On an empty disk, `open` assumes that the replica never ran, and `open_with` asks the peers.
     let (trusting, _) = MetadataPlane::open(config(3), &disk, 1).unwrap();
     assert!(!trusting.is_recovering());
     let (asking, _) =
@@ -35,9 +36,11 @@ fn deprecated_wrappers_keep_their_effects() {
         assert_eq!(plane.is_cut_off(), is_silent);
     }
     let mut delays = biplane_vsr::Delays::default();
+    // Any value but the default will do. `live` is the link delay of a prepare, in ticks.
     delays.live = 7;
     plane.heed_delays(&delays);
     assert_eq!(plane.delays, delays);
+    // The count of refused logins exists only once a full client table refuses them.
     assert_eq!(plane.machine.logins_refused, None);
     plane.keep_sessions();
     assert_eq!(plane.machine.logins_refused, Some(0));

@@ -57,8 +57,8 @@ struct Download {
 }
 
 impl MetadataPlane {
-    /// Tells the puller that a restarted replica waits for a state transfer. The core was opened in
-    /// that stage already.
+    /// Tells the puller, the state machine that downloads an offer, that a restarted replica waits
+    /// for a state transfer. The core was opened in that stage already.
     pub(super) fn begin_transfer_wait(&mut self, out: &mut Vec<Output>) {
         if self.replica.transfer_stage() == TransferStage::AwaitingTarget {
             self.pull(out, Puller::await_start);
@@ -151,6 +151,7 @@ impl MetadataPlane {
                     self.last_catch_up_error =
                         biplane_state_transfer::trouble(outcome).map(str::to_owned);
                     self.spool.clear();
+                    // Repair fetches the ops after the transferred state, starting at once.
                     self.requester.prompt(repair_from);
                 }
                 PullOutput::Complete { .. }
@@ -255,6 +256,7 @@ impl MetadataPlane {
         if install.progress == Progress::Waiting && !self.storage.is_checkpointing() {
             install.progress = Progress::Writing;
             let saved = install.saved.clone();
+            // The log's own record at the op of a peer's snapshot may never have committed.
             self.with_disk(out, |storage, disk| {
                 storage.begin_checkpoint(saved, FloorRecord::Unverified, disk)
             });
@@ -273,6 +275,7 @@ impl MetadataPlane {
         self.machine.state = std::mem::take(&mut install.snapshot.state);
         self.machine.table = std::mem::replace(&mut install.table, ClientTable::new(2));
         self.machine.table_frontier = install.table_frontier;
+        // The permissions for deleted streams and topics must be found anew.
         self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
         self.ages.on_snapshot_loaded(self.ticks);
         self.user_updates += 1;
@@ -280,6 +283,7 @@ impl MetadataPlane {
         self.machine.numbers.note_state(streams);
         let commit_op = install.commit_op;
         let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
+        // The core drops its log up to the snapshot's op.
         self.replica
             .install_floor(op, None, commit_op, machine, outputs);
         self.evicted_through = self.evicted_through.max(op);
@@ -324,6 +328,8 @@ impl MetadataPlane {
             return out.push(Output::Send { to: from, message });
         }
         let status = self.replica.status();
+        // From these facts the provider, which serves offers, decides whether it may make one. The
+        // ticket identifies a request that it has accepted.
         let gate = Gate::Metadata(MetadataGate {
             view: status.view,
             commit_max: status.commit_max,

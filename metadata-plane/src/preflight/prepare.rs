@@ -71,7 +71,8 @@ impl GroupNumbers {
         self.views.note_reached(assignments.created_view);
     }
 
-    /// Allocates the numbers of `count` new partitions.
+    /// Allocates the numbers of `count` new partitions. An `Assignment` pairs a partition's index
+    /// in the request with its number.
     fn assign(&mut self, count: u32) -> Vec<Assignment> {
         (0..count)
             .map(|partition| {
@@ -100,6 +101,7 @@ pub fn prepare_body<'a>(
             let request = CreateTopic::decode(body).map_err(|_| invalid)?;
             let settings = check_create(&request.options, request.partitions, SEGMENT_BYTES_MIN)
                 .map_err(|_| invalid)?;
+            // The client's own options, and the defaults of all other keys.
             let (explicit, derived) = canonical_blocks(&settings, &request.options);
             let entries = numbers.assign(request.partitions);
             let body = CreateTopicWithAssignments {

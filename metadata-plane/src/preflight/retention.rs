@@ -1,7 +1,8 @@
 //! Adds the hidden option `prompt_retention` to a request that sets a topic's expiry or size limit.
 //! Only such topics roll segments early for retention, so an upgrade alone deletes no messages.
 //!
-//! The option travels in the prepare. Older replicas store unknown options and ignore them.
+//! The option travels in the prepare; for a new topic, among the `derived` options, which the
+//! primary adds. Older replicas store unknown options and ignore them.
 
 use biplane_wire::request::{CreateTopicWithAssignments, UpdateTopic};
 use biplane_wire::{Codec as _, Operation, Options, TlvBuilder, TlvKind};

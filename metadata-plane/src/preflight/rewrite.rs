@@ -1,6 +1,9 @@
 //! Rewrites request bodies on the node that the client is connected to. Passwords and access tokens
 //! become hashes, so that no secret enters the log. Requests for tokens and consumer groups get the
 //! caller's id, which apply needs.
+//!
+//! A body type whose name ends in `Prepared` is the replicated form of a request. `Text8` is a text
+//! with a length of one byte.
 
 use biplane_wire::request::{
     ChangePassword, ConsumerGroupRequest, CreatePersonalAccessToken,

@@ -2,6 +2,9 @@
 //!
 //! A snapshot may come from a peer or from a damaged file. So the functions that read records check
 //! what the state relies on: unique ids and names, and values within their limits.
+//!
+//! Here `Group` and `Member` are a consumer group and its member, `Partition` is a partition's
+//! metadata, and an *image* is a session or the client table as plain data.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +52,7 @@ pub(super) fn users_record(users: &Users) -> UsersRecord {
                 (*owner, tokens)
             })
             .collect(),
+        // The format has a field for an index of permissions, which is written empty.
         permissioner: Default::default(),
     }
 }

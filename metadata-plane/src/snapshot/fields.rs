@@ -107,7 +107,8 @@ fn kind_of(name: &str) -> Option<TlvKind> {
     u8::try_from(at + 1).ok().map(TlvKind)
 }
 
-/// Stored options: a map from [kind, base64] to [[kind, base64], explicit].
+/// Stored options: a map from [kind, base64] to [[kind, base64], explicit]. `explicit` says that a
+/// client set the option.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OptionsRecord(pub(super) OptionsMap);
 

@@ -20,6 +20,7 @@ pub(super) struct Top {
     pub(super) users: Option<UsersRecord>,
     pub(super) streams: Option<StreamsRecord>,
     pub(super) client_table: Option<ClientTableRecord>,
+    /// The Apache Iggy release whose format the writer used.
     #[serde(default)]
     pub(super) writer_release: u32,
 }
@@ -112,15 +113,19 @@ pub(super) struct TopicRecord {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct PartitionRecord {
     pub(super) id: u32,
+    /// A number that the primary allocated at the creation; routing does not use it.
     pub(super) consensus_group_id: u64,
     pub(super) created_at: u64,
     pub(super) created_revision: u64,
+    /// Messages below this offset must be deleted.
     pub(super) deleted_up_to_offset: u64,
     pub(super) purge_generation: u64,
+    /// The first view of the partition's consensus group.
     #[serde(default)]
     pub(super) created_view: u32,
 }
 
+/// A consumer group. `generation` rises with every change of its assignment.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct GroupRecord {
     pub(super) id: u64,
@@ -143,6 +148,7 @@ pub(super) struct RevocationRecord(pub(super) u32, pub(super) u32, pub(super) u6
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct ClientTableRecord {
+    /// The sessions, each with its index in the table.
     pub(super) slots: Vec<(u32, SessionRecord)>,
     #[serde(default)]
     pub(super) fences: Vec<SessionRecord>,

@@ -57,6 +57,8 @@ impl MetadataState {
             MetadataBody::DeleteStream(body) | MetadataBody::PurgeStream(body) => {
                 self.manage_stream(&body.stream)
             }
+            // `WithAssignments` is the replicated form of a creation, which includes the numbers of
+            // the new partitions.
             MetadataBody::CreateTopicWithAssignments(body) => self
                 .streams
                 .stream_id(&body.request.stream)

@@ -1,6 +1,9 @@
 //! Applies the operations on consumer groups: create, delete, join, leave, and the completion of a
 //! revocation. Also lists the pending revocations, which the host must complete (protocol
 //! specification, chapter 05, section 6).
+//!
+//! Here `Group` is a consumer group, and a member's *key* is its number in the group. A body type
+//! whose name ends in `Prepared` is the replicated form of a request.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,8 @@
 //! Each function answers one read command. It checks the user's permission, but reports a missing
 //! target as absent to every user. The caller supplies the counters of its partitions through
 //! [`Statistics`] (protocol specification, chapter 05, sections 8.2 and 11).
+//!
+//! A *header* here is the record of a stream, topic, user or consumer group without its children.
 
 use biplane_wire::request::{ConsumerGroupRequest, DescribeOptions, OptionScope, TopicRequest};
 use biplane_wire::response::{OptionSpec, PersonalAccessTokenRecord, SyncReply};
@@ -264,9 +266,9 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// Answers SyncConsumerGroup (606) with the generation and the partitions that the client may
-    /// poll. The body is empty if the client is not a member, or the group is missing. Needs no
-    /// permission.
+    /// Answers SyncConsumerGroup (606) with the group's generation, which counts changes of its
+    /// assignment, and the partitions that the client may poll. The body is empty if the client is
+    /// not a member, or the group is missing. Needs no permission.
     pub fn sync_group(&self, client: ClientId, target: &ConsumerGroupRequest<'_>) -> Vec<u8> {
         let member = self
             .streams

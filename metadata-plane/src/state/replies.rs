@@ -3,6 +3,8 @@
 //! The reply to a replicated operation is built from the state alone, so it is the same on all
 //! replicas. Reads use the same records, and add the counters of the answering node (protocol
 //! specification, chapter 05, sections 4.5 and 11).
+//!
+//! Here `Group` is a consumer group, and `Partition` is a partition's metadata.
 
 use biplane_wire::request::CreateUser;
 use biplane_wire::response::{
@@ -91,7 +93,8 @@ pub(super) fn put_new_topic(out: &mut Vec<u8>, topic: &Topic) {
     }
 }
 
-/// Writes a topic without its partitions.
+/// Writes a topic without its partitions. Its explicit options are those that a client set, and the
+/// derived ones are defaults.
 pub(super) fn put_topic(out: &mut Vec<u8>, topic: &Topic, counters: Counters) {
     TopicRecord {
         id: topic.id,

@@ -2,6 +2,8 @@
 //!
 //! A snapshot does not contain the indexes by name and by client, so they are rebuilt here as the
 //! parts are inserted.
+//!
+//! Here `Group` is a consumer group. A member's `pending` list has its revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -26,6 +26,7 @@ impl MetadataState {
             return Err(ErrorCode::TooManyStreams);
         }
         let mut options = OptionsMap::default();
+        // `true` marks the options as set by the client, and not as defaults.
         options.overlay(&body.options, true);
         let stream = Stream {
             id,
@@ -65,6 +66,7 @@ impl MetadataState {
         let stream = self.streams.by_id.remove(&id).expect("it was found");
         self.streams.names.remove(&stream.name);
         for topic in stream.topics.values() {
+            // The members of the topic's consumer groups leave the index of groups by client.
             self.forget_memberships(id, topic);
         }
         self.streams.raise_revision();

@@ -1,5 +1,7 @@
 //! The streams, topics and partitions of the replicated state, and their lookup. Requests identify
 //! a stream, topic or consumer group by id or by name, so each has both indexes.
+//!
+//! Here `Group` is a consumer group, and `Partition` is a partition's metadata.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,10 @@
 //! Applies the operations that create, update and delete topics and partitions. Each also returns
 //! the topology changes that the partition plane must make (protocol specification, chapter 05,
 //! section 4.3).
+//!
+//! The primary has added *assignments* to each creation: an index and a number for each new
+//! partition, and their first view. For a new topic it has also added the *derived* options, the
+//! defaults of the keys that the client did not set.
 
 use std::collections::BTreeSet;
 
@@ -152,6 +156,7 @@ impl MetadataState {
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
         // Partitions need a change only if an option that they use differs, and not for a rename.
+        // Prompt retention lets segments roll early by age and size limit.
         let effective_options =
             |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
         let before = effective_options(topic);
@@ -161,6 +166,7 @@ impl MetadataState {
             message_expiry: topic.message_expiry,
             max_topic_size: topic.max_topic_size,
         };
+        // `false`: a zero, which asks for the default, leaves the field as it is.
         header.overlay(body.options.iter(), false);
         topic.compression = header.compression;
         topic.message_expiry = header.message_expiry;

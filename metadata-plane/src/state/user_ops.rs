@@ -36,6 +36,7 @@ impl MetadataState {
         check_readable(&body.options)?;
         let id = lowest_free(&self.users.by_id);
         let mut options = OptionsMap::default();
+        // `true` marks the options as set by the client, and not as defaults.
         options.overlay(&body.options, true);
         let user = User {
             id,

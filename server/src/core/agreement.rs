@@ -238,6 +238,7 @@ impl Agreement {
     pub(super) fn cluster_identity(&self) -> Option<ClusterIdentity> {
         self.features.record().identity.or_else(|| {
             let mut peers = self.peers.iter();
+            // `levels` is the peer's level record.
             peers.find_map(|peer| peer.report.as_ref()?.levels.as_ref()?.identity)
         })
     }

@@ -42,10 +42,12 @@ pub(super) struct Monitor {
     catch_ups: catch_up::CatchUps,
     /// The tick at which the progress of lagging groups is checked next.
     catch_ups_due: u64,
-    /// The number of partitions that were fenced (their files could not be used) since the start.
+    /// The number of partitions that were taken out of service since the start, because their files
+    /// could not be used. Logs and reports call this "fenced".
     fenced: u64,
     views: view_changes::Views,
     pub(super) traffic: traffic::Traffic,
+    /// The audit log, which records who changed what, and who was refused.
     pub(super) audit: Audit,
     stalls: consumer_stalls::Stalls,
     /// Warnings about consumer offsets that block retention.
@@ -217,7 +219,8 @@ impl Monitor {
         );
         self.audit.check_invariants(now);
         self.stalls.check_invariants(now);
-        // The metadata plane emits no deletions until its topology is settled.
+        // The metadata plane emits no deletions until its topology is settled, which it is once no
+        // deletion from before the boot is undecided.
         if metadata.is_topology_settled() {
             let streams = metadata.state().streams();
             let exists =

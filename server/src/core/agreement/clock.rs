@@ -32,7 +32,8 @@ impl Clock {
         self.majority
     }
 
-    /// Records that a message may be stamped at this time, for the warning `log_ahead`.
+    /// Records that a message may get a timestamp of this time, for the warning `log_ahead`. If the
+    /// own clock and the majority disagree, `stamp` returns the later time.
     pub(super) fn record_stamp(&mut self, micros: u64) {
         self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
@@ -44,6 +45,7 @@ impl Clock {
         let clocks = peers.iter().filter_map(|peer| peer.status().clock(now));
         // An older peer deletes messages by its own clock, which this node does not know.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
+        // `awaiting_peers`: until the peers' clocks are known, topics with an expiry refuse sends.
         self.majority =
             MajorityClock::of(peers.settings().nodes, own, clocks, older).awaiting_peers();
         let before = std::mem::replace(&mut self.own, own);

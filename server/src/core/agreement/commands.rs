@@ -1,8 +1,9 @@
 //! Checks and runs the operator commands that act on the agreement: `biplane drain`, `biplane
 //! lead`, `biplane freeze`, and the handover for `biplane recover root-password`.
 //!
-//! None of them is an op in a log: they change this node's state or start a handover. The driver
-//! first asks `check`, so that it can tell the operator why a command would have no effect.
+//! A `Steering` is one such command. None of them is an op in a log: they change this node's state
+//! or start a handover. A *thaw* undoes a freeze. The driver first asks `check`, so that it can
+//! tell the operator why a command would have no effect.
 
 use biplane_metadata_plane::{MetadataPlane, io};
 use biplane_wire::{ErrorCode, ReplicaId};

@@ -1,10 +1,11 @@
 //! Detects that this node's disk hangs, and decides whether the node withdraws from the cluster.
 //!
 //! A node is *stalled* when a disk queue that replication waits for has completed nothing for a
-//! heartbeat timeout, or when its write backlog has been too old for as long. It may be unable to
-//! store a new view, so it cannot hand its groups over. Instead it becomes *silent*, and its peers
-//! elect without it. That only helps if their disks work, so it first waits until a quorum of them
-//! has completed a synced test write, the *probe*.
+//! heartbeat timeout, or when its write backlog has been too old for as long (`DiskPace::Stalled`).
+//! It may be unable to store a new view, so it cannot hand its groups over. Instead it becomes
+//! *silent*, and its peers elect without it. That only helps if their disks work, so it first waits
+//! until a quorum of them has completed a synced *test write* to the file `disk.probe`, and reports
+//! `has_synced`.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +23,12 @@ use super::small_file::FileQueue;
 use crate::core::Output;
 
 const PROBE_QUEUE: QueueId = FileQueue::Probe.id();
-/// The file that a probe writes. A sync with nothing to write might never reach the device.
+/// The file of the test write. A sync with nothing to write might never reach the device.
 const PROBE_FILE: &str = "disk.probe";
-/// The pause before a failed probe is repeated.
+/// The pause before a failed test write is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(100);
-/// A slow probe counts only after its own duration has passed again, up to this limit. When all
-/// disks recover together, that gives the stalled node time to catch up.
+/// A slow test write counts only after its own duration has passed again, up to this limit. When
+/// all disks recover together, that gives the stalled node time to catch up.
 const GRACE_TICKS_MAX: u64 = ticks_from_secs(1);
 
 /// The progress of one monitored disk queue.
@@ -58,7 +59,7 @@ pub(super) struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Records a disk request, if replication waits for its queue or it is the probe.
+    /// Records a disk request, if replication waits for its queue or it is the test write.
     pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {
         if MetadataPlane::is_urgent(queue) || GroupCommit::is_urgent(queue) || queue == PROBE_QUEUE
         {
@@ -82,8 +83,8 @@ impl DiskHealth {
         }
     }
 
-    /// Sets `is_stalled`, `is_silent` and `has_synced` in this node's condition, and starts a probe
-    /// if a peer is stalled.
+    /// Sets `is_stalled`, `is_silent` and `has_synced` in this node's condition, and starts a test
+    /// write if a peer is stalled.
     pub(super) fn update(
         &mut self,
         peers: &Peers,
@@ -98,7 +99,7 @@ impl DiskHealth {
         let is_asked = !peers.with_condition(|peer| peer.is_stalled).is_empty();
         let healthy =
             peers.with_condition(|peer| peer.is_member && peer.has_synced && !peer.is_stalled);
-        // Older peers cannot probe, so their disks are assumed to work.
+        // Older peers make no test writes, so their disks are assumed to work.
         let voters = healthy.union(peers.matching(Peer::is_older)).len();
         let is_silent = is_stalled && voters >= Quorums::new(config.replica_count).view_change;
         if is_silent && !own.is_silent {
@@ -107,7 +108,7 @@ impl DiskHealth {
                 "the disk hangs or fails; the node takes no part until it has caught up"
             );
         }
-        // A probe first counts when this node's disk keeps up with its own writes too.
+        // A test write first counts when this node's disk keeps up with its own writes too.
         own.has_synced =
             self.probe(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
         (own.is_stalled, own.is_silent) = (is_stalled, is_silent);
@@ -119,7 +120,8 @@ impl DiskHealth {
         queues.any(|it| it.outstanding > 0 && now - it.since >= timeout)
     }
 
-    /// Runs one probe for each period in which it is wanted. Returns whether it counts as passed.
+    /// Runs one test write for each period in which it is wanted. Returns whether it counts as
+    /// passed.
     fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
         match self.probe {
             Probe::Idle if is_wanted => {

@@ -2,8 +2,10 @@
 //!
 //! During a rolling upgrade, a new build must not send or store anything that an older one would
 //! misread. Each node reports the highest level that its build knows. The cluster's level rises to
-//! the lowest of those, and never falls. Every node stores it in a record that the nodes merge from
-//! each other's reports.
+//! the lowest of those, and never falls. Every node stores it in a level record (`Record`) that the
+//! nodes merge from each other's reports. The record also lists the nodes that have *joined*, which
+//! means that they have had data. A feature's *gate* is open, closed by a certain node, or
+//! undecided.
 
 mod table;
 
@@ -23,8 +25,8 @@ use crate::core::cluster_identity::ClusterIdentity;
 use crate::core::level::{Level, LevelReport, Record};
 use crate::core::monitor::Notice;
 
-/// An empty file by which 0.2.0 stores that level 1 is in use. This build maintains it, so that a
-/// node can be downgraded.
+/// An empty file by which release 0.2.0 stores that level 1 is in use, which includes offset jumps.
+/// This build maintains it, so that a node can be downgraded.
 const JUMPS_FILE: &str = "roster.jumps";
 /// The pipeline depth assumed for a peer that has not reported one: the default of older servers.
 const UNREPORTED_DEPTH: u16 = 32;
@@ -176,6 +178,7 @@ impl Features {
                 .map(Output::Disk),
         );
         peers.set_levels(&self.record);
+        // Release 0.2.0 learns of level 1 from these two flags.
         own.logs_retention = self.has(Feature::RetentionMarkers);
         own.logs_jumps = logs_jumps;
     }
@@ -187,6 +190,7 @@ impl Features {
         own: Condition,
         conditions: &mut Conditions,
     ) {
+        // Eager peers begin a state transfer at once, and move several segments at a time.
         let is_eager =
             |peer: &Peer| Self::of_peer(peer, Feature::EagerTransfers) != Support::Lacking;
         conditions.features.eager_peers = Some(peers.matching(is_eager));
@@ -195,6 +199,8 @@ impl Features {
         conditions.features.segment_sums = self.has(Feature::SegmentSums);
         conditions.features.tail_log = self.has(Feature::TailLog);
         conditions.features.file_records = self.has(Feature::FileRecords);
+        // With that feature, a read index round also proves that the plane knows of every committed
+        // purge.
         conditions.rounds_confirm_purges = conditions.features.file_records;
         conditions.features.jumps = own.logs_jumps;
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
@@ -246,7 +252,8 @@ impl Features {
         let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
         let allowed = obstacles.chain(own_cap).map(Obstacle::allows).min();
         let allowed = allowed.unwrap_or(Level::BUILD);
-        // Every build that keeps this record knows level 1.
+        // A complete record shows that only builds that keep it have taken part, and they all know
+        // level 1.
         if self.record.is_complete() {
             allowed.max(Level::FIRST)
         } else {

@@ -5,6 +5,8 @@
 //! confirm no more writes and sync their files. The freeze is `Complete` when a majority has synced
 //! the same ops. Any node may find that a phase is over, and the others adopt its record. So a
 //! freeze continues without the command-line tool, and without the primary that began it.
+//!
+//! A *thaw* undoes a freeze. The *record* has the last freeze or thaw command and its phase.
 
 mod progress;
 
@@ -23,7 +25,8 @@ use crate::core::{Output, checked_json};
 
 /// The heartbeat timeouts after which `Closing` ends although a node has unanswered requests.
 const CLOSING_TIMEOUTS: u64 = 2;
-/// A review visits every partition, so the next one waits a tick longer for each so many of them.
+/// Measuring the progress visits every partition, so this many of them delay the next measurement
+/// by a tick.
 const PARTITIONS_PER_TICK: u64 = 500;
 
 /// This node's part in a freeze.
@@ -37,11 +40,12 @@ pub(in crate::core) struct Freezing {
     changed_at: u64,
     /// How far the planes have come since the record last changed.
     progress: FreezeProgress,
-    /// The tick of the next review of the planes.
+    /// The tick of the next measurement of the progress.
     due: u64,
     /// Whether the node has heard enough peers since its start to know of any complete freeze.
     is_informed: bool,
-    /// Which client requests the node accepts.
+    /// Which client requests the node accepts. Until it is informed, it serves no messages or
+    /// offsets.
     admission: Admission,
     /// While this node is sealed: the peers that have not reported the same, and may confirm
     /// writes.
@@ -144,6 +148,7 @@ impl Freezing {
         }
     }
 
+    /// Returns this node's status. `rest` is the report's name for the progress.
     fn status(&self) -> FreezeStatus {
         FreezeStatus {
             record: self.record,
@@ -240,7 +245,8 @@ impl Freezing {
         self.record.phase <= Phase::Sealed && now >= self.due
     }
 
-    /// Measures how far the planes have come. Returns whether they have new ops to sync.
+    /// Measures how far the planes have come. `pending` has the client requests that are not
+    /// answered yet. Returns whether the planes have new ops to sync.
     pub(super) fn review(&mut self, planes: Planes<'_>, pending: &Pending, now: u64) -> bool {
         self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
         let before = self.progress;

@@ -29,7 +29,7 @@ pub(super) struct CoalescedHeartbeats {
     /// The nodes that have stopped coalescing since the last tick, even if they have resumed. They
     /// may have lost their primaries in between, so the partitions must see the gap.
     lapsed: ReplicaSet,
-    /// The ticks since the last report of the `lapsed` nodes that counted as a heartbeat.
+    /// The ticks since the last report of the `interrupted` nodes that counted as a heartbeat.
     lapse_age: u32,
 }
 
@@ -92,7 +92,8 @@ impl CoalescedHeartbeats {
         self.lapse_age = self.lapse_age.max(age);
     }
 
-    /// Tells the partition planes which nodes coalesce in this tick, and forgets the lapses.
+    /// Tells the partition planes which nodes coalesce in this tick (`vouching`), and forgets the
+    /// interruptions.
     pub(super) fn fill_conditions(&mut self, conditions: &mut Conditions) {
         conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.lapsed));
         conditions.vouching_age = std::mem::take(&mut self.lapse_age);

@@ -7,8 +7,9 @@
 //! reports. An empty node adopts the history of its peers.
 //!
 //! A history is named by its *origin*, the restore that it began with if any, and by an *id* that
-//! the nodes choose in `proposal`. `claim` and `relation` compare histories, `stale_folder` detects
-//! an old copy within one history, and `partition_folders` informs the shards.
+//! the nodes choose in `proposal.rs`. A node's *claim* is what it knows about its own history.
+//! `claim.rs` and `relation.rs` compare claims, `stale_folder.rs` detects an old copy within one
+//! history, and `partition_folders.rs` informs the shards.
 
 mod claim;
 mod partition_folders;
@@ -151,7 +152,8 @@ impl ClusterHistory {
         self.origin_file.stored().is_some()
     }
 
-    /// Whether an empty node has durably chosen the history from which it will be refilled.
+    /// Whether an empty node has durably chosen the history from which it will be refilled. A
+    /// `Joinable` peer has a history that this node has yet to adopt.
     pub(super) fn is_decided(&self, peers: &Peers) -> bool {
         *self.origin_file.stored() == self.origin
             && *self.id_file.stored() == self.confirmed
@@ -230,6 +232,7 @@ impl ClusterHistory {
         let prevailing = reports_with_data(peers).filter(prevails);
         if let Some(report) = prevailing.max_by_key(|report| report.history().id) {
             self.origin.clone_from(&report.origin);
+            // `Kinship` says whether two histories are the same, differ, or cannot be told apart.
             if self.history().compare(report.history()) != Kinship::Same {
                 self.confirmed = report.confirmed();
             }
@@ -279,6 +282,7 @@ impl ClusterHistory {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
             self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
             status.oldest_stream_at = self.oldest_stream_at;
+            // The ballot is this node's vote in the choice of the id.
             status.ballot = proposal::own_ballot(replica, features);
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
@@ -292,8 +296,9 @@ impl ClusterHistory {
             record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
         }
         let is_empty = metadata.is_empty();
-        // The identity may yield to another one only until an id is stored, or until a peer shows
-        // that the cluster is older than this folder.
+        // `is_founding` says that the identity may still yield to another one, as at a first boot.
+        // That ends when an id is stored, or when a peer shows that the cluster is older than this
+        // folder.
         record.is_founding = record.is_founding
             && self.confirmed.and(*self.id_file.stored()).is_none()
             && !peers
@@ -327,7 +332,7 @@ impl ClusterHistory {
     }
 
     /// Returns the message with which the node must exit, if it has started beside a quorum of
-    /// another history with the same origin: a cluster that was founded again without it. Beside
+    /// another history with the same origin: a cluster that had a new first boot without it. Beside
     /// nodes with another origin it keeps running, and gives a [reason](Self::reason).
     pub(super) fn conflict(
         &mut self,

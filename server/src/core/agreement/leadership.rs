@@ -9,6 +9,9 @@
 //! *fit* node, in ring order from the metadata primary. A fit node is ready and has had no recent
 //! fault. To be sure that the successor is alive, the leaving node starts a *round*: it raises a
 //! number in its report, which its peers echo at once.
+//!
+//! The result is a `Lead`: the partitions that this node leads stay (`Keep`), move gradually to one
+//! node (`Gather`), or move away at once (`Leave`).
 
 mod spread;
 
@@ -75,6 +78,7 @@ pub(super) struct Leadership {
     next_handover_at: u64,
     /// Where the partitions belong, as of the last update.
     lead: Lead,
+    /// The peers that may be given partitions of spread topics.
     spread: SpreadHosts,
 }
 
@@ -95,6 +99,7 @@ impl Leadership {
         self.spread.update(peers, interval, now);
         own.is_leaving = self.is_leaving;
         own.round = self.round;
+        // In a report, a "settled" view is one that has lasted long enough.
         own.settled_view = self.settled_view(interval, now);
         own.is_fit =
             self.has_recovered(interval, now) && metadata.unready().is_none() && has_opened;

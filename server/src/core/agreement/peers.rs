@@ -52,6 +52,7 @@ impl Peers {
         Self {
             all: others.iter().map(Peer::new).collect(),
             query: PeerQuery::new(boot),
+            // The flags tell peers which features this build has.
             own: Report {
                 boot,
                 serves_v12: true,
@@ -172,7 +173,9 @@ impl Peers {
         }
     }
 
-    /// Sets the history. Its figures for operators wait for the next regular report.
+    /// Sets the history, whose status the report calls `lineage`. The id and the ballot, this
+    /// node's vote on the id, are reported at once. The figures for operators wait for the next
+    /// regular report.
     pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
         let before = self.own.lineage.replace(status).unwrap_or_default();
         if self.own.origin != *origin
@@ -192,8 +195,8 @@ impl Peers {
         &self.own
     }
 
-    /// Sets each peer's relation, and hides the reports of foreign peers from all readers of
-    /// [`Peer::report`].
+    /// Sets how each peer's history relates to this node's, and hides the reports of foreign peers
+    /// from all readers of [`Peer::report`].
     pub(super) fn set_relations(&mut self, relation: impl Fn(&Peer) -> Relation) {
         for peer in &mut self.all {
             peer.relation = relation(peer);
@@ -244,7 +247,7 @@ impl Peers {
         &mut self.own.settings
     }
 
-    /// Sets the state of this node's outgoing link queues.
+    /// Sets the state of this node's outgoing link queues, which the report calls `outlets`.
     pub(super) fn set_outlets(&mut self, outlets: OutboundLinks) {
         if self.own.outlets.as_ref() != Some(&outlets) {
             self.own.outlets = Some(outlets);
@@ -252,7 +255,8 @@ impl Peers {
         }
     }
 
-    /// Sets [`Report::members`].
+    /// Sets the session epochs of the consumer group members that are connected to this node, where
+    /// the metadata log does not show that.
     pub(super) fn set_members(&mut self, epochs: &[u64]) {
         epochs.clone_into(&mut self.own.members);
     }
@@ -313,11 +317,12 @@ impl Peers {
                 };
                 let asked = |it: &Report| (it.boot, it.condition.round);
                 // Reply at once to the first report on a link: the peer uses the link only once it
-                // has a report, and may have dropped an earlier one. A new round needs its echo at
-                // once too.
+                // has a report, and may have dropped an earlier one. A leaving peer raises its
+                // `round` to find a live successor, and needs that number echoed at once too.
                 if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
+                // `heard` refers to this node's last report, and so gives a round-trip time.
                 peer.round_trips.on_report(report.serial, report.heard, now);
                 let roster = ReplicaSet::all(config.replica_count).iter();
                 let is_unlinked = |node: &ReplicaId| report.condition.unlinked >> node.0 & 1 == 1;

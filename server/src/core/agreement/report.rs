@@ -161,7 +161,7 @@ pub(super) struct Report {
     pub(super) knows_jumps: bool,
     /// The feature level of the sender's build. Read it through [`Report::build_level`].
     pub(super) knows_level: Level,
-    /// The sender's record of the cluster's feature level.
+    /// The sender's level record.
     pub(super) levels: Option<Record>,
     /// The restore that the sender's data descends from, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -174,7 +174,8 @@ pub(super) struct Report {
     /// The keys that the cluster has used; `None` if that is only the key in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) used_keys: Option<UsedKeys>,
-    /// The counters that reveal an old copy of a folder.
+    /// The counters that reveal an old copy of a folder: the sender's own, which only rises, and
+    /// the highest that it knows of each node.
     pub(super) counters: Counters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
@@ -206,8 +207,8 @@ impl Report {
         history
     }
 
-    /// Encodes the report. The header has the version in `artifact`, and the body's checksum in
-    /// `offset`.
+    /// Encodes the report. It travels in a `StateChunk` frame, whose header has the version in
+    /// `artifact`, and the body's checksum in `offset`.
     pub(super) fn to_frame(&self, version: Version, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
         let mut header = Mark::Report.header(config.cluster, config.replica, xxh3(&body));

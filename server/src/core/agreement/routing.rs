@@ -37,6 +37,7 @@ impl Core {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
                 let now = self.moment();
+                // The padding frames that measure a link's bandwidth, and their receipts, end here.
                 if self.network.on_probe_frame(from, frame, config, now, out) {
                     return false;
                 }
@@ -61,6 +62,7 @@ impl Core {
             }
             _ => {}
         }
+        // A node that is sealed by a freeze drops the frames of peers that are not sealed yet.
         let unsealed = self.agreement.freezing.unsealed();
         !self.agreement.peers.drops_frames_from(from) && !unsealed.contains(from)
     }
@@ -156,8 +158,10 @@ impl Core {
             warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
+            // `crowding` tracks the evictions from a full client table.
             warnings.extend(self.clients.crowding.warning(self.tick));
             warnings.extend(self.network.warnings());
+            // Spread topics have no effect if clients use one address in front of the cluster.
             warnings.extend(leadership::front_warning(
                 &self.metadata,
                 self.policy.front.as_ref(),
@@ -212,6 +216,7 @@ impl Core {
             .settings
             .compare(peers, own, &it.history, metadata, self.tick, out)
         {
+            // `may_conclude`: the replica may act on those answers, by a first boot or a refill.
             metadata.trust(trust.peers, trust.may_conclude, &mut self.metadata_out);
         }
         let replica = metadata.replica();
@@ -296,8 +301,9 @@ impl Core {
         }
     }
 
-    /// Decides where the groups belong, and hands the metadata group over if this node is leaving.
-    /// The partitions learn the decision with their next tick, or at once when the node stops.
+    /// Decides where the groups belong (a `Lead`), and hands the metadata group over if this node
+    /// is leaving. The partitions learn the decision with their next tick, or at once when the node
+    /// stops.
     fn update_leadership(&mut self) {
         let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
         let causes = LeaveCauses {
@@ -332,6 +338,8 @@ impl Core {
     /// Decides whose reports count as heartbeats of idle partitions.
     fn update_heartbeats(&mut self) {
         let it = &mut self.agreement;
+        // Readiness is unknown while its check waits for a lent shard. Only a node with more than
+        // `vouches_above` partitions coalesces its heartbeats.
         let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
         let (metadata, threshold) = (&self.metadata, self.policy.vouches_above);
         it.condition.vouches = it
@@ -345,6 +353,7 @@ impl Core {
         let unplaced = self.clients.groups.unlocated();
         let peers = &mut self.agreement.peers;
         let interval = self.metadata.replica().config().timers.beat();
+        // `named` returns the session epochs of the members that this node reports now.
         peers.set_members(unplaced.named(interval, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
@@ -368,6 +377,7 @@ impl Core {
     /// Completes this node's report with the state of its links, and sends it where it is due.
     fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        // `waits` says how long frames wait in this node's link queues.
         it.condition.waits = self.network.waits(self.tick);
         it.peers.set_outlets(self.network.outbound_links(self.tick));
         it.peers.send_due(it.condition, config, now, out);
@@ -425,8 +435,8 @@ impl Core {
         (self.agreement.freezing).report(&self.agreement.peers, config)
     }
 
-    /// Returns why an operator command would have no effect now, or `None` if it would work. Fails
-    /// if the operator lacks the permission or should retry.
+    /// Returns why an operator command (a `Steering`) would have no effect now, or `None` if it
+    /// would work. Fails if the operator lacks the permission or should retry.
     pub(crate) fn check_command(
         &self,
         operator: Account,

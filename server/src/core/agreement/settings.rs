@@ -32,7 +32,7 @@ use crate::core::network::Moment;
 use crate::core::used_keys::OtherKeys;
 use crate::core::{JobResult, Output};
 
-/// The arguments for [`biplane_vsr::Replica::trust`].
+/// Tells an empty metadata replica which peers it may rely on, since their settings match.
 pub(super) struct Trust {
     /// The peers whose answers an empty metadata replica may count.
     pub(super) peers: ReplicaSet,
@@ -98,6 +98,7 @@ impl SharedSettings {
         let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
         let state = OwnState {
             is_empty: metadata.is_empty(),
+            // The first root is the one from this node's configuration, before any password change.
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
         own.has_first_root = state.has_first_root;
@@ -150,6 +151,7 @@ impl SharedSettings {
         out: &mut Vec<io::Output>,
     ) -> Option<DiskRequest> {
         let removal = self.root_reset.advance(metadata, audit, now, out);
+        // Only the metadata primary can reset the password, so the node asks to become it.
         own.wants_lead = self.root_reset.wants_lead();
         removal
     }

@@ -20,6 +20,7 @@ pub(super) struct SmallFile<T> {
     path: DiskPath,
     queue: FileQueue,
     stored: T,
+    /// The value whose write is in flight, and the pause after a failed one.
     attempts: Attempts<T>,
     pause: Pause,
 }

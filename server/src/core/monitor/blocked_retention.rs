@@ -21,7 +21,8 @@ const GROUPS_PER_TICK: u64 = 20;
 const ADVICE: &str = "let it read on, or run that command if it is no longer needed";
 
 impl Planes<'_> {
-    /// Returns the stored offsets that pin segments, in all partitions.
+    /// Returns the stored offsets that pin segments, in all partitions. A `Hold` is one such
+    /// offset, with the bytes that it pins.
     pub(super) fn retention_pins(self) -> impl Iterator<Item = Hold> {
         self.partitions.planes().flat_map(PartitionPlane::holds)
     }

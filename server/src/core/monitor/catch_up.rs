@@ -168,7 +168,7 @@ enum Line {
     Stuck { seconds: u64 },
 }
 
-/// Tracks the lagging groups, and the traces of their repairs and transfers.
+/// Tracks the lagging groups, and the tracing spans of their repairs and transfers.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUps(BTreeMap<GroupId, CatchUpHistory>, Transfers);
 
@@ -232,7 +232,8 @@ fn trouble(disk_full_error: Option<&DiskError>, last: Option<&str>) -> Option<St
 }
 
 impl Planes<'_> {
-    /// Returns the catch-up status of the metadata group.
+    /// Returns the catch-up status of the metadata group. A plane's `no_room` is the error of a
+    /// full disk, and its `trouble` is why the last repair or transfer failed.
     pub(super) fn metadata_catch_up(&self) -> CatchUp {
         CatchUp {
             group: GroupId::METADATA,

@@ -63,9 +63,11 @@ pub(crate) struct CoreReport {
     pub(crate) partitions: GroupTotals,
     /// The partition groups that need attention, the worst first; at most [`GROUPS_NAMED_MAX`].
     pub(crate) groups: Vec<GroupReport>,
-    /// The estimated time until the node has caught up. See [`seconds_left`].
+    /// The estimated seconds until the node has caught up, from the rates of its running repairs
+    /// and transfers.
     pub(crate) catch_up_seconds_left: Option<u64>,
-    /// The number of partitions whose files could not be used.
+    /// The number of partitions that were taken out of service, because their files could not be
+    /// used.
     pub(crate) fenced: u64,
     pub(crate) damage: DamageReport,
     pub(crate) totals: Totals,
@@ -279,6 +281,7 @@ impl Planes<'_> {
     /// both planes.
     pub(super) fn partition_reports(self) -> (GroupTotals, Vec<GroupReport>, u64) {
         let mut totals = GroupTotals::default();
+        // A replica counts the inputs that it has ignored, by reason.
         let mut corrupt = self.metadata.replica().ignored().get(Ignored::Corrupt);
         let mut troubled: Vec<(Reverse<(bool, u64)>, GroupId)> = Vec::new();
         for group in self.partitions.groups() {
@@ -296,6 +299,7 @@ impl Planes<'_> {
             }
             corrupt += replica.ignored().get(Ignored::Corrupt);
             let behind = lag(status.commit_min, status.commit_max);
+            // `no_room` is the error of a full disk.
             let abnormal = status.status != Status::Normal
                 || status.transfer_stage != TransferStage::Idle
                 || self.partitions.of(group).no_room(group).is_some();

@@ -15,6 +15,7 @@ pub(crate) struct DamageReport {
     pub(crate) count: u64,
     /// The first [`NAMED_MAX`] of them.
     pub(crate) ranges: Vec<DamagedRange>,
+    /// The number of cases of damage that were found since the start.
     pub(crate) found: u64,
     pub(crate) repaired: u64,
     pub(crate) scrub_bytes: u64,

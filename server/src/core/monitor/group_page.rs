@@ -189,6 +189,7 @@ mod tests {
             commit_max: Op(9),
             primary: ReplicaId(primary),
             is_primary: false,
+            // The filters read none of the remaining fields but `transfer_stage`.
             ceded: false,
             recovery_barrier: Op(0),
             transfer_stage: TransferStage::Idle,

@@ -69,6 +69,7 @@ impl Health {
 pub(super) struct ReadinessTracker {
     pub(super) readiness: Arc<Readiness>,
     role: Option<Role>,
+    /// The tracing spans of the periods in which the node has no working view, or is not ready.
     trace: crate::core::traces::Phases,
     /// Tick of the next check.
     due: u64,
@@ -96,12 +97,15 @@ impl ReadinessTracker {
         if mutated!(ReadinessLatched) && self.readiness.is_ready() {
             return None;
         }
+        // No partition opens while a deletion from before the boot is undecided.
         let unsettled = (!planes.metadata.is_topology_settled()).then_some(Unready::Opening);
         let metadata = planes.metadata.unready().or(unsettled);
+        // The path and the error of a partition whose files cannot be accessed.
         let cause = planes
             .partitions
             .planes()
             .find_map(|plane| plane.unavailable_cause());
+        // Partition folders that belong to another history or partition.
         let foreign = planes
             .partitions
             .planes()

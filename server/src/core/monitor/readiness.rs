@@ -241,7 +241,8 @@ impl Readiness {
         Self { reasons }
     }
 
-    /// Adds the path and the error to the reason of partitions that are unavailable.
+    /// Adds the path and the error to the reason of partitions that are unavailable, which means
+    /// that their files cannot be accessed.
     pub(super) fn with_unavailable(mut self, cause: Option<&str>) -> Self {
         let is_unavailable = |reason: &&mut Reason| reason.code == Unready::Unavailable.code();
         if let Some((reason, cause)) = self.reasons.iter_mut().find(is_unavailable).zip(cause) {

@@ -462,8 +462,10 @@ impl<'a> Planes<'a> {
             // The keys ascend, so a group's own offset comes before its external offset, and
             // determines the lag.
             for (key, offset) in self.partitions.of(group).stored_offsets(group) {
-                // An external offset names the next message, as those of Kafka do.
+                // `holds_from` gives the first unread offset. It gives none for an external offset,
+                // which itself names the next message, as those of Kafka do.
                 let next = key.holds_from(offset).unwrap_or(offset);
+                // A key's owner is its consumer or group, which may have keys of several meanings.
                 let row = rows.entry(key.owner()).or_insert_with(|| PartitionLag {
                     lag: messages_between(next, stats.current_offset, &gaps).min(whole.lag),
                     held_bytes: pinned_bytes

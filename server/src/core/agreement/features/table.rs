@@ -17,7 +17,7 @@ pub(in crate::core) enum Feature {
     Fingerprints,
     /// State transfer compares segments by the sums of their batch checksums.
     SegmentSums,
-    /// Reserved consumer offsets, such as those of groups that are managed elsewhere.
+    /// Consumer offsets under reserved ids, such as those of groups that are managed elsewhere.
     ReservedOffsets,
     /// `biplane freeze`.
     Freezes,
@@ -31,7 +31,8 @@ pub(in crate::core) enum Feature {
     FileRecords,
     /// More than 32 prepares of a partition in flight.
     DeepPipelines,
-    /// The views in the routes for clients include a time, so that they never go back.
+    /// The routes, which tell clients each partition's primary, include a time in their views, so
+    /// that these never go back.
     TimedRoutes,
     /// Logins with version 0.12 of the client protocol.
     ClientProtocol12,
@@ -39,7 +40,8 @@ pub(in crate::core) enum Feature {
     PurgeMarkers,
     /// Frames that separate the incarnations of a partition on a link.
     Barriers,
-    /// State transfer starts right after `RangeEvicted`, and moves several segments at once.
+    /// State transfer starts as soon as a peer answers that its log lacks the ops (`RangeEvicted`),
+    /// and moves several segments at once.
     EagerTransfers,
 }
 

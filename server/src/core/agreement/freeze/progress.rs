@@ -2,6 +2,8 @@
 //!
 //! A freeze is complete when a majority has applied and synced the same ops in every group. A
 //! report has no space for the last op of each group, so the nodes compare one digest of them all.
+//!
+//! The steps are `Answering` (requests are in flight), `Applying`, `Syncing` and `Synced`.
 
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
@@ -17,7 +19,7 @@ fn has_applied_log(replica: &Replica) -> bool {
 /// Returns the current progress, given that of an earlier tick.
 ///
 /// Unsynced data is reported by its age in ticks, so this tick's writes are not visible yet.
-/// `Synced` therefore needs the same digest in two reviews in a row.
+/// `Synced` therefore needs the same digest in two measurements in a row.
 pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
     let metadata = planes.metadata;
     let groups = metadata.state().topology().map(|spec| spec.group);
@@ -25,6 +27,7 @@ pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProg
     // Damage does not delay a freeze. It changes no op, and the backup may have a good copy of
     // messages that this node can never repair.
     let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
+    // The topology is settled once no deletion of partitions from before the boot is undecided.
     let mut is_applied = metadata.unready().is_none()
         && metadata.is_topology_settled()
         && (planes.partitions.unready()).all(|(group, _)| is_only_damaged(group));
@@ -40,6 +43,7 @@ pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProg
             _ => is_applied = false,
         }
     }
+    // `arrears` is the write backlog.
     let is_synced = || {
         let mut all = planes.partitions.planes();
         all.all(|plane| plane.is_flushed() && plane.arrears().unsynced_ticks == 0)

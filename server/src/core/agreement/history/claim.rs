@@ -3,6 +3,9 @@
 //! Two confirmed ids are simply compared. But a folder has none during a first boot, after an
 //! upgrade from an older release, or after damage. The decision then rests on weaker evidence: the
 //! origin, the identity in the level record, and which builds have taken part.
+//!
+//! Two facts of the level record matter. It *is complete* if only builds that keep it have taken
+//! part. `is_founding` means that its identity may still be replaced, as at a first boot.
 
 use biplane_partition_plane::{History, Kinship};
 
@@ -39,13 +42,16 @@ impl Claim {
         }
     }
 
-    /// Returns the claim of a report's sender, or `None` for a build below [`HISTORY_LEVEL`].
+    /// Returns the claim of a report's sender, or `None` for a build below [`HISTORY_LEVEL`], which
+    /// reports no level record (`levels`).
     pub(super) fn of_report(report: &Report) -> Option<Self> {
         Some(Self::new(report.history(), report.levels.as_ref()?))
     }
 
     /// Whether two nodes with data may work together. The test is symmetric, so both decide alike.
     pub(super) fn is_compatible(self, other: Self) -> bool {
+        // `Kinship` says whether two histories are the same, differ (`Other`), or cannot be told
+        // apart.
         match self.history.compare(other.history) {
             Kinship::Unknown => self.accepts(other) && other.accepts(self),
             kinship => kinship == Kinship::Same,
@@ -91,8 +97,8 @@ pub(super) fn incompatible_peers(report: &Report, peers: &Peers) -> u8 {
     peers.matching(opposes).len()
 }
 
-/// Whether `peer` shows that an older build founded this node's cluster, so that this is no first
-/// boot.
+/// Whether `peer` shows that this node's cluster began under an older build, so that this is no
+/// first boot.
 pub(super) fn is_established(peer: &Peer, is_node_empty: bool) -> bool {
     let report = peer.any_report();
     let record = report.and_then(|report| report.levels.as_ref());

@@ -27,6 +27,8 @@ impl PartitionFolders {
     /// brought the metadata past everything that this node applied before its start. Until then, a
     /// folder may only seem to have no partition.
     pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<Input> {
+        // `past_revision` is known once the metadata has every partition created before this start.
+        // The topology is settled once no deletion from before the start is undecided.
         let is_due = !self.is_swept
             && metadata.past_revision().is_some()
             && metadata.is_topology_settled()

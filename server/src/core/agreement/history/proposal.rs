@@ -33,6 +33,7 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
         let agreeing = reports.filter(|report| report.settings.nodes == nodes && predicate(report));
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
+    // `lineage` is the part of a report that describes the sender's history.
     let ballot = |report: &Report| report.lineage?.ballot;
     // Older builds send no ballots. They count for proposing, because commands need an identity in
     // a mixed cluster too, but not for confirming.
@@ -46,7 +47,8 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     let proposal = ClusterIdentity::propose(replica, record.identity);
     record.identity = Some(proposal);
     // A cluster that can still be downgraded to 0.2.0 would lose its identity there, and confirm
-    // another one later. So confirmation waits until that is ruled out.
+    // another one later. So confirmation waits until that is ruled out: the cluster is at its first
+    // boot (`is_founding`), has never had such a build (`is_complete`), or has passed its level.
     let is_permanent =
         nodes == 1 || record.is_founding || record.is_complete() || record.level >= HISTORY_LEVEL;
     let is_stored =

@@ -1,7 +1,9 @@
 //! Classifies a peer by how its data relates to this node's history.
 //!
-//! The resulting [`Relation`] decides whether the two nodes may replicate with each other. The
-//! decision is a pure function, so that the tests below can list its cases.
+//! The resulting [`Relation`] decides whether the two nodes may replicate with each other. It is
+//! `Same`, `Foreign`, `Empty` (the peer has yet to adopt this node's history) or `Joinable` (this
+//! empty node has yet to adopt the peer's). A node's *claim* is what it knows about its own
+//! history. The decision is a pure function, so that the tests below can list its cases.
 
 use biplane_wire::ReplicaId;
 
@@ -28,6 +30,7 @@ pub(super) enum FolderState {
 pub(super) struct LocalContext<'a> {
     pub(super) folder: FolderState,
     pub(super) claim: Claim,
+    /// This node's level record.
     pub(super) record: &'a Record,
     /// The setting `node.feature_level_max`.
     pub(super) level_max: Option<Level>,
@@ -93,6 +96,7 @@ impl LocalContext<'_> {
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
         let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
+        // The record is incomplete once a build that does not keep it has taken part.
         let is_mixed = self.folder != FolderState::Unused
             && record.level < HISTORY_LEVEL
             && (is_capped || !record.is_complete());

@@ -3,7 +3,9 @@
 //! Such a node has forgotten ops that it acknowledged, and could help to elect a primary that lacks
 //! them. To detect that, a working node raises a counter at most once per report interval, and
 //! syncs it before it reports it. No crash can take the counter below the value that a peer
-//! remembers, so a lower value proves an old copy. The diagram shows the states of [`FolderAge`].
+//! remembers, so a lower value proves an old copy. The diagram shows the states of [`FolderAge`]:
+//! `Unjudged` is not checked yet, `Excused` is an old copy that takes part because no quorum exists
+//! without it, and `Cleared` has ended the check.
 //!
 //! ```text
 //!   Unjudged ───────────────── works with a majority ──────────────────► Cleared
@@ -77,7 +79,8 @@ impl StaleFolderCheck {
         self.age
     }
 
-    /// Returns the peers with newer folders, for [`biplane_vsr::Delays::awaited`].
+    /// Returns the peers with newer folders, for which the first elections of this node's groups
+    /// wait.
     pub(in crate::core::agreement) fn awaited(&self, now: u64) -> ReplicaSet {
         if now < self.awaits_until {
             self.newer
@@ -135,8 +138,8 @@ impl StaleFolderCheck {
         self.merge_counters(peers, levels, config.replica_count);
         let action = self.update_age(peers, metadata, now.tick);
         if now.tick >= self.due && self.file.is_idle(now.tick) {
-            // During a first boot the node may still join another history, in which its counter
-            // would mean nothing.
+            // During a first boot (`is_founding`) the node may still join another history, in which
+            // its counter would mean nothing.
             let has_history = !levels.is_founding || metadata.commit_max().0 > 0;
             if self.age == FolderAge::Cleared
                 && has_history
@@ -160,6 +163,7 @@ impl StaleFolderCheck {
             }
             let build = peer.same_history_report().map(Report::build_level);
             if peer.is_older() || build.is_some_and(|build| build <= Level::FIRST) {
+                // The peer runs a build without counters, so its last counter stops being current.
                 self.counters.record_lapse(peer.id);
             }
         }
@@ -185,6 +189,7 @@ impl StaleFolderCheck {
             // An amnesic replica already admits that it has lost data, and needs no such check.
             self.counters.own = None;
         }
+        // `has_passed`: the node is known to have reached a higher counter than this folder has.
         if self.age == FolderAge::Unjudged
             && self.counters.has_passed(config.replica, &self.counters)
         {
@@ -208,7 +213,7 @@ impl StaleFolderCheck {
         let up_to_date = peers.matching(|peer| self.is_up_to_date(peer));
         self.counters.must_rejoin |= up_to_date.len() >= quorum;
         if self.counters.must_rejoin {
-            // The next start reads this flag, so the restart waits until it is durable.
+            // This flag makes the next start amnesic, so the restart waits until it is durable.
             return (self.file.stored().must_rejoin).then_some(StaleFolderAction::Restart);
         }
         (present == config.replica_count).then(|| {

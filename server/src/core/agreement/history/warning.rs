@@ -45,6 +45,7 @@ fn describe(report: &Report) -> String {
         Some(Origin { digest, source }) => format!("was restored from {source:?} ({digest:016x})"),
         None => "was not restored".to_owned(),
     };
+    // `lineage` has the id and the age of the sender's history.
     let Some(status) = report.lineage else {
         return format!("{origin}, and runs an older build");
     };

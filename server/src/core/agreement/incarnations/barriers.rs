@@ -26,7 +26,8 @@ pub(super) struct Barriers {
     own: u64,
     /// The partitions that were deleted after the revision `own`.
     ended: Option<Ended>,
-    /// The shared revision that the shards last got for each peer; `None` if it sends no barriers.
+    /// The *shared revision* of each peer, the one that both ends of its link have reached, as the
+    /// shards last got it. `None` if the peer sends no barriers.
     announced: BTreeMap<ReplicaId, Option<u64>>,
 }
 
@@ -47,7 +48,8 @@ impl Barriers {
     }
 
     /// Records that the shards have all changes up to this revision, and has the driver drop the
-    /// queued frames of deleted partitions. Returns whether the revision is new.
+    /// queued frames of deleted partitions (`Output::Withdraw`). Returns whether the revision is
+    /// new.
     pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         out.extend(self.ended.take().map(Output::Withdraw));
         std::mem::replace(&mut self.own, revision) != revision

@@ -35,6 +35,7 @@ impl SpreadHosts {
     pub(super) fn update(&mut self, peers: &Peers, interval: u64, now: u64) {
         // A node that some running peer cannot reach would lose its partitions again and again.
         let running = peers.with_condition(|_| true);
+        // `reached` returns those of the running nodes to which this peer may have a link.
         let is_heard = |peer: &Peer| PeerRecord::reached(running, [peer.status()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
         let unfit = peers.matching(|peer| !is_fit(peer) || !is_heard(peer));
@@ -44,8 +45,9 @@ impl SpreadHosts {
     }
 }
 
-/// Returns a warning if a spread topic exists although `cluster.front` is set. Clients behind that
-/// address reach only the metadata primary, so no partition is spread.
+/// Returns a warning if a spread topic exists although `cluster.front`, a single address in front
+/// of the cluster, is set. Clients that use it reach only the metadata primary, so no partition is
+/// spread.
 pub(in crate::core::agreement) fn front_warning(
     metadata: &MetadataPlane,
     front: Option<&Front>,

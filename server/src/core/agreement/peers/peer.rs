@@ -129,7 +129,8 @@ impl Peer {
         self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
 
-    /// Returns the peer's queue delays and the round-trip times, once it has reported on this link.
+    /// Returns how long frames wait in the peer's link queues (`waits`, and `outlets` for each
+    /// link), and the round-trip times, once it has reported on this link.
     pub(in crate::core::agreement) fn reported(&self) -> Option<Reported<'_>> {
         let report = self
             .report
@@ -180,7 +181,8 @@ impl Peer {
         self.relation
     }
 
-    /// Returns the current report, if the levels and counters in it belong to this node's history.
+    /// Returns the current report, if its level record and its counters for detecting old copies
+    /// belong to this node's history.
     pub(in crate::core::agreement) fn same_history_report(&self) -> Option<&Report> {
         self.current_report()
             .filter(|_| self.relation == Relation::Same)

@@ -11,6 +11,7 @@ use crate::core::freeze::Record;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core::agreement) struct FreezeStatus {
+    /// The last freeze or thaw command that the node knows, and its phase.
     pub(in crate::core::agreement) record: Record,
     /// Whether `record` is durable on the node.
     pub(in crate::core::agreement) is_stored: bool,

@@ -26,9 +26,9 @@ pub(super) struct SettingsComparison {
     pub(super) other_node_count: ReplicaSet,
     other_key: ReplicaSet,
     other_root: ReplicaSet,
-    /// The peers whose answers an empty replica counts; see [`biplane_vsr::Replica::trust`].
+    /// The peers whose answers an empty replica counts, when it asks whether the cluster has data.
     pub(super) trusted: ReplicaSet,
-    /// Whether an empty replica may act on those answers yet.
+    /// Whether an empty replica may act on those answers yet, by a first boot or a refill.
     pub(super) may_conclude: bool,
     /// Whether a majority has another key, or the key has changed to one that this node lacks. This
     /// node must then neither encrypt nor decrypt.

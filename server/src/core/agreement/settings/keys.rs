@@ -3,7 +3,10 @@
 //! Every replica must be able to decrypt every message, also during a rolling change of the key. So
 //! a new key enters the [record](UsedKeys) of used keys only once every peer has reported that it
 //! can decrypt with it. From then on, a node that lacks the key counts as misconfigured, and an
-//! absent peer no longer delays anything. Keys are named by their fingerprints.
+//! absent peer no longer delays anything. Keys are named by their fingerprints, which are hashes.
+//!
+//! The record has a *period* of use for each key. A key is *current* until its period ends, and
+//! *required* until the operator has retired it.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -60,6 +63,7 @@ pub(in crate::core::agreement) struct Keys {
 impl Keys {
     pub(super) fn read(disk: &dyn DiskView, own: &Settings, others: OtherKeys) -> Self {
         let stored = UsedKeys::read(disk);
+        // `found` has the keys that the data folder shows to have been used.
         let mut used = stored.clone().with(&others.found);
         if used.is_empty() && own.previous_keys.is_empty() {
             used = used.with(&own.key);
@@ -113,6 +117,7 @@ impl Keys {
 
     /// Whether the peer shows that this node's own cluster has used a key which the node lacks.
     pub(super) fn has_missed_change(&self, own: &Settings, peer: &Report) -> bool {
+        // Two records are related if they share a key, or neither has any.
         (peer.used_keys.as_ref()).is_some_and(|used| used.is_related(&self.used))
             && self.lacks_required(own, peer)
     }
@@ -148,6 +153,8 @@ impl Keys {
                 fingerprint = key,
                 "the node begins to encrypt with this key"
             );
+            // The number rises when the cluster returns to a key, so that the new period wins a
+            // merge.
             let period = &mut self.used.0.entry(key.clone()).or_default().period;
             *period = Period {
                 number: period

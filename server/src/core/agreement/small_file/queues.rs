@@ -5,7 +5,7 @@
 
 use biplane_journal::QueueId;
 
-/// The bit that distinguishes these queues from those of the planes and the group commit.
+/// The bit that distinguishes these queues from those of the planes and the redo files.
 const CORE_MARK: u64 = 1 << 60;
 
 /// The small files of the core, each with the number of its queue.
