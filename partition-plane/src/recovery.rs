@@ -1,11 +1,12 @@
 //! Crash recovery of one partition: reads its folder at startup, and decides how to make the files
 //! consistent (spec chapter 06 section 16, chapter 04 section 5.3).
 //!
-//! [`recover`] only reads. It returns the state that it found, and the *repairs*: disk ops that
+//! [`recover`] only reads. It returns the state that it found, and the *fixups*: disk ops that
 //! bring the files in line with that state. The plane runs them before the replica takes part in
 //! its group. A damaged file costs only the data in it, and damaged data that leaves the folder is
 //! quarantined.
 
+mod batch_ids;
 mod checkpoint;
 mod error;
 pub(crate) mod file_state;
@@ -107,7 +108,8 @@ struct Folder<'a> {
     node: NodeIdentity,
     limits: &'a Limits,
     spec: &'a GroupSpec,
-    /// What the folder's `owner` file should say, if the host knows that.
+    /// What the folder's `owner` file should say about the partition's creation and the cluster's
+    /// history, if the host knows that.
     owner: Option<Owner>,
     /// Read-only access to the disk.
     view: &'a dyn DiskView,
@@ -124,6 +126,7 @@ impl Folder<'_> {
             Ok(entries) => entries,
             Err(error) => return self.unavailable(error.to_string()),
         };
+        // The successor is an empty folder with the same views, which replaces a quarantined one.
         let successor = self.paths.successor();
         let has_successor = match self.view.list(&successor) {
             Ok(entries) => !entries.is_empty(),
@@ -195,7 +198,7 @@ impl Folder<'_> {
 
     /// If the superblock or the prepare log is damaged, quarantines both, and plans a new
     /// superblock that claims no log. The plane marks the replica as amnesic before it runs these
-    /// repairs.
+    /// fixups.
     fn replace_superblock(
         &self,
         is_damaged: bool,
@@ -252,6 +255,7 @@ impl Folder<'_> {
     /// checkpoint may then truncate them.
     fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         self.sweep_staging(found)?;
+        // This file counts how often the node had replaced a lost folder of the partition.
         let refills = scan::read(
             self.view,
             &self.paths.file(paths::REFILLS),

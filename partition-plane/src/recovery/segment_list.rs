@@ -4,6 +4,8 @@
 //! defect in it is one of two things. A *torn* write never fully reached the disk: a cluster node
 //! truncates there and fetches the rest again, and a single node keeps the good batches after it.
 //! Anything else is *damage*, which stays in place until the running replica repairs it.
+//!
+//! Nothing is written here. Each change is planned as a disk op in `found.fixups`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +19,7 @@ use crate::format::gap;
 use crate::format::paths;
 use crate::format::removal::{self, Reason};
 use crate::format::segment_manifest::{self, EndRecord, SegmentTable};
-use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, IndexEntry, Segment};
+use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, Segment};
 use crate::format::sums;
 use crate::format::walk::{Hole, IndexCheck, Walk};
 
@@ -213,8 +215,8 @@ impl Folder<'_> {
         Ok(starts.split_off(&first).into_iter().collect())
     }
 
-    /// Verifies the unsynced part of one segment, and plans its repairs. `following` is the start
-    /// of the next segment.
+    /// Verifies the unsynced part of one segment, and plans its fixups. `following` is the start of
+    /// the next segment.
     fn read_segment(
         &self,
         start: u64,
@@ -289,7 +291,8 @@ impl Folder<'_> {
                 action = NextAction::Stop;
             }
         }
-        // A split of this segment had created the following segments, but not yet truncated it.
+        // A split, which moves what follows a run of gap batches into a new segment, had created
+        // the following segments but not yet truncated this one (`Reason::Shed`).
         if following == Some(next)
             && !rest.1.is_empty()
             && evidence.skipped_run_starts.contains(&next)
@@ -532,51 +535,6 @@ impl Folder<'_> {
         if file_len > Some(segment.index_size) {
             let len = segment.index_size;
             found.repairs.push(removal::trim(path, len));
-        }
-        Ok(())
-    }
-
-    /// Reads the ids of the last batches, unless a scan has already collected them. The replica
-    /// compares them with the group's log, to detect that it has diverged.
-    fn read_batch_ids(&self, found: &mut Recovered) -> Result<(), Unreadable> {
-        if !found.batch_ids.is_empty() {
-            return Ok(());
-        }
-        let mut bytes = 0;
-        for segment in found.segments.iter_mut().rev().filter(|it| it.size > 0) {
-            let Some(IndexEntry {
-                offset, position, ..
-            }) = segment.index.last().copied()
-            else {
-                break;
-            };
-            let (mut before, mut batch_ids) = (Segment::empty(segment.start), Vec::new());
-            (before.size, before.next) = (position, offset);
-            let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);
-            scan::run(
-                self.view,
-                &self.paths.log(segment.start),
-                &mut walk,
-                |_, header| {
-                    scan::push_batch_id(&mut batch_ids, (header.base_offset, header.checksum));
-                },
-            )?;
-            let (walked, holes) = walk.finish();
-            let is_whole = walked.size == segment.size;
-            if is_whole {
-                let good_from = holes.last().map_or(0, |hole| hole.offsets.end);
-                batch_ids.retain(|id| id.0 >= good_from);
-                found.batch_ids.splice(..0, batch_ids);
-            }
-            if !is_whole || !holes.is_empty() {
-                found.faults.suspects.insert(segment.start);
-                break;
-            }
-            segment.digest = walked.digest.or(segment.digest);
-            bytes += segment.size - position;
-            if position > 0 || bytes >= INDEX_STRIDE {
-                break;
-            }
         }
         Ok(())
     }
