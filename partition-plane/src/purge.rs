@@ -37,11 +37,11 @@ pub(crate) struct Purge {
     applied: u64,
     /// The purge generation that metadata has committed.
     wanted: u64,
-    /// Whether only `purge.gen`, which has no checksum, says that `applied` is above `wanted`.
-    /// Either this node's metadata is behind, or that file is damaged and would hide the next
-    /// purges.
+    /// Whether only the file `purge.gen`, which has no checksum, says that `applied` is above
+    /// `committed`. Either this node's metadata is behind, or that file is damaged and would hide
+    /// the next purges.
     is_unverified: bool,
-    /// While `applied` is above `wanted`: the round of the read index that shows whether the
+    /// While `applied` is above `committed`: the round of the read index that shows whether the
     /// metadata here is merely behind.
     confirming_round: Option<u64>,
     /// The tick since which a backup has been waiting for the marker.
@@ -124,7 +124,7 @@ impl Purge {
         self.is_wanted() && committed.all(|target| target.generation < self.wanted)
     }
 
-    /// Whether a purge is wanted, reached or running.
+    /// Whether a purge is committed and not applied, has reached its marker, or is running.
     pub(crate) fn is_due(&self) -> bool {
         self.is_wanted() || self.is_reached()
     }
@@ -256,15 +256,16 @@ impl Purge {
         }
     }
 
-    /// Proposes the purge marker on the primary, unless an inherited or queued op may already be
-    /// one.
+    /// Proposes the purge marker on the primary, unless a queued op, or an unapplied op from an
+    /// earlier view, may already be one.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
         let may_have_marker =
             !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
         if !may_have_marker && !part.state.unapplied.has_purge() {
             let generation = self.wanted;
             let marker = Marker::Purge { generation }.frame(part.id());
-            // If the marker is rejected, a later tick proposes it again.
+            // No client waits for the marker, so it has the token of the plane's own requests. If
+            // it is rejected, a later tick proposes it again.
             let _ = part.admit(OWN_TOKEN, marker, cx);
         }
     }
@@ -339,6 +340,7 @@ impl Purge {
 
         *segments = Segments::fresh(0, spec.options.segment_size);
         state.offsets.clear();
+        // No later batch can repeat one that the segments already have.
         state.replay = Replay::Over;
         state.reset(0, op);
         state.receipts.forget_producers();

@@ -35,6 +35,7 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// The journal repair state machine of one partition.
 pub(crate) struct Repair {
+    /// The repair crate's state machine, which asks one peer at a time for the missing ops.
     requester: Requester,
     /// The tick of the requester's last step. It is not stepped while nothing is missing.
     stepped_at: u64,
@@ -100,6 +101,7 @@ impl Repair {
             Some(since) => now <= since + OBSERVED_TICKS,
             None => !is_dormant && !replica.is_amnesic(),
         };
+        // `refused_stamp` is set when a batch does not continue this replica's offsets.
         let lacks_state = part.needs_state() || part.state.refused_stamp.is_some();
         while_busy(is_observed || lacks_state || self.requester.has_session())
     }
@@ -146,6 +148,7 @@ impl Repair {
             (&mut self.requester, need.as_ref(), &mut cx.budgets.repairs);
         let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
         requester.skip_ticks((cx.now - last_step).saturating_sub(1));
+        // Wait longer for answers on a slow link to the primary.
         requester.heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match step {
             RepairStep::Tick => requester.tick(&view, need, budget, &mut out),
@@ -154,6 +157,7 @@ impl Repair {
                 requester.on_range_evicted(&view, need, it, budget, &mut out)
             }
             RepairStep::Done(it) => {
+                // The requester ignores the deprecated argument for which `NoHistory` stands.
                 requester.on_done(&view, need, it, &NoHistory, budget, &mut out)
             }
         }
@@ -169,6 +173,7 @@ impl Repair {
         let group = part.id();
         match output {
             RepairOutput::Send { to, message } => cx.send(&part.spec, to, message),
+            // Repair cannot complete the log.
             RepairOutput::ArmTransfer { from } => return Some(Escalation::Transfer(from)),
             #[allow(deprecated)]
             RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
@@ -179,6 +184,7 @@ impl Repair {
                 kind,
             } => tracing::debug!(%group, %peer, %from, %to, ?kind, "repair"),
             RepairOutput::Closed { peer, outcome } => {
+                // `trouble` describes a failed session for the operator.
                 self.last_failure = repair::trouble(peer, outcome);
                 tracing::debug!(%group, %peer, ?outcome, "repair closed");
             }
@@ -249,6 +255,7 @@ impl Repair {
                 return divergence::in_repair(from, header, part);
             }
         };
+        // The requester ignores the last argument, which would describe the op's content.
         self.requester.on_ingested(op, outcome, HeldOp::Other);
         None
     }
@@ -262,12 +269,14 @@ pub(crate) fn serve(
     purge: &Purge,
     cx: &mut Context,
 ) {
+    // A request may name one prepare by its identity, instead of a range of ops.
     if let Some(message) = part.replica.answer_by_identity(request) {
         return cx.send(&part.spec, from, message);
     }
     let (status, log) = (part.replica.status(), part.replica.log());
-    // A log that an older release began may start from existing messages, or from a purge that has
-    // no marker. So op 1 is not served, and a peer without any op uses state transfer.
+    // A log that an older release began may start from existing messages (a *base*), or from a
+    // purge that has no marker. So op 1 is not served, and a peer without any op uses state
+    // transfer.
     let useful = Op(1 + u64::from(part.state.message_status.has_base() || purge.applied() > 0));
     let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
     let (frames_max, mut bytes_left) = if request.from_op() >= retained_from {
@@ -335,6 +344,7 @@ impl PrepareSource for LogSource<'_> {
         self.0.get(op).cloned()
     }
 
+    /// Returns the first op in `from..=to` that the log has.
     fn next_held(&self, from: Op, to: Op) -> Option<Op> {
         self.0.next_held(from, to)
     }

@@ -4,7 +4,7 @@
 //! committed batch is first *flushed* to a segment (`flush`), and later made durable by a
 //! background *sync round* (`sync`). The flush of a small op may be deferred while a log has the op
 //! (`deferral`). No state machine does I/O: each submits disk requests and handles their
-//! completions.
+//! completions. A *checkpoint* records which op the files have reached.
 
 pub(crate) mod checkpoints;
 mod deferral;
@@ -53,14 +53,17 @@ pub(crate) struct Storage {
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
     pub(crate) deferred: DeferredOps,
+    /// Measures whether the partition is quiet enough for the tail log.
     pub(crate) traffic: Traffic,
     pub(crate) tail_records: TailRecords,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) offsets: OffsetWriter,
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
+    /// Splits segments to remove gap batches.
     pub(crate) splitter: SegmentSplitter,
     pub(crate) receipts: ReceiptWriter,
+    /// Reserves the disk space of whole segments, if the topic asks for that.
     pub(crate) reservation: Reservation,
     /// The write backlog that this partition last reported to the plane.
     reported_backlog: GroupBacklog,
@@ -179,6 +182,7 @@ impl Storage {
         if written < op || !self.superblock.has_files() {
             return false;
         }
+        // A single node with a `persisted` policy syncs everything in the flush, without a round.
         let is_synced = part.manifest.synced.next >= end
             && (part.syncs_end_file_on_flush(cx) || self.syncer.has_synced(op, part));
         if !is_synced {
@@ -218,6 +222,8 @@ impl Storage {
         part: &Partition,
         cx: &mut Context,
     ) -> bool {
+        // `is_persisted`: the partition has a prepare log. `is_in_memory` means that it has peers
+        // and no such log.
         if part.state.is_persisted() {
             return self.deferred.try_add(prepare, part, cx);
         }

@@ -6,13 +6,14 @@
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct History {
-    /// A hash of what the cluster was restored from; `None` if it began empty.
+    /// A hash of the backup that the cluster was restored from; `None` if it began empty.
     pub origin: Option<u64>,
     /// A random id. `None` until a majority has confirmed it, and in the data of older releases.
     pub id: Option<u64>,
 }
 
 /// The result of [`History::compare`]: whether two nodes or folders belong to the same history.
+/// "Kinship" means only that relation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kinship {

@@ -9,12 +9,13 @@ use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 pub struct Limits {
     /// Prepares in flight per group, `1..=127`.
     pub prepare_queue_depth: usize,
-    /// Flushed prepares a group keeps in memory for repair and for readers of the tail.
+    /// Flushed prepares that a group caches in memory, for repair and for readers of the newest
+    /// messages. "Ring" here means that cache, not the route of a prepare.
     pub ring_entries: usize,
     /// The total size of the prepares that `ring_entries` counts.
     pub ring_bytes: usize,
-    /// The factor by which both ring limits grow while a peer is behind. After a state transfer,
-    /// that peer needs the prepares that committed during the transfer.
+    /// The factor by which both limits of that cache grow while a peer is behind. After a state
+    /// transfer, that peer needs the prepares that committed during the transfer.
     pub ring_stretch: usize,
     /// Ticks for which a peer counts as behind after it has asked for repair or a state transfer.
     pub peer_behind_ticks: u64,
@@ -37,7 +38,7 @@ pub struct Limits {
     pub transfer_artifact_bytes_max: u64,
     /// Groups that may be serving a state transfer at once.
     pub transfers_served_max: usize,
-    /// Groups that may be pulling a state transfer at once.
+    /// Groups that may be fetching (pulling) a state transfer at once.
     pub transfers_pulled_max: usize,
     /// Bytes that are hashed for one state transfer request before the peer has to ask again.
     pub transfer_hash_bytes: u64,

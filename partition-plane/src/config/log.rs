@@ -31,8 +31,8 @@ pub struct Log {
     pub purge_generation: u64,
     /// Sealed segments up to this offset are deleted; 0 for none.
     pub deleted_up_to: u64,
-    /// Whether segments are also sealed by age and by the topic's size limit. Otherwise only full
-    /// segments can expire.
+    /// Whether messages expire on time: segments are also sealed by age and by the topic's size
+    /// limit. Otherwise only full segments can expire.
     pub has_prompt_retention: bool,
     /// Whether the space for a whole segment is reserved when it begins, by an empty write at its
     /// end.
@@ -77,7 +77,8 @@ impl Log {
     }
 }
 
-/// Drops `is_new`: the host expresses that by calling either `create` or `rejoin`.
+/// Drops `is_new`, which says that the partition is being created right now. The host expresses
+/// that by calling the plane's `create` instead of `rejoin`.
 impl From<GroupSpec> for Log {
     fn from(spec: GroupSpec) -> Self {
         Self {

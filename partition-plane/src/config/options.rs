@@ -46,14 +46,15 @@ pub struct RecoveryOptions {
     pub scrub_bytes_per_second: u64,
     /// The minimum number of ticks between the starts of two scrub passes.
     pub scrub_interval_ticks: u64,
-    /// Whether the host has a [`biplane_journal::GroupCommit`] between plane and disk. A prepare
-    /// and its entry in the witness file then share one sync; otherwise they need two.
+    /// Whether the host has a [`biplane_journal::GroupCommit`], the writer of the redo files,
+    /// between plane and disk. A prepare and its entry in the witness file then share one sync;
+    /// otherwise they need two.
     pub has_group_commit: bool,
     /// Ticks for which a replica may defer the flush of applied ops to its segment and offset
     /// files. Its prepare log or the node's [tail log](crate::Features::tail_log) has the ops
-    /// meanwhile. With 0, the default, nothing is deferred. A host that sets this should also set
-    /// [`disk_room`](crate::Conditions::disk_room), and [`is_closed`](crate::Conditions::is_closed)
-    /// while it waits for the files to be written.
+    /// meanwhile. With 0, the default, nothing is deferred. A host that sets this should also
+    /// report the disk's [free space](crate::Conditions::disk_room), and that it [accepts no more
+    /// writes](crate::Conditions::is_closed) while it waits for the files to be written.
     pub hold_ticks: u64,
     /// The number of partitions that may defer flushes. All other limits on deferred ops derive
     /// from it, so a simulation lowers it to reach them.
@@ -164,9 +165,9 @@ pub struct Loss {
 pub enum LossCause {
     /// This replica was elected although no quorum still had its log in memory.
     QuorumRestarted,
-    /// Never reported: see [`LossCause::QuorumRestarted`].
+    /// Never reported; an alias of [`LossCause::QuorumRestarted`] that stays in the public API.
     Standstill,
-    /// Never reported: see [`LossCause::Diverged`].
+    /// Never reported; an alias of [`LossCause::Diverged`] that stays in the public API.
     LogReplaced,
     /// The group has continued without messages that this replica has stored.
     Diverged,

@@ -41,6 +41,7 @@ impl NodeIdentity {
         vsr::ReplicaSet::all(self.replica_count).without(self.replica)
     }
 
+    /// Returns the same identity as the journal crate's type.
     pub(crate) fn journal(self) -> Identity {
         Identity {
             cluster: self.cluster,
@@ -57,7 +58,8 @@ pub struct GroupSpec {
     pub group: GroupId,
     /// The metadata revision that created the partition. It distinguishes incarnations of one id.
     pub created_revision: u64,
-    /// The view in which a new group starts (chapter 06 section 2.1); ignored when files exist.
+    /// The view in which a new group starts, which selects its first primary (chapter 06 section
+    /// 2.1); ignored when files exist.
     pub created_view: View,
     /// Whether the op that creates the partition is being applied right now. After a restart, or
     /// when metadata came by state transfer, the group may have run elsewhere for a long time. If

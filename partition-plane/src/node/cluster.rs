@@ -7,7 +7,7 @@
 //! - `clock`: the time that a majority of the nodes supports.
 //! - `folder_owners`: ties each partition folder to the cluster's history and to one creation.
 //! - `read_index`: whether this node's topic options are up to date.
-//! - `retention_policy`: the time and the features by which retention runs.
+//! - `retention_policy`: the time by which messages expire, and whether drop markers are in use.
 
 pub(crate) mod barriers;
 pub(crate) mod clock;

@@ -56,14 +56,16 @@ pub(crate) struct Context {
     pub(crate) options: RecoveryOptions,
     /// Whether the node has heard from no quorum for a heartbeat timeout.
     pub(crate) is_cut_off: bool,
-    /// See [`crate::Conditions::is_closed`].
+    /// Whether the host accepts no more writes, because the node is stopping or frozen.
     pub(crate) is_closed: bool,
     /// Whether the node has begun to stop.
     pub(crate) is_stopping: bool,
     /// Whether the host allows new records in the tail log.
     pub(crate) has_tail_log: bool,
-    /// See [`Features::file_records`](crate::Features::file_records).
+    /// Whether the plane records which files must exist, so that a restart notices a missing one
+    /// ([`Features::file_records`](crate::Features::file_records)).
     pub(crate) has_file_records: bool,
+    /// The latest writes that were refused, so that the sends that follow them are refused too.
     pub(crate) refused: RefusedWrites,
     /// The caller's outputs, for the duration of a step.
     pub(crate) out: Outputs,
@@ -78,14 +80,18 @@ pub(crate) struct Context {
     pub(crate) peers: Peers,
     pub(crate) disk: DiskState,
     pub(crate) files: SharedFiles,
+    /// The limits on concurrent repairs, state transfers, elections, splits and compactions.
     pub(crate) budgets: Budgets,
     pub(crate) deferrals: DeferralBudget,
     pub(crate) findings: Findings,
     pub(crate) retention: RetentionPolicy,
     pub(crate) read_index: ReadIndex,
     pub(crate) barriers: Barriers,
+    /// Detects frames of another incarnation from peers that send no barriers.
     pub(crate) incarnations: Incarnations,
+    /// What the `owner` file of each partition folder must say about its partition and history.
     pub(crate) owners: FolderOwners,
+    /// Serves state transfers to peers.
     pub(crate) provider: transfer::Provider,
     pub(crate) fingerprints: Fingerprints,
     /// The bytes of prepares that all groups together keep in memory.
@@ -104,6 +110,7 @@ pub(crate) struct Scratch {
     pub(crate) repair: Vec<repair::RepairOutput>,
     pub(crate) pull: Vec<transfer::PullOutput>,
     pub(crate) disk: Vec<DiskRequest>,
+    /// The buffers for the replies to committed sends.
     pub(crate) confirmations: Confirmations,
 }
 
@@ -158,8 +165,8 @@ impl Context {
         }
     }
 
-    /// Reduces the budgets to this plane's share, on a node with several `planes`. Must be called
-    /// before the plane has groups.
+    /// Reduces the budgets to this plane's share, on a node with several `planes` (shards). Must be
+    /// called before the plane has groups.
     pub(crate) fn divide(&mut self, planes: usize) {
         let limits = &mut self.limits;
         limits.transfers_served_max = limits.transfers_served_max.div_ceil(planes);

@@ -1,7 +1,7 @@
 //! How groups use the node's disk, and how the node slows down when the disk falls behind.
 //!
 //! - `queues`: the ids of the disk queues of each group.
-//! - `io_sequence`: runs a list of disk operations, with retries.
+//! - `io_sequence`: runs a list of disk operations in order, with retries.
 //! - `write_backlog`: the acknowledged data that is not yet written or synced.
 //! - `rule`: decides from the age of that data whether the disk keeps up.
 //! - `producer_throttle`: slows producers to the rate of the disk.

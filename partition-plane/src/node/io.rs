@@ -34,7 +34,7 @@ pub enum Input {
     /// 10 ms have passed. Only for a plane from the deprecated constructors; any other plane needs
     /// [`PartitionPlane::tick`](crate::PartitionPlane::tick).
     Tick {
-        /// Wall clock in microseconds since the epoch.
+        /// Wall clock in microseconds since the Unix epoch.
         wall_micros: u64,
     },
     /// A peer has sent a frame for a partition group.
@@ -58,7 +58,7 @@ pub enum Input {
     OpenGroup {
         /// The partition as metadata describes it.
         spec: GroupSpec,
-        /// What [`crate::recovery::recover`] found in its folder.
+        /// What crash recovery ([`crate::recovery::recover`]) found in its folder.
         recovered: Box<Recovered>,
     },
     /// Stops a partition that metadata no longer lists, and removes its folder.
@@ -72,16 +72,17 @@ pub enum Input {
     /// A client's write: `SendMessages`, `StoreConsumerOffset` or `DeleteConsumerOffset`
     /// (operations 160 to 162).
     Submit {
-        /// Echoed in the answer.
+        /// Identifies the request in the answer.
         token: u64,
         /// The group that the host has resolved.
         group: GroupId,
-        /// The routed request header and the client's body, including the metadata prefix.
+        /// The request's header as replicas exchange it, and the client's body, including its
+        /// leading metadata.
         request: FrameBuffer,
     },
     /// A client's read of messages.
     Poll {
-        /// Echoed in the answer.
+        /// Identifies the request in the answer.
         token: u64,
         /// The group.
         group: GroupId,
@@ -90,7 +91,7 @@ pub enum Input {
     },
     /// A client's read of a stored consumer offset.
     GetOffset {
-        /// Echoed in the answer.
+        /// Identifies the request in the answer.
         token: u64,
         /// The group.
         group: GroupId,
@@ -172,7 +173,8 @@ pub enum Output {
     Disk(DiskRequest),
     /// A group changed view or role.
     Role(RoleChange),
-    /// A partition's files are unusable, so it was quarantined or refuses requests.
+    /// A partition's files are unusable, so it was quarantined (renamed to `.fenced`) or refuses
+    /// requests.
     Fenced {
         /// The group.
         group: GroupId,

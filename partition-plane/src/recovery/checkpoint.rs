@@ -74,8 +74,8 @@ impl Folder<'_> {
         }
         let first = found.segments.first().map_or(0, |segment| segment.start);
         let end = found.segments.last().map_or(0, |segment| segment.next);
-        // Unless the first entry is full, the file continues from op 0, which is then a checkpoint
-        // too.
+        // A full entry has the whole state. Unless the first entry is one, the file continues from
+        // op 0, which is then a checkpoint too.
         let starts_empty = match entries.first() {
             Some(entry) => !entry.is_full,
             None => len.map_or(end == 0, |len| len == 0),
@@ -108,8 +108,8 @@ impl Folder<'_> {
         }
         found.repairs.extend(cuts);
         self.undo_early_roll(found);
-        // After a clean stop the file is empty only if the partition's files were still being
-        // created.
+        // `is_member` says that the replica has acknowledged no op that the checkpoint lacks. After
+        // a clean stop the file is empty only if the partition's files were still being created.
         checkpoint.is_member =
             (checkpoint.is_member || is_empty) && len == Some(kept) && self.options.stopped_cleanly;
         (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), Some(kept));

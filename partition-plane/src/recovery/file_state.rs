@@ -22,6 +22,7 @@ pub(crate) struct SegmentManifest {
     /// The segments that start below this offset have a synced index. On a single node, a flush
     /// advances `synced` without syncing the index.
     pub(crate) indexed_below: u64,
+    /// How far the scrub has come.
     pub(crate) scrubbed: ScrubPosition,
     /// The sequence number of the last write of `segments.end`.
     pub(crate) sequence: u64,
@@ -29,7 +30,7 @@ pub(crate) struct SegmentManifest {
     pub(crate) is_end_unsynced: bool,
     /// The offset after the last message that was submitted to the disk.
     pub(crate) written: u64,
-    /// The fingerprint of `segments.table` as it is on disk.
+    /// The checksum of `segments.table` as it is on disk.
     pub(crate) table: u64,
     /// The start of the segment that was active when the directory was last synced.
     pub(crate) dir_synced_for: Option<u64>,
@@ -52,7 +53,8 @@ pub(crate) struct SegmentManifest {
     pub(crate) checkpoint_op: Op,
     /// The consumer offsets whose file was written, and whose removal has not begun.
     pub(crate) offset_files: BTreeSet<ConsumerKey>,
-    /// Whether deleting such a file leaves a tombstone, so that the table may set `has_exact_keys`.
+    /// Whether a deleted offset file stays under another name, as a tombstone, until the table no
+    /// longer lists it. A listed file that is missing is then damage.
     pub(crate) keeps_tombstones: bool,
 }
 
@@ -132,7 +134,8 @@ pub(crate) struct Faults {
     /// The ranges to verify, for those suspects and segments with holes that need no complete
     /// verification.
     pub(crate) suspect_ranges: BTreeMap<u64, SuspectRange>,
-    /// Segments that are verified at once for another reason.
+    /// Segments without a sign of damage that are verified at once, for example to rebuild an
+    /// index.
     pub(crate) unchecked: BTreeSet<u64>,
     /// Segments whose index has lost entries. The first poll that needs such an index triggers a
     /// verification.

@@ -8,9 +8,9 @@ use crate::format::gap::{self, GapSegment};
 use crate::format::gap_runs::GapRun;
 
 impl Folder<'_> {
-    /// Uses the runs that `segments.table` lists. An older build lists none, but may have stored
-    /// gap batches for skipped offsets. Those always begin a segment, so reading one header detects
-    /// them. The scrub finds all other runs.
+    /// Uses the runs of consecutive gap batches that `segments.table` lists. An older build lists
+    /// none, but may have stored gap batches for skipped offsets. Those always begin a segment, so
+    /// reading one header detects them. The scrub finds all other runs.
     pub(super) fn find_gaps(
         &self,
         listed: Option<&[GapRun]>,
@@ -19,6 +19,9 @@ impl Folder<'_> {
         for segment in found.segments.iter().filter(|segment| segment.size > 0) {
             if let Some(runs) = listed {
                 found.gap_runs.set(segment, runs);
+                // The segment may have unknown runs: it is too small for its messages to have
+                // payloads, or has enough of them for a full gap batch and may begin with one. It
+                // then counts as 0 bytes (unmeasured) until it is verified.
             } else if gap::is_payload_free(segment.size, segment.messages)
                 || segment.messages >= GapSegment::COUNT
                     && self.may_begin_with_gap_batches(segment.start)?

@@ -32,8 +32,8 @@ pub struct KeptWrites {
     pub damaged: Vec<DiskPath>,
     /// The disk ops to run in order, before the group commit and any plane open.
     pub steps: Vec<DiskOp>,
-    /// The writes of the marker files. They follow the steps if the host has
-    /// [`Features::file_records`](crate::Features::file_records).
+    /// The writes of the marker files. They follow the steps if the host [records which files must
+    /// exist](crate::Features::file_records).
     pub records: Vec<DiskOp>,
 }
 
@@ -56,8 +56,8 @@ impl KeptWrites {
     }
 }
 
-/// Plans to apply kept writes to the folders that have returned, and to keep the writes of `replay`
-/// whose folders are missing. It blocks on the disk.
+/// Plans to apply kept writes to the folders that have returned, and to keep the writes from the
+/// redo files (`replay`) whose folders are missing. It blocks on the disk.
 ///
 /// # Errors
 ///
@@ -81,6 +81,7 @@ pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, D
         }
     }
     let mut kept: BTreeMap<DiskPath, (&DiskPath, Vec<u8>)> = BTreeMap::new();
+    // The orphans are the writes to files that do not exist.
     for (path, writes) in replay.orphans() {
         if let Some(folder) = missing_folder(path, view)? {
             let (_, bytes) = kept.entry(folder).or_insert((path, Vec::new()));

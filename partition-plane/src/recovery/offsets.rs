@@ -1,6 +1,7 @@
 //! Reads a partition's consumer offset files at startup, and compares them with the list in
 //! `segments.table` to detect missing files. A damaged or missing offset is recorded as lost, so
-//! that the running replica can fetch it from a peer.
+//! that the running replica can fetch it from a peer. A deleted file stays under another name, as a
+//! *tombstone*, until the table no longer lists it.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +27,8 @@ impl Folder<'_> {
         for key in &files {
             self.read_offset(*key, listed.contains(key), found)?;
         }
-        // Without tombstones, a crash may leave a table that still lists a deleted offset.
+        // `has_exact_keys` says that deletions leave tombstones. Without them, a crash may leave a
+        // table that still lists a deleted offset.
         if self.options.stopped_cleanly || table.has_exact_keys && !found.is_partial {
             found.faults.lost_offsets.extend(listed.difference(&files));
         }

@@ -3,7 +3,7 @@
 //! are reused.
 //!
 //! A folder is removed only if metadata proves that its partition was deleted, or if it has no
-//! data.
+//! data. The folder's `owner` file names the creation of its partition and the cluster's history.
 
 use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_superblock};
 use biplane_wire::GroupId;
@@ -63,7 +63,7 @@ impl OrphanFolder {
 }
 
 /// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. It
-/// must be of the same history, and newer than the owner's creation.
+/// must be of the same history (`Kinship::Same`), and newer than the owner's creation.
 fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
         owner.revision < revision && owner.compare_history(history_id) == Kinship::Same
@@ -97,9 +97,9 @@ fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FolderOwner {
-    /// See [`Log::created_revision`](crate::Log::created_revision).
+    /// The topology revision that created the partition.
     pub created_revision: u64,
-    /// See [`Log::created_at`](crate::Log::created_at).
+    /// The time of that creation.
     pub created_at: u64,
     /// The id of its [`History`](crate::History), if that was known.
     pub history_id: Option<u64>,

@@ -1,5 +1,5 @@
 //! The result of recovering a partition folder: whether the folder is usable, the state in it, and
-//! the repairs that must run first. The plane opens the replica from this value.
+//! the disk ops (*fixups*) that must run first. The plane opens the replica from this value.
 
 use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
@@ -66,7 +66,7 @@ impl Views {
 pub(crate) enum RecoveryOutcome {
     /// There is no folder: the partition is new on this node.
     Absent,
-    /// The files are good, or will be after the repairs.
+    /// The files are good, or will be after the fixups.
     Usable,
     /// The folder belongs to another partition with the same ids. It is removed or quarantined, and
     /// then counts as absent.
@@ -86,6 +86,7 @@ pub(crate) enum RecoveryOutcome {
 pub struct Recovered {
     pub(crate) outcome: RecoveryOutcome,
     pub(crate) superblock: LoadedSuperblock,
+    /// The folder's `owner` file, which names its partition's creation and the cluster's history.
     pub(crate) owner: Option<Owner>,
     /// What to do with the folder if its partition is deleted before it opens.
     pub(crate) disposal: Disposal,
@@ -97,11 +98,13 @@ pub struct Recovered {
     pub(crate) sums: Sums,
     /// The segments that an interrupted state transfer has pulled.
     pub(crate) staged: Vec<StagedSegment>,
+    /// That transfer's record of how much of each segment is synced.
     pub(crate) progress_log: ProgressLog,
+    /// The runs of consecutive gap batches in the segments.
     pub(crate) gap_runs: GapRuns,
     /// Whether `segments.table` should list the gap runs, and does not.
     pub(crate) lacks_gap_runs: bool,
-    /// The ids of the last batches on disk, ascending.
+    /// The base offsets and checksums of the last batches on disk, ascending.
     pub(crate) batch_ids: Vec<BatchId>,
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
     /// The purge generation of the files.
@@ -118,15 +121,16 @@ pub struct Recovered {
     /// The checkpoint at which a replica without a prepare log restarts, or `None` if it has no
     /// position.
     pub(crate) checkpoint: Option<Checkpoint>,
-    /// The length of the `checkpoints` file after the repairs, or `None` in a folder from an older
+    /// The length of the `checkpoints` file after the fixups, or `None` in a folder from an older
     /// release.
     pub(crate) checkpoints_len: Option<u64>,
     /// Offsets below this one may have been assigned, although no file in the folder says so.
     pub(crate) offset_floor: u64,
-    /// The node's refilled revision when this recovery began. Partitions created up to that
-    /// revision may have run here before the node lost its data.
+    /// Partitions created up to this topology revision may have run here before the node lost its
+    /// data. It is the node's value from when this recovery began.
     pub(crate) refilled_revision: Option<u64>,
-    /// The number in the file `refills`.
+    /// How often the node had replaced a lost folder of the partition when it created this one. It
+    /// is stored in the file `refills`.
     pub(crate) refills: u64,
     /// The content of the file `receipts`.
     pub(crate) receipts: Vec<u8>,
@@ -136,10 +140,11 @@ pub struct Recovered {
     pub(crate) quarantine_reason: Option<String>,
     pub(crate) torn_folders: Vec<TornFolder>,
     pub(crate) manifest: SegmentManifest,
+    /// The known and the suspected damage.
     pub(crate) faults: Faults,
     /// Whether `segments.table` lists other offset files than the folder has.
     pub(crate) has_outdated_keys: bool,
-    /// The deleted consumer offsets that have left a tombstone.
+    /// The deleted consumer offsets whose file remains under another name, as a tombstone.
     pub(crate) tombstones: Vec<ConsumerKey>,
     /// Whether the files have all writes of the last process, synced or not, because the page cache
     /// has survived.
@@ -148,9 +153,9 @@ pub struct Recovered {
     pub(crate) lost_files: Vec<&'static str>,
     /// Damaged or missing files whose content other files have too.
     pub(crate) redundant_files: Vec<&'static str>,
-    /// Damaged files that the repairs replace.
+    /// Damaged files that the fixups replace.
     pub(crate) damaged_files: Vec<String>,
-    /// Whether the repairs drop index entries of the synced segment that are wrong, and not merely
+    /// Whether the fixups drop index entries of the synced segment that are wrong, and not merely
     /// unwritten.
     pub(super) drops_wrong_entries: bool,
     /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The

@@ -77,8 +77,8 @@ impl RecoveredLog {
         entries.map(convert).collect()
     }
 
-    /// Tells the recovered log that the ops up to `commit` are committed. See
-    /// [`journal::Recovered::heed_commit`].
+    /// Tells the recovered log that the ops up to `commit` are committed, so that it counts
+    /// unreadable bytes as ops that may lie above that point.
     pub(crate) fn set_commit_point(&mut self, commit: Op) {
         if let Some(found) = &mut self.found {
             found.heed_commit(commit);
@@ -86,8 +86,8 @@ impl RecoveredLog {
     }
 }
 
-/// Returns how the log syncs its witness. With a group commit, a record and its witness row share
-/// one sync.
+/// Returns how the log syncs its witness. With a group commit (the redo files), a record and its
+/// witness row share one sync (`Paired`). Otherwise the row has a sync of its own (`Strict`).
 fn witnessing(options: &RecoveryOptions) -> Witnessing {
     if options.has_group_commit {
         Witnessing::Paired

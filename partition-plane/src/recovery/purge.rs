@@ -1,10 +1,11 @@
 //! Determines a folder's purge generation at startup, and finishes a purge that a crash has
 //! interrupted.
 //!
-//! `purge.gen` has no checksum, and a purge writes it after its removals. So a missing or low value
-//! can mean either an interrupted purge or a damaged file, and other files have to decide. Messages
-//! are removed only if those files show that nothing was written after the purge began, or that a
-//! log still has what was written.
+//! Two files record a purge. `purge.floor` has its op and generation, with a checksum, and is
+//! written before and after the removals. `purge.gen` has only the generation and no checksum, and
+//! is written after them. So a missing or low value in it can mean either an interrupted purge or a
+//! damaged file, and other files have to decide. Messages are removed only if those files show that
+//! nothing was written after the purge began, or that a log still has what was written.
 
 use biplane_wire::{Op, PrepareHeader};
 
@@ -46,7 +47,7 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Finds the generation of the folder, finishes an interrupted purge, and repairs both purge
+    /// Finds the generation of the folder, finishes an interrupted purge, and corrects both purge
     /// files. `checkpoint` is the last one, if the partition has any that describes its files.
     pub(super) fn recover_purge(
         &self,
@@ -86,6 +87,7 @@ impl Folder<'_> {
             found.manifest.purged_at = checkpoint.op;
         }
         let (generation, op) = (found.applied_generation, found.manifest.purged_at);
+        // These are the writes of `purge.gen` and of `purge.floor`.
         let [record, proof] = self.paths.record_purge(generation, op, revision);
         let is_proven = of_floor == Some(generation) && found.is_purge_finished;
         let needs_proof = generation > 0 || found.redundant_files.contains(&FLOOR_NAME);

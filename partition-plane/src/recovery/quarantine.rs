@@ -1,5 +1,6 @@
 //! Plans to move or copy the data that recovery takes out of a partition into a quarantine folder
-//! beside it, `{partition}.fenced.{n}`. An operator can then still inspect that data.
+//! beside it, `{partition}.fenced.{n}`. An operator can then still inspect that data. Recovery
+//! writes nothing itself, so each step is added to the planned disk ops in `found.fixups`.
 
 use std::ops::Range;
 

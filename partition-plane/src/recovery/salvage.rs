@@ -53,7 +53,7 @@ impl Recovered {
         stranded
     }
 
-    /// Adds the repairs that write the stranded records to the partition's own files.
+    /// Adds the disk ops (fixups) that write the stranded records to the partition's own files.
     pub(crate) fn salvage(&mut self, records: &[Record], paths: &Paths) {
         let stranded = self.stranded(records);
         self.append_batches(stranded.iter().map(|record| &record.prepare), paths);

@@ -1,6 +1,6 @@
-//! Cleans up a partition's temporary files at startup. Staged segments that the progress log of a
-//! state transfer records are kept, so that the transfer can resume. All other temporary files are
-//! removed.
+//! Cleans up a partition's temporary files at startup. A state transfer records in a *progress log*
+//! how much of each staged segment is synced. Those segments are kept, so that the transfer can
+//! resume. All other temporary files are removed, by the disk ops (fixups) that this step plans.
 
 use std::collections::BTreeSet;
 

@@ -25,7 +25,8 @@ pub(crate) struct Found {
     pub(crate) quarantined: Vec<DiskPath>,
 }
 
-/// Returns the paths of the files that [`read`] reads. The manifest among them may not exist.
+/// Returns the paths of the files that [`read`] reads. The manifest among them, which lists the
+/// others, may not exist. `view` is read-only access to the disk.
 pub(crate) fn paths(view: &dyn DiskView) -> Result<Vec<DiskPath>, DiskError> {
     let entries = view.list(&tail_log::folder())?;
     let names = entries.iter().filter_map(|entry| Name::parse(&entry.name));
@@ -106,7 +107,7 @@ pub(crate) fn stranded(
 }
 
 /// Returns those of a partition's `records` that continue its checkpoint, in order. The records
-/// must be ascending by serial, so that the newest record of each op wins.
+/// must be in the order in which they were appended, so that the newest record of each op wins.
 pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Record> {
     let mut newest = BTreeMap::new();
     for record in records {

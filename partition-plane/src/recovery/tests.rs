@@ -1,5 +1,9 @@
 //! Tests of recovery on an in-memory disk: torn writes are truncated, damage is reported or
 //! quarantined, and indexes are rebuilt (the cases of spec chapter 06 section 16.1).
+//!
+//! `segment_of_two` is a segment of two batches: offsets 0 and 1 in 363 bytes, and offset 2 up to
+//! byte 672. `stamped` builds one batch, and `T` is a timestamp. *Fixups* are the disk ops that
+//! recovery plans.
 
 use biplane_journal::{Disk, DiskRequest, MemoryDisk, QueueId};
 use biplane_wire::{GroupId, View};
@@ -51,7 +55,7 @@ fn recover_as(replica_count: u8, disk: &MemoryDisk) -> Recovered {
     recover(node(replica_count), &Limits::tiny(), &spec(), disk)
 }
 
-/// Runs the repairs, recovers again, and asserts that no repair is left.
+/// Runs the fixups, recovers again, and asserts that no fixup is left.
 fn repaired(disk: &mut MemoryDisk) -> Recovered {
     let found = recover_as(3, disk);
     for (token, op) in (0..).zip(found.repairs) {

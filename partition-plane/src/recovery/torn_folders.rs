@@ -1,9 +1,10 @@
 //! Finds the quarantine folders (`{partition}.fenced.{n}`) that the node may later delete by
 //! itself.
 //!
-//! A power cut just after a roll can tear a segment that has successors, and recovery quarantines
-//! those. The peers usually have the same messages, so the folder can be deleted once the replica
-//! has fetched its offsets again. Every other quarantine folder is left to the operator.
+//! A power cut just after the start of a new segment can tear the segment before it, and recovery
+//! then quarantines the later ones. The peers usually have the same messages, so that *torn folder*
+//! can be deleted once the replica has fetched its offsets again. Every other quarantine folder is
+//! left to the operator.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -43,8 +44,8 @@ pub(crate) struct QuarantineScanner {
 }
 
 impl QuarantineScanner {
-    /// Returns a partition's torn folders, including the one that its repairs will create. Logs a
-    /// warning for each of its other quarantine folders.
+    /// Returns a partition's torn folders, including the one that recovery's planned disk ops
+    /// (fixups) will create. Logs a warning for each of its other quarantine folders.
     pub(crate) fn torn_folders(
         &mut self,
         key: PartitionKey,
@@ -85,7 +86,7 @@ impl QuarantineScanner {
     }
 }
 
-/// Returns the names of the files that `repairs` put into `folder`.
+/// Returns the names of the files that `fixups` put into `folder`.
 fn planned_names<'a>(folder: &DiskPath, repairs: &'a [DiskOp]) -> Vec<&'a str> {
     let targets = repairs.iter().map(removal::target);
     let inside = targets.filter(|path| path.parent().as_ref() == Some(folder));

@@ -1,8 +1,9 @@
-//! Repairs the index of the active segment after a power cut.
+//! Corrects the index of the active segment after a power cut.
 //!
-//! That index is not synced, so it may be shorter than `segments.end` says, or contain zeros.
-//! Recovery keeps only its good entries, and flushes append after them. The index is then correct
-//! but coarse, until the scrub or the first poll that needs it triggers a read of the segment.
+//! That index is not synced, so it may be shorter than the segment manifest (`segments.end`) says,
+//! or contain zeros. Recovery keeps only its good entries, and flushes append after them. The index
+//! is then correct but sparse, until the scrub or the first poll that needs it triggers a read of
+//! the segment.
 
 use biplane_journal::Chunk;
 
@@ -41,6 +42,7 @@ impl Folder<'_> {
         let written = entries
             .iter()
             .enumerate()
+            // A blank entry has zeros where its write did not reach the disk.
             .filter(|(number, entry)| !entry.is_blank(*number));
         let mut good: Vec<IndexEntry> = written
             .clone()
@@ -66,6 +68,7 @@ impl Folder<'_> {
         synced.index_size = position + bytes.len() as u64;
         if synced.lacks_index() {
             found.faults.coarse.insert(synced.start);
+            // Move the scrub back to this segment.
             found.manifest.scrubbed.below = found.manifest.scrubbed.below.min(synced.start);
         }
         found

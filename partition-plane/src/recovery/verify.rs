@@ -80,6 +80,7 @@ fn verify_segment(
 ) -> Result<Vec<Damage>, DiskError> {
     let key = spec.group.unpack().expect("only partitions have segments");
     let [log, index] = Paths::new(key).segment(segment.start);
+    // Recovery has planned a fixup, a disk op, for an index that it rebuilds.
     let is_rebuilt = |op: &DiskOp| *op.path() == index;
     let entries = scan::read(view, &index, 0, segment.index_size.min(INDEX_BYTES_MAX))?;
     let (mut check, mut done) = (IndexCheck::new(&entries), 0);

@@ -7,7 +7,8 @@
 //! fetches the primary's state.
 //!
 //! With a prepare log, divergence needs a quorum restored from old copies, or a forced lead. The
-//! consensus core merely ignores the `StartView` of such a log, so [`ForkDetector`] checks it.
+//! consensus core merely ignores the `StartView` of such a log, so [`DivergenceDetector`] checks
+//! it.
 
 use biplane_vsr::Status;
 use biplane_wire::{Op, PrepareHeader, ReplicaId, StartViewHeader, Suffix, Typed};
@@ -67,6 +68,7 @@ impl ForkDetector {
             && view >= replica.view();
         // No quorum elects the first primary, which may have restarted with an empty disk.
         let has_quorum = view > part.spec.created_view || header.commit() > Op::ZERO;
+        // `is_persisted`: the replica has a prepare log.
         if !(part.state.is_persisted() && is_of_primary && has_quorum) {
             return None;
         }
@@ -82,6 +84,7 @@ impl ForkDetector {
         if header.op() < applied {
             return Some(Divergence::OtherLog { view, applied });
         }
+        // `broken_chain` finds a header that contradicts the identity of the applied op.
         let named = [replica.commit_min(), replica.commit_min().next()];
         named
             .into_iter()

@@ -1,5 +1,6 @@
 //! Keeps a replica's row in the partition registry (`partitions.known`) up to date. The row says
-//! whether the replica is amnesic and, on a single node, which offsets are reserved.
+//! whether the replica is amnesic and, on a single node, which offsets are reserved: the node
+//! assigns only offsets below a limit that is durable there.
 //!
 //! An amnesic replica that has caught up becomes a member only once its new row is durable.
 
@@ -57,6 +58,7 @@ impl Membership {
         part: &Partition,
         cx: &mut Context,
     ) {
+        // `unapplied` has the ops above the applied one, including the purge marker.
         let next_offset = match is_purging {
             _ if cx.is_replicated() => None,
             true => Some(
@@ -69,12 +71,14 @@ impl Membership {
         let mut wanted = RegistryRow::member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
-                // Report the loss now: as a member, the replica would hide it from the next
-                // election.
+                // All replicas are empty, and too few are members to prove that nothing was
+                // committed. Report the loss now: as a member, the replica would hide it from the
+                // next election.
                 if part.state.is_in_memory() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
-                // In a cluster, `reserved` is the number of refills, which the new row must keep.
+                // In a cluster, this field counts how often the node has replaced a lost folder,
+                // which the new row must keep.
                 let row = cx.files.registry.row(part.id(), part.spec.created_revision);
                 wanted.reserved = row.map_or(0, RegistryRow::refills);
                 Stage::Refilled

@@ -88,6 +88,7 @@ impl OlderPrimaryProbe {
         };
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
+            // The query asks for the primary's position, and `random` becomes part of its nonce.
             let random = (replica.config().seed ^ cx.token()).rotate_right(24);
             // A retry keeps its nonce, since the answer may take longer than the interval.
             let query = self
@@ -109,6 +110,7 @@ impl OlderPrimaryProbe {
         let is_in_view = status.is_normal && status.view == replica.view();
         Some(match replica.is_detached() {
             _ if !replica.is_normal() => ProbeAction::Nothing,
+            // `has_positions`: the primary runs a current release, which keeps checkpoints.
             true if status.has_positions => ProbeAction::Pull,
             false if status.has_positions || !self.may_lack_base => {
                 self.may_lack_base = false;
@@ -130,6 +132,7 @@ impl OlderPrimaryProbe {
         // Apache Iggy does not report its last offset, and offers no messages without a log.
         let has_more = older.extent.map_or(has_offered, |extent| extent > own);
         let is_detached = part.replica.is_detached();
+        // The local messages are incomplete after an interrupted install.
         if has_more || is_detached && (has_log || part.state.message_status.is_incomplete()) {
             return ProbeAction::Pull;
         }

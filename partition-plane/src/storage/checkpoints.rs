@@ -1,8 +1,9 @@
 //! Keeps the checkpoint of a partition without a prepare log consistent with its segments.
 //!
 //! The checkpoint is the last op whose messages are written, so it lags the applied op. A restart
-//! resumes from it. Each change appends an entry to the `checkpoints` file. The entry for a flush
-//! is queued ahead of its messages, so a killed process loses no complete flush.
+//! resumes from it. Each change appends an entry to the `checkpoints` file. A *full* entry has the
+//! whole state, and any other only its changes. The entry for a flush is queued ahead of its
+//! messages, so a killed process loses no complete flush.
 //!
 //! Appends are not synced, and no reply waits for them. A sync round makes them durable before it
 //! records the end of the segments. It also replaces a file that is long or whose write has failed.
@@ -46,8 +47,8 @@ pub(crate) struct Checkpoints {
     unwritten: Option<BTreeSet<ConsumerKey>>,
     /// The entry that was written ahead of a flush, until the state reaches its op.
     written_ahead: Option<(Op, Chunk)>,
-    /// The views of the tail log records above the checkpoint, each with the first op that has
-    /// them.
+    /// The view and log view of the tail log records above the checkpoint, each pair with the first
+    /// op that has it.
     recorded: Vec<(Op, OpViews)>,
     file: File,
     /// Whether the state has a new position, which makes an interrupted install final.
@@ -201,6 +202,7 @@ impl Checkpoints {
     /// Advances the checkpoint to the last op whose messages are in the segments. Returns whether
     /// it appended an entry.
     pub(super) fn advance(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
+        // `resident_on_disk` counts the ops in memory whose messages are in the segments.
         let written = part.resident_on_disk().checked_sub(1);
         let newest = written.map(|at| &part.state.resident[at]);
         if let (Some(state), Some(newest)) = (&mut self.state, newest)
@@ -270,7 +272,8 @@ impl Checkpoints {
         self.written_ahead = Some((next.op, entry));
     }
 
-    /// Saves the log above the checkpoint for a stop. All applied ops must be written already.
+    /// Saves the log above the checkpoint for a stop. All applied ops must be written already. The
+    /// entry's `is_member` says that the replica has acknowledged no op that the entry lacks.
     pub(super) fn stop(&mut self, part: &mut Partition, cx: &mut Context) {
         self.needs_stop_entry = false;
         self.advance(part, cx);
@@ -418,7 +421,7 @@ impl Checkpoints {
     }
 
     /// Returns the last disk operations of a sync round whose checkpoint is durable. They remove
-    /// the mark of an interrupted install.
+    /// the marker file that shows an interrupted install.
     pub(super) fn closing_steps(&self, part: &Partition) -> Vec<DiskOp> {
         let steps = [
             removal::discard(part.paths.file(INSTALL_MARKER)),
@@ -481,5 +484,6 @@ fn applied_drop(entry: &Resident, part: &Partition) -> Option<u64> {
     let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
         return None;
     };
+    // `void_through` is the op of the last purge or install, which cancels the ops up to it.
     (entry.op > part.state.void_through && below <= part.state.drops.applied).then_some(below)
 }

@@ -43,14 +43,15 @@
 //! 2. The load of the whole node decides when, so this may also come after the flush. Until then a
 //!    restart copies the write from the redo file into the prepare log.
 //!
-//! A deferral is released early by the topic's flush thresholds, by an op that cannot be deferred,
-//! by a lack of memory or disk space, and by anything that needs the files, such as a stop.
-//! `docs/protocol/storage.md` has the full list.
+//! A deferral is *released* when its flush may start. That happens early because of the topic's
+//! flush thresholds, an op that cannot be deferred, a lack of memory or disk space, and anything
+//! that needs the files, such as a stop. `docs/protocol/storage.md` has the full list.
 //!
 //! # Invariants
 //!
 //! Each is followed by the test that guards it, in `partition-plane/tests` unless the path says
-//! otherwise.
+//! otherwise. In the names of the tests, "held" means deferred, and "takes nothing" means that no
+//! message is lost.
 //!
 //! - A deferral begins only when the files lack nothing else, and is released as a whole. Later ops
 //!   take the usual path until the files have caught up. So the files never have a hole. `held.rs`:
@@ -98,7 +99,8 @@ pub(crate) struct DeferredOps(Option<Box<Deferral>>);
 /// One deferral, from its first op until the files have all of its ops.
 #[derive(Debug)]
 struct Deferral {
-    /// The tick at which the group's cohort flushes. `None` for ops that a restart has replayed.
+    /// The tick at which the group flushes, together with others that share its syncs. `None` for
+    /// ops that a restart has replayed.
     due: Option<u64>,
     /// An earlier tick at which the deferral is released.
     release_at: u64,
@@ -160,6 +162,7 @@ fn next_record(cx: &Context) -> u64 {
 /// deferred. Only a change to a file's content can wait, not its creation or removal.
 fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
     match prepare.header::<PrepareHeader>().operation() {
+        // A batch that follows a roll marker creates a segment.
         Operation::SendMessages => (!part.is_at_roll()).then_some(0),
         store @ Operation::StoreConsumerOffset => {
             let key = admission::stored_key(store, prepare.body())?;

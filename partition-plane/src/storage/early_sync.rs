@@ -1,4 +1,5 @@
-//! Syncs the first batches of a segment early, so that its roll does not have to wait for the disk.
+//! Syncs the first batches of a segment early, so that its roll (the start of the next segment)
+//! does not have to wait for the disk.
 //!
 //! A replica in a cluster leaves the sync of a full segment to the background sync round, because a
 //! flush that waited for that sync would be late. If a power cut tears the segment, a restart
@@ -31,6 +32,7 @@ impl RollNeed {
     pub(super) fn of(start: u64, part: &Partition) -> Self {
         let ledger = &part.manifest;
         let has_synced_batch = ledger.synced.start == start && ledger.synced.size > 0;
+        // `is_in_memory`: the replica has peers, and no prepare log.
         if !part.state.is_in_memory() || ledger.has_unsynced || ledger.lacks_end {
             Self::WholeSync
         } else if has_synced_batch || ledger.early_synced == Some(start) {

@@ -44,7 +44,8 @@ pub(crate) struct Flusher {
     /// The value of `since` for the batches that the flush in flight does not include.
     rest_since: Option<u64>,
     last_log: LastLog,
-    /// The start offset of a full segment whose roll waits for its early sync.
+    /// The start offset of a full segment whose roll (the start of its successor) waits for its
+    /// *early sync*, a sync of its first batches.
     postponed_roll: Option<u64>,
     /// The start offsets of the segments that failed flushes may have created. The partition does
     /// not list them until a flush succeeds.
@@ -73,7 +74,8 @@ enum Stage {
         plan: FlushPlan,
         waiting: Vec<u64>,
         error: Option<DiskError>,
-        /// Whether the flush must also sync `segments.end` after these writes, before it counts.
+        /// Whether the flush must also sync the segment manifest (`segments.end`) after these
+        /// writes, before it counts.
         needs_end_sync: bool,
     },
 }
@@ -181,6 +183,7 @@ impl Flusher {
         let options = &part.spec.options;
         self.is_forced
             || is_awaited
+            // Half of the offset lease is used, so acknowledgements stop unless a sync follows.
             || part.state.is_lease_short()
             || cx.now >= self.deadline(cx)
             || waiting >= u64::from(options.messages_required_to_save)
@@ -202,6 +205,7 @@ impl Flusher {
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
         let jump = part.next_jump();
+        // The plan has one part for each segment that the flush writes to.
         let mut plan = match &jump {
             Some(skipped) => part.segments.plan_jump(skipped.end),
             None if batches.is_empty() && !self.may_roll(part) => return,
@@ -233,6 +237,7 @@ impl Flusher {
         if !sync {
             plan.thin_index();
         }
+        // A large write gets an index entry at each fixed distance (stride) in the file.
         plan.index_strides(part.segments.active());
         let mut submit = |op| waiting.push(cx.submit(queue, op));
         let needs_sync = |start| jump.is_some() || RollNeed::of(start, part) != RollNeed::Nothing;
@@ -406,7 +411,8 @@ fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition,
 }
 
 /// Evicts written prepares from memory, except for a cache of the newest ones for repair and for
-/// readers of the end of the log. The cache is larger while a peer is behind.
+/// readers of the end of the log. The `ring_*` limits bound that cache, which is larger while a
+/// peer is behind.
 pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context) {
     let is_too_much = |state: &LogState, cx: &Context| {
         let (limits, bytes) = (&cx.limits, state.resident_bytes);

@@ -79,6 +79,7 @@ impl OffsetWriter {
             return None;
         }
         let FileChange { key, value } = part.state.offsets.take_dirty()?;
+        // A topic with a `persisted` policy syncs each write. Otherwise a sync round does.
         let sync = part.spec.options.needs_prepare_log();
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),

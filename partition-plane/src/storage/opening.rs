@@ -150,14 +150,16 @@ impl Opening {
     }
 }
 
-/// Whether the folder lacks its `owner` file. That file is written later, once the disk is known to
-/// have free space: after an upgrade all folders lack it, and would use up a full disk's reserve.
+/// Whether the folder lacks its `owner` file, which names its partition and the cluster's history.
+/// That file is written later, once the disk is known to have free space: after an upgrade all
+/// folders lack it, and would use up a full disk's reserve.
 fn awaits_owner(recovered: &Recovered) -> bool {
     recovered.outcome == RecoveryOutcome::Usable && recovered.owner.is_none()
 }
 
-/// Returns the disk operations that make a folder usable, and the superblock that results. Updates
-/// `recovered` to what the folder then contains.
+/// Returns the disk operations that make a folder usable, beginning with the fixups that recovery
+/// has planned, and the superblock that results. Updates `recovered` to what the folder then
+/// contains.
 fn repair_steps(
     spec: &GroupSpec,
     paths: &Paths,
@@ -232,8 +234,10 @@ fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
         .map_or(0, |known| known.refills())
 }
 
-/// Returns the operations that mark a folder as the replacement of a lost one. They first remove
-/// the redo writes that were kept for the lost folder, which must not reach the new prepare log.
+/// Returns the operations that mark a folder as the replacement of a lost one, by writing the
+/// number of replacements to its file `refills`. They first remove the redo writes that were kept
+/// for the lost folder, and the marker file that lists them: they must not reach the new prepare
+/// log.
 fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 6] {
     [
         removal::discard(paths::kept_marker(&paths.kept_writes())),

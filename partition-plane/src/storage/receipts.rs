@@ -24,6 +24,7 @@ impl ReceiptWriter {
     /// Starts the write, if there is anything to save. All applied messages must be written
     /// already.
     pub(super) fn start(&mut self, part: &Partition, cx: &mut Context) {
+        // The file has a hash of the segments' state, so that it counts only for these messages.
         let file = part.state.receipts.save(part.messages_identity());
         *self = file.map_or(Self::Idle, |bytes| {
             let write = paths::write(

@@ -6,7 +6,7 @@
 //! lowest consumer offset is never removed, so a stuck consumer blocks retention.
 //!
 //! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
-//! understand it, or on a full disk, where it may wait behind the write that needs the space.
+//! understand it, or on a full disk, where it may wait for the very write that needs the space.
 
 mod remover;
 pub(crate) mod rule;
@@ -103,6 +103,7 @@ impl Retention {
         if is_pass {
             self.due = cx.now + cx.limits.retention_ticks;
         }
+        // `drops` has the offsets of the last applied drop marker, and of the one in flight.
         let dropped = part.state.drops.applied;
         let mut awaits_sync =
             dropped > 0 && remove_below(dropped, Reason::Dropped, &mut self.remover, part, cx);
@@ -174,6 +175,7 @@ impl Retention {
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
+                // `unread_from` is the first offset that some consumer has not read.
                 .filter(|end| *end <= part.unread_from())
                 .unwrap_or(below);
         }
@@ -217,6 +219,7 @@ impl Retention {
         }
         let below = below.max(drops.applied);
         let marker = Marker::Drop { below }.frame(part.id());
+        // No client waits for the marker, so it has the token of the plane's own requests.
         match part.admit(OWN_TOKEN, marker, cx) {
             // The refusal may be due to a handover, which can end with this replica still the
             // primary.

@@ -151,6 +151,7 @@ impl SegmentSplitter {
             return SplitProgress::NotMine;
         };
         if let Stage::Renaming(sequence) | Stage::Truncating(sequence) = &mut job.stage {
+            // "Shedding" in the log messages means this removal of gap batches.
             return match sequence.complete(done, "shedding gap batches", cx) {
                 Progress::NotMine => SplitProgress::NotMine,
                 Progress::Running => SplitProgress::Step,

@@ -1,4 +1,5 @@
-//! Decides when a sync round replaces `segments.table`, which grows with the number of segments.
+//! Decides when a sync round replaces `segments.table`, the part of the segment manifest that lists
+//! the sealed segments and so grows with their number.
 //!
 //! If the table lacks the newest segments, a restart after a crash only has to read those segments.
 //! So the rewrite of a large table waits until it is worth its cost.
@@ -29,16 +30,16 @@ pub(super) enum TableAction {
     Current,
     /// The rewrite is postponed, so another round must follow.
     Later,
-    /// The round writes these bytes, which have this fingerprint.
+    /// The round writes these bytes, which have this checksum.
     Replace(Vec<u8>, u64),
 }
 
 /// Remembers the inputs of the last encoded table, so that an unchanged one is not encoded again.
 #[derive(Debug, Default)]
 pub(super) struct TableWriter {
-    /// The table's fingerprint, the manifest's epoch, and the hash of the table without its
-    /// segments.
+    /// The table's checksum, the manifest's epoch, and the hash of the table without its segments.
     basis: Option<[u64; 3]>,
+    /// The count of changes to the segment list, the table's size, and the tick, at that encoding.
     changes: u64,
     bytes: u64,
     at_tick: u64,

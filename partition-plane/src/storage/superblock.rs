@@ -2,8 +2,8 @@
 //! sections 2.2 and 3.3).
 //!
 //! A group with files has its own superblock, and writes new views to the shared
-//! `views.superblocks` first. A dormant group has only a row in a shared file (see
-//! [`DormantViews`]).
+//! `views.superblocks` first. A dormant group has only a row ([`DormantViews`]) in the shared
+//! `dormant.superblocks`.
 //!
 //! A dormant group takes part in everything that needs no log: heartbeats, probes, and elections
 //! with an empty log. Anything that would add an op to its log or write to its files waits until
@@ -270,6 +270,7 @@ impl Superblock {
         };
         let record = self.record((row.view, row.log_view, Op::ZERO), part, cx);
         let mut steps = Vec::from(opening::folder_steps(&part.paths));
+        // The `owner` file names the partition's creation and the cluster's history.
         let owner = cx.owners.owner(&part.spec);
         steps.extend(owner.map(|owner| owner.write(&part.paths)));
         steps.extend(opening::generation_step(

@@ -75,6 +75,7 @@ pub(crate) struct Syncer {
     has_segment: bool,
     offsets: BTreeSet<ConsumerKey>,
     table: TableWriter,
+    /// Syncs the first batches of a new segment, so that its successor can begin without a wait.
     early_sync: EarlySync,
     round: Option<Box<Round>>,
     /// The numbers of the last round that has begun, and of the last one that has succeeded.
@@ -99,7 +100,7 @@ struct Round {
     /// The active segment when the round began, if `segments.end` is out of date.
     end: Option<Segment>,
     end_sum: Option<u64>,
-    /// The encoded segment table at that time and its fingerprint, if its file is out of date.
+    /// The encoded segment table at that time and its checksum, if its file is out of date.
     table: Option<(Vec<u8>, u64)>,
     /// The encoded checkpoint at that time, if the round replaces the checkpoint file.
     checkpoint: Option<Vec<u8>>,
@@ -424,7 +425,7 @@ impl Syncer {
         if round.coverage.epoch == part.manifest.epoch {
             part.manifest.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
             if round.table.is_some() {
-                // No table has this fingerprint: the rename may or may not have happened.
+                // No table has this checksum: the rename may or may not have happened.
                 part.manifest.table = u64::MAX;
             }
             // The offset files are written again, and synced by the round after that.

@@ -2,7 +2,8 @@
 //!
 //! `Traffic` decides whether the group is quiet enough to use the tail log. `TailRecords` tells the
 //! log when a record is *covered*: a sync round has made the group's own files durable, so the
-//! record may be removed. The `deferral` module has an example.
+//! record may be removed. Each record has a rising serial number, and the views of its op. The
+//! `deferral` module has an example.
 
 use std::collections::VecDeque;
 
@@ -26,7 +27,8 @@ pub(crate) struct Traffic {
     ends_at: u64,
     /// The tick until which the group counts as too busy for the tail log.
     busy_until: u64,
-    /// The end of the sync delay in which the tail log last counted the group as a quiet partition.
+    /// The end of the sync delay (the time within which writes must be synced) in which the tail
+    /// log last counted the group as a quiet partition.
     counted_until: u64,
 }
 

@@ -81,6 +81,7 @@ impl TornFolders {
 
 /// Whether the partition has a message at each of these offsets, with no gap among them.
 fn has_messages(offsets: &Range<u64>, part: &Partition) -> bool {
+    // A gap is a range of offsets without messages, with or without gap batches.
     let filled = part.segments.gap_runs.iter().map(|run| run.offsets.clone());
     let mut gaps = part.gaps().chain(filled);
     part.segments.start() <= offsets.start

@@ -31,6 +31,7 @@ pub(crate) struct PrepareLog {
     /// The op through which the log was last drained.
     drained: Op,
     compaction: Compaction,
+    /// The checkpoint that a compaction is taking.
     early: Option<EarlyCheckpoint>,
 }
 
@@ -38,6 +39,7 @@ pub(crate) struct PrepareLog {
 #[derive(Debug, Clone, Copy)]
 struct EarlyCheckpoint {
     reason: CompactionReason,
+    /// The op at which the checkpoint is taken.
     mark: CheckpointTarget,
     /// The sync round that records the checkpoint's messages as synced. The checkpoint waits for
     /// it: a restart truncates the segments at a defect after the recorded end, and needs the log
@@ -77,6 +79,7 @@ impl PrepareLog {
 
     /// Returns the failed request while the log waits for free disk space.
     pub(crate) fn no_space_error(&self) -> Option<&DiskError> {
+        // `no_room` is the journal crate's name for a full disk.
         self.wal.as_ref().and_then(Wal::no_room)
     }
 
@@ -177,7 +180,7 @@ impl PrepareLog {
             && (checkpoint > self.drained || early.is_some())
         {
             self.drained = checkpoint;
-            // The file is rewritten only if it has at least `dead_min` bytes of drained records.
+            // The file is rewritten only if it has at least `drained_bytes_min` of drained records.
             let usual = cx.limits.wal_bytes_max / 4;
             let mut dead_min = early.map_or(usual, |early| {
                 self.compaction.finish(early.reason, early.mark, wal, part)

@@ -4,7 +4,7 @@
 
 use biplane_vsr::mutated;
 
-/// The clocks of all nodes at one moment, in microseconds since the epoch.
+/// The clocks of all nodes at one moment, in microseconds since the Unix epoch.
 ///
 /// Every majority is assumed to include a correct clock. So if a majority is far behind or far
 /// ahead of this node's clock, the node uses the nearest time that this majority supports. Messages
@@ -47,8 +47,8 @@ impl MajorityClock {
     /// Combines the `own` clock with those that `peers` have reported, in a cluster of `nodes`
     /// nodes.
     ///
-    /// `silent_peers` is the number of peers that will never report a clock. For expiry, each
-    /// counts as the earliest known clock.
+    /// `peers_without_clock` is the number of peers that will never report a clock. For expiry,
+    /// each counts as the earliest known clock.
     pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, silent_peers: usize) -> Self {
         let majority = usize::from(nodes) / 2 + 1;
         let reached_by = |clocks: &[u64]| Some(clocks[clocks.len().checked_sub(majority)?]);
@@ -107,6 +107,7 @@ impl MajorityClock {
             .unwrap_or(time)
     }
 
+    /// Whether the host has promised the clocks of its peers, and none is known yet.
     pub(crate) fn is_unchecked(&self) -> bool {
         self.check == Check::Awaited
     }

@@ -25,8 +25,8 @@ use biplane_wire::{GroupId, ReplicaFrame, View};
 /// The distance in views from which a frame may belong to another incarnation. It is half of the
 /// gap that a new group leaves, because an old group that is cut off keeps raising its view.
 const FAR: u32 = 32;
-/// The confirmations of metadata that end a wait. One is not enough, because the first ones may
-/// have been in transit for a long time.
+/// The number of times that the host must confirm that metadata is up to date, to end a wait. Once
+/// is not enough, because the first confirmations may have been in transit for a long time.
 const CONFIRMATIONS: u64 = 3;
 
 /// Tracks the groups that have received a frame from a far higher view.

@@ -9,8 +9,8 @@ use biplane_vsr::constants::TICK_MICROS;
 /// What a node knows about one peer.
 ///
 /// A plane that is alone on its node keeps these records itself. A host that
-/// [coordinates](crate::Coordination::ByHost) keeps one set for all its planes. In all methods,
-/// `now` is a tick.
+/// [coordinates](crate::Coordination::ByHost) several planes keeps one set for all of them. In all
+/// methods, `now` is a tick.
 ///
 /// A *barrier* is a frame that names the topology revision which its sender has reached. A
 /// partition exchanges frames with a peer only once both have reached the revision that created it.
@@ -22,8 +22,8 @@ pub struct PeerRecord {
     received: u64,
     /// The tick at which this node repeats its barrier, because a full queue may have dropped it.
     due: u64,
-    /// The tick of the peer's last status, which has its wall clock and the nodes to which it has
-    /// no link.
+    /// The tick of the peer's last status (its node report), which has its wall clock and the nodes
+    /// to which it has no link.
     heard_at: u64,
     clock: Option<u64>,
     unlinked: ReplicaSet,

@@ -9,14 +9,15 @@ use biplane_wire::ReplicaId;
 /// [`Conditions`](crate::Conditions).
 #[derive(Debug)]
 pub(crate) struct Peers {
-    /// The peers that begin a state transfer at the first `RangeEvicted`, and serve several
-    /// segments at once.
+    /// The peers that begin a state transfer as soon as repair reports an evicted op
+    /// (`RangeEvicted`), and serve several segments at once.
     pub(crate) eager: ReplicaSet,
     /// The disconnected peers that may have a link to another node.
     pub(crate) linked_elsewhere: ReplicaSet,
     /// The nodes whose primaries are known to be alive, so that their idle groups need few
     /// heartbeats.
     pub(crate) coalescing_heartbeats: ReplicaSet,
+    /// The measured delays of the links, which lengthen timers.
     pub(crate) delays: Delays,
     /// The smallest pipeline depth of any node in the cluster.
     pub(crate) depth_max: u16,
@@ -51,8 +52,8 @@ impl Peers {
         self.absent
     }
 
-    /// Returns the peers that have shown, on their current link, that their release keeps
-    /// checkpoints.
+    /// Returns the peers that have shown, on their current link, that they run a current release:
+    /// one that keeps checkpoints of its partitions.
     pub(crate) fn current(&self) -> ReplicaSet {
         self.current
     }

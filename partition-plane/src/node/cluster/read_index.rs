@@ -14,7 +14,7 @@ pub(crate) struct ReadIndex {
     /// The first round after a peer last connected.
     after_link: u64,
     is_wanted: bool,
-    /// See [`crate::Conditions::rounds_confirm_purges`].
+    /// Whether a confirmed round also proves that the plane has been given every committed purge.
     pub(crate) confirms_purges: bool,
 }
 

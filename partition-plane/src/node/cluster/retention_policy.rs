@@ -11,8 +11,7 @@ pub(crate) struct RetentionPolicy {
     /// itself.
     pub(crate) is_logged: bool,
     clock_micros: Option<u64>,
-    /// The groups with prompt retention: their segments roll early, so that messages expire on
-    /// time.
+    /// The groups whose segments roll before they are full, so that messages expire on time.
     prompt: BTreeSet<GroupId>,
 }
 

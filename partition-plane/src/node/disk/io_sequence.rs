@@ -29,7 +29,7 @@ pub(crate) enum Progress {
 pub(crate) struct IoSequence {
     queue: QueueId,
     steps: Steps,
-    /// See [`Self::start_removal`].
+    /// Whether the sequence only removes files, so that a missing path counts as a success.
     is_removal: bool,
 }
 
@@ -102,7 +102,8 @@ impl IoSequence {
             self.tick(cx);
             return Progress::Running;
         }
-        // These records are optional, so that a full disk blocks neither a start nor a purge.
+        // The folder's `owner` file and the record that a purge has finished are optional, so that
+        // a full disk blocks neither a start nor a purge.
         let may_fail = (self.steps.current())
             .is_some_and(|op| owner::is_write(op) || purge_record::is_finished_write(op));
         if let Err(error) = &done.result

@@ -3,7 +3,8 @@
 //! The page cache accepts messages faster than any disk. If only the age of unsynced data limited
 //! producers, they would write many seconds of work at once and then wait just as long. So this is
 //! a token bucket. Each tick grants bytes: any number while the write backlog is short, the disk's
-//! rate when the backlog is at its target, and less beyond that.
+//! rate when the backlog is at its target, and less beyond that. `Arrears` is that backlog: the
+//! acknowledged data that is not yet written or synced.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 

@@ -108,12 +108,12 @@ impl Queues {
     }
 
     /// Returns the queue for the files that a state transfer stages, and for syncs that no client
-    /// waits for. This queue and those below are the background queues.
+    /// waits for. The queues below also belong to the background class.
     pub(crate) const fn spool(self) -> QueueId {
         self.queue(7)
     }
 
-    /// Returns the queue for the early sync of a new segment.
+    /// Returns the queue that syncs the first batches of a new segment, ahead of its sync round.
     pub(crate) const fn early_sync(self) -> QueueId {
         self.queue(8)
     }

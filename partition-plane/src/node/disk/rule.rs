@@ -44,8 +44,9 @@ impl Bounds {
     }
 }
 
-/// Decides from a node's write backlog ([`Arrears`]) whether its disk keeps up. Only a host that
-/// [coordinates](crate::Coordination::ByHost) runs one itself.
+/// Decides from a node's write backlog ([`Arrears`]) whether its disk keeps up ([`DiskPace`]). A
+/// plane that is alone on its node runs the rule itself. A host that
+/// [coordinates](crate::Coordination::ByHost) several planes runs one for all of them.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct DiskRule {
@@ -105,8 +106,8 @@ impl DiskRule {
         self.pace()
     }
 
-    /// Returns the value for [`Conditions::disk_grant`](crate::Conditions::disk_grant) of the same
-    /// tick.
+    /// Returns the bytes that producers may add during the same tick, for
+    /// [`Conditions::disk_grant`](crate::Conditions::disk_grant).
     pub fn grant(&self) -> DiskGrant {
         self.throttle.grant()
     }

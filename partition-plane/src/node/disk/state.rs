@@ -20,9 +20,11 @@ pub(crate) struct DiskState {
     /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
     /// refused.
     pub(crate) lacks_inodes: bool,
-    /// Whether the disk keeps up with the write backlog of all planes of the node.
+    /// Whether the disk keeps up with the write backlog of all planes of the node, is behind, or
+    /// has stalled.
     pub(crate) pace: DiskPace,
     pub(crate) backlog: PlaneBacklog,
+    /// The bytes that producers may add to the backlog during this tick.
     grant: DiskGrant,
     /// The total bytes that had entered the backlog when the current grant arrived.
     accepted_before: u64,

@@ -42,7 +42,9 @@ impl Unwritten {
 
 /// One plane's share of the node's limits.
 pub(crate) struct Budgets {
+    /// Limits the sessions of journal repair.
     pub(crate) repairs: repair::Budget,
+    /// Limits the groups that fetch state from a peer.
     pub(crate) pulls: PullBudget,
     pub(crate) unwritten: Unwritten,
     pub(crate) elections: ElectionLimit,

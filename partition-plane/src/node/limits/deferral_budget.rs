@@ -25,6 +25,7 @@ const BLOCKS_BYTES: usize = 3 * 4096;
 /// The groups of a plane that defer a flush, and their budget.
 #[derive(Debug)]
 pub(crate) struct DeferralBudget {
+    /// The longest deferral.
     hold_ticks: u64,
     planes: usize,
     count_max: usize,
@@ -40,7 +41,8 @@ pub(crate) struct DeferralBudget {
 }
 
 impl DeferralBudget {
-    /// Returns the share of one of a node's `planes`.
+    /// Returns the share of one of a node's `planes` (shards). `holders_max` in the options is the
+    /// node's limit on deferring groups, and `hold_ticks` is the longest deferral.
     pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
         Self {

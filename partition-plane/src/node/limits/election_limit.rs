@@ -33,7 +33,7 @@ const PROBES_PER_TICK: u32 = 48;
 /// The window of running elections, and the queue of groups that wait for it.
 #[derive(Debug)]
 pub(crate) struct ElectionLimit {
-    /// The number of planes of the node. Each has an equal share of the limits.
+    /// The number of planes (shards) of the node. Each has an equal share of the limits.
     planes: usize,
     window: usize,
     /// The groups with a running election, each with the tick at which it began on this node.
@@ -64,7 +64,7 @@ impl ElectionLimit {
     }
 
     /// Returns whether a group may begin an election or a probe now, and queues the group if not.
-    /// `is_complete` says that all peers are connected.
+    /// `begins` says which of the two it is: `Begins::Question` is a probe.
     pub(crate) fn admit(
         &mut self,
         group: GroupId,

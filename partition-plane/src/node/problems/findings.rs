@@ -14,9 +14,12 @@ const LOSSES_SURPLUS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
+    /// The counters of the scrub and of segment repair.
     pub(crate) scrub: ScrubTotals,
+    /// The polls from beyond the end of a partition.
     pub(crate) out_of_range: OutOfRangePolls,
     losses: Vec<Loss>,
+    /// The groups that have diverged, and wait to be opened again without data.
     resets: Vec<(GroupId, Divergence)>,
 }
 

@@ -1,7 +1,7 @@
 //! Remembers a hash of the content of the latest writes to a node's partitions.
 //!
-//! The deduplication window knows only request numbers. Without these hashes, a client that reused
-//! a number for other messages would be told that they are stored.
+//! A partition detects duplicates only by their request numbers. Without these hashes, a client
+//! that reused a number for other messages would be told that they are stored.
 
 use std::collections::VecDeque;
 
@@ -27,15 +27,17 @@ impl RequestKey {
     }
 }
 
-/// The content hashes of the latest requests. A hash is `None` if this node cannot know the
-/// content.
+/// The content hashes (`Digest`) of the latest requests. A hash is `None` if this node cannot know
+/// the content.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     latest: VecDeque<(RequestKey, Option<Digest>)>,
+    /// The number of scopes that were handed out.
     histories: u64,
-    /// See [`crate::Features::fingerprints`].
+    /// Whether each prepare carries the fingerprint of its request. Otherwise replicas compute the
+    /// hash themselves.
     pub(crate) are_logged: bool,
-    /// The tick before which no further refusal is logged.
+    /// The tick before which no further warning about a reused request number is logged.
     pub(crate) quiet_until: u64,
 }
 

@@ -18,8 +18,8 @@ pub struct Terms {
     /// The token of a write that must be stored first. If that write is not accepted, neither is
     /// this one. A host that sets this must never reuse a token.
     pub follows: Option<u64>,
-    /// Whether no node has admitted an attempt of this write under its login. It is then executed
-    /// even if later writes of that login have been.
+    /// Whether the host knows that the write is new: no node has accepted an earlier attempt of it
+    /// into a log. It is then executed even if later writes of the same login have been.
     pub is_unadmitted: bool,
     /// The expected revision that created the partition, and its expected purge generation. The
     /// request is refused if either differs.
@@ -31,8 +31,8 @@ pub struct Terms {
     pub created_after: Option<u64>,
     /// The most bytes of messages that a poll returns. It ends inside a batch if necessary.
     pub bytes_max: Option<usize>,
-    /// Whether the poll adds to a reply that already has messages, so that not even its first
-    /// message may exceed `bytes_max`.
+    /// Whether the poll's messages are added to a reply that already has some, so that not even its
+    /// first message may exceed `bytes_max`.
     pub is_addition: bool,
     /// The number of ticks after which a poll is answered with the messages that it has so far.
     pub poll_ticks: Option<u64>,

@@ -66,9 +66,9 @@ impl SharedFiles {
         found.into_iter().flatten()
     }
 
-    /// Marks a folder as stale if it does not identify its partition and the registry lacks that
-    /// partition. A partition is registered before it accepts any op, so such a folder is the
-    /// remains of an interrupted removal or creation.
+    /// Marks a folder as stale, to be removed or quarantined, if it does not identify its partition
+    /// and the registry lacks that partition. A partition is registered before it accepts any op,
+    /// so such a folder is the remains of an interrupted removal or creation.
     pub(crate) fn mark_leftovers_stale(&self, spec: &GroupSpec, found: &mut Recovered) {
         let (group, revision) = (spec.group, spec.created_revision);
         if let (Some(fate), Some(key)) = (found.disposal_if_foreign, group.unpack())
@@ -79,8 +79,8 @@ impl SharedFiles {
         }
     }
 
-    /// Removes the rows of a deleted partition, and marks its inherited tail log records as
-    /// obsolete.
+    /// Removes the rows of a deleted partition, and marks its tail log records from before the
+    /// restart as obsolete.
     pub(crate) fn remove_rows(&mut self, group: GroupId, revision: u64) {
         self.registry.remove(group, revision);
         self.views.remove(group, revision);
@@ -88,6 +88,7 @@ impl SharedFiles {
         self.tail.inherited.mark_gone((group, revision));
     }
 
+    /// Ends a step: applies the changes that groups have requested, and starts to write them.
     #[inline]
     pub(crate) fn submit_staged(&mut self, now: u64, out: &mut Outputs) {
         self.registry.submit_staged(now, out);

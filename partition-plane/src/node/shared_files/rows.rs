@@ -113,11 +113,12 @@ impl Row for Views {
 pub(crate) struct RegistryRow {
     pub(crate) revision: u64,
     pub(crate) is_amnesic: bool,
-    /// On a single node, the offset from which none has been assigned. In a cluster, see
-    /// [`Self::refills`].
+    /// On a single node, the end of the reserved offsets: none from here on has been assigned. A
+    /// cluster reserves no offsets, and stores [`Self::folder_replacements`] here.
     pub(crate) reserved: u64,
     /// The id of the page cache that received the writes under this reservation, or 0 if the
-    /// reservation is not a lease.
+    /// reservation is not a lease. A *lease* is a reservation of the configured `offset_lease`,
+    /// which the node skips if it may have lost writes.
     cache: u32,
 }
 

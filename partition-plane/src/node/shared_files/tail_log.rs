@@ -43,7 +43,7 @@ use crate::recovery::{self, Recovered};
 pub(crate) struct Tail {
     /// The index of this plane among those of its node.
     plane: usize,
-    /// The last serial number that was assigned. It starts at the highest one found on disk.
+    /// The serial number of the last record. It starts at the highest one found on disk.
     serial: u64,
     batch: TailBatch,
     status: Status,
@@ -51,6 +51,7 @@ pub(crate) struct Tail {
     writer: Option<Writer>,
     /// The messages that the host has yet to relay to other planes. `None` if there are no others.
     relayed: Option<Vec<Relayed>>,
+    /// The records that earlier processes have left, until their partitions open.
     pub(crate) inherited: Inherited,
 }
 
@@ -122,7 +123,7 @@ impl Tail {
         chain
     }
 
-    /// Returns the interface for another plane of the node, with the inherited records of its
+    /// Returns the interface for another plane of the node, with the recovered records of its
     /// groups.
     pub(crate) fn split_off(&mut self, plane: usize, is_own: impl Fn(GroupId) -> bool) -> Self {
         self.relayed.get_or_insert_default();
@@ -135,6 +136,7 @@ impl Tail {
         }
     }
 
+    /// Returns whether the log accepts records, is closed, or has failed.
     pub(crate) fn intake(&self) -> Intake {
         self.status.intake
     }

@@ -1,4 +1,5 @@
-//! Appends to, syncs and replaces a group's `checkpoints` file.
+//! Appends to, syncs and replaces a group's `checkpoints` file. Each entry records an op that the
+//! segments have reached. A *full* entry has the whole state, and any other only its changes.
 //!
 //! On a busy disk, even the sync of one block takes longer than a flush may wait. So a sync round
 //! uses a background queue, where it also writes the replacement of a long file under a temporary

@@ -1,9 +1,10 @@
 //! Deletes the files of the segments that retention has dropped from the partition's list.
 //!
-//! Both slots of `segments.end` must name the new first segment before a file is deleted, or a
-//! restart would report the segments as lost. In a partition whose log is in memory, a late flush
-//! stops the node's acknowledgements. So only those two writes share the queue of the flushes, and
-//! their syncs and the deletions run in the background.
+//! The segment manifest file `segments.end` has two slots, which are written in turn. Both must
+//! name the new first segment before a file is deleted, or a restart would report the segments as
+//! lost. In a partition whose log is in memory, a late flush stops the node's acknowledgements. So
+//! only those two writes share the queue of the flushes, and their syncs and the deletions run in
+//! the background.
 //!
 //! A failed step never aborts a removal, because a full disk needs the removal most.
 

@@ -33,6 +33,7 @@ pub(crate) struct Pass {
 impl Pass {
     pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
         let options = &part.spec.options;
+        // Such a group seals segments before they are full, so even its active one may expire.
         let is_prompt = cx.rolls_early(part.id());
         Self {
             now_micros: cx.retention.clock_or(cx.wall_micros),
@@ -52,6 +53,7 @@ impl Pass {
     pub(crate) fn due_below(&self, segments: &Segments) -> u64 {
         let active = segments.active();
         let candidates = segments.count() - usize::from(!self.includes_active);
+        // Gap batches do not count towards the size limit.
         let weight = |segment| segments.gap_runs.counted_bytes(segment);
         let mut bytes = segments.counted_bytes(segments.count());
         let mut below = 0;
@@ -73,6 +75,7 @@ impl Pass {
     /// Whether the unwritten messages affect the pass: the oldest has expired, or their size makes
     /// a segment due.
     pub(super) fn depends_on_unwritten(&self, part: &Partition) -> bool {
+        // The unwritten batches are committed, and still wait in memory for their flush.
         let Some(oldest) = part.unwritten().next() else {
             return false;
         };

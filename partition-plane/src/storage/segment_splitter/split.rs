@@ -26,6 +26,7 @@ pub(super) struct Split {
     offset: u64,
     /// The length of the batch at that position, if the last read did not include all of it.
     needed: u64,
+    /// The new segment for the tail, the sum of its batch checksums, and its runs of gap batches.
     tail: Segment,
     tail_sum: u64,
     tail_runs: Vec<GapRun>,
@@ -167,8 +168,8 @@ impl Split {
         Ok(header.length as usize)
     }
 
-    /// Returns the start of the empty segment that marks the gap. `None` if the head is empty, so
-    /// that the old segment becomes that marker.
+    /// Returns the start of the empty segment that stands for the gap. `None` if the head is empty,
+    /// so that the old segment becomes that empty one.
     fn marker(&self) -> Option<u64> {
         Some(self.gap_run.offsets.start).filter(|start| *start > self.start)
     }
@@ -263,6 +264,7 @@ impl Split {
         // Empty the index first: an empty log with a non-empty index would count as damage.
         vec![
             removal::trim(index, 0),
+            // `Reason::Shed` records that the truncated bytes are gap batches, or were copied.
             Reason::Shed.truncate(log, self.gap_run.bytes.start),
         ]
     }

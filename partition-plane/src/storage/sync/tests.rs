@@ -1,4 +1,5 @@
-//! Unit tests of the sync rounds.
+//! Unit test of the sync rounds. `partition(3)` builds an empty partition of three replicas, and
+//! `complete` answers its pending disk requests, here with an error.
 
 use biplane_journal::{DiskVerb, SuperblockFile};
 use biplane_wire::Op;

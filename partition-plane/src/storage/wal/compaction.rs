@@ -1,7 +1,8 @@
 //! Decides when to compact a prepare log, by a checkpoint long before the log is half full.
 //!
-//! A compaction frees memory, shrinks the file, or removes messages that retention or a purge has
-//! already removed from the segments.
+//! The checkpoint lets the log *drain*: its records up to that op become dead, and a rewrite of the
+//! file drops them. A compaction frees memory, shrinks the file, or removes messages that retention
+//! or a purge has already removed from the segments.
 
 use biplane_journal::Wal;
 use biplane_vsr::constants::ticks_from_secs;
@@ -39,6 +40,7 @@ impl CheckpointTarget {
     /// Returns the newest op whose messages are written.
     pub(super) fn newest(part: &Partition) -> Option<Self> {
         let resident = &part.state.resident;
+        // `resident_on_disk` counts the ops in memory whose messages are in the segments.
         let (op, offset) = match part.resident_on_disk().checked_sub(1) {
             Some(newest) => (resident[newest].op, resident[newest].base_offset),
             // The newest written op was evicted from memory.
@@ -207,6 +209,8 @@ fn record_memory(wal: &Wal, below: Op) -> u64 {
 /// an unfinished removal to stay in the log.
 fn is_possible(part: &Partition, cx: &Context) -> bool {
     !cx.disk.is_full
+        // The replica awaits no state transfer, has applied the ops up to its last purge or
+        // install, and has removed the segments that its drop markers name.
         && !part.needs_state()
         && part.replica.commit_min() >= part.state.void_through
         && rule::count_below(&part.segments, part.state.drops.applied) == 0

@@ -1,5 +1,5 @@
-//! Encodes and decodes a shared row file: a series of numbered batches of changes, each with its
-//! own checksum.
+//! Encodes and decodes a shared file with one row for each partition. The file is a series of
+//! numbered batches of changes, each with its own checksum.
 //!
 //! Each batch names its cluster and replica, so that a file from another node is refused.
 //! `docs/protocol/storage.md` has the layout.
@@ -14,6 +14,7 @@ use crate::config::spec::NodeIdentity;
 const HEAD: usize = 40;
 const ENTRY: usize = 32;
 const TAIL: usize = 8;
+/// The kinds of a change: it stores a row, or removes one.
 const KEEP: u8 = 1;
 const DROP: u8 = 2;
 

@@ -1,4 +1,5 @@
-//! Lets the planes (shards) of a node share one row file.
+//! Lets the planes (shards) of a node share one row file: a file with one small row for each
+//! partition.
 //!
 //! One plane writes the file for all. The host relays the other planes' changes to it, and relays
 //! the durable changes back.

@@ -2,8 +2,9 @@
 //! removes it.
 //!
 //! No byte of a file is overwritten in place, so a torn write cannot damage earlier records. Each
-//! batch names the length that was synced before it, by which a restart distinguishes damage from a
-//! torn write.
+//! write is one *batch* of records, and names the length that was synced before it, by which a
+//! restart distinguishes damage from a torn write. The *manifest* is a separate file that lists the
+//! log's files with their synced lengths.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +62,7 @@ impl TailContext<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Open,
+    /// The file accepts no more records.
     Sealed,
     /// A write has failed. The earlier writes can still be synced.
     WriteFailed,
@@ -372,6 +374,7 @@ impl File {
     /// Whether the file is renamed instead of removed, because damage has hidden some of its
     /// records.
     fn needs_quarantine(&self) -> bool {
+        // `Cut(0)` is a file that was truncated to nothing.
         !matches!(self.damage, None | Some(Damage::Missing | Damage::Cut(0)))
     }
 

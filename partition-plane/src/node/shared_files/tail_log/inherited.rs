@@ -1,4 +1,4 @@
-//! Keeps the tail log records that earlier processes have left.
+//! Keeps the tail log records that this process has recovered (inherited) from earlier ones.
 //!
 //! The log is read once at the start, but partitions open one by one. So each partition's records
 //! wait here until it opens and replays them, or turns out to be deleted.
@@ -14,13 +14,14 @@ use crate::recovery::tail_log::Found;
 
 #[derive(Debug, Default)]
 pub(crate) struct Inherited {
-    /// The records of each partition, in ascending order of their serial numbers.
+    /// The records of each partition, in the order in which they were appended (by serial number).
     records: BTreeMap<Incarnation, Vec<Record>>,
     /// The partitions with records that the host has deleted.
     gone: BTreeSet<Incarnation>,
     /// The damaged or missing files, each with a description that begins with its path.
     damage: Vec<(DiskPath, String)>,
     quarantined: Vec<DiskPath>,
+    /// The error, if the log could not be read.
     unavailable: Option<String>,
 }
 

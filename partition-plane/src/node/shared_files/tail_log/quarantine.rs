@@ -39,6 +39,7 @@ impl Quarantine {
             && self.backoff.is_over(cx.now)
             && let Some(name) = Name::of_copy(&self.waiting)
         {
+            // The name is derived from the records, so a repeated copy replaces the same file.
             let write = paths::replace(name.fenced(), name.whole(&self.waiting));
             let token = cx.submit(MAINTENANCE, write);
             self.write = Some((token, name.fenced(), self.waiting.len()));

@@ -22,12 +22,14 @@ pub(crate) struct TailBatch {
     pub(super) records: Vec<Record>,
     /// The tick at which the op of the first record was applied.
     pub(super) applied_at: Option<u64>,
-    /// Partitions, each with the serial number of its last covered record.
+    /// Partitions, each with the serial number of its last covered record. Serial numbers rise with
+    /// each record that a plane appends.
     pub(super) covers: Vec<(Incarnation, u64)>,
     /// Records from before the restart that damage keeps from being replayed. They must be
     /// quarantined before they are removed.
     pub(super) stranded: Vec<Record>,
-    /// The number of partitions that had their first small write of this sync delay.
+    /// The number of partitions that had their first small write of this sync delay (the time
+    /// within which writes must be synced).
     pub(super) quiet_partitions: usize,
     pub(super) wants_sync: bool,
 }

@@ -2,7 +2,8 @@
 //!
 //! It appends the records of all planes to the newest file, and decides when files are synced,
 //! sealed and rewritten. It also tells the planes whether the log accepts records, and which of
-//! their records are synced.
+//! their records are synced. The *manifest* lists the files with their synced lengths, so that a
+//! restart notices a missing one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +26,7 @@ const FILE_BYTES_SHARE: u64 = 16;
 const FILE_TICKS_SHARE: u64 = 4;
 
 /// Returns the size of the log from which half-covered files are rewritten. At twice this size the
-/// log is full.
+/// log is full. `holders_max` is the node's limit on deferring partitions.
 fn usual_bytes(options: &RecoveryOptions) -> u64 {
     (options.holders_max * MEAN_BYTES_MAX) as u64
 }
@@ -34,6 +35,7 @@ fn usual_bytes(options: &RecoveryOptions) -> u64 {
 #[derive(Debug)]
 struct UnsyncedBatch {
     plane: usize,
+    /// The serial number of the batch's last record.
     serial: u64,
     applied_at: u64,
     file: Name,
@@ -152,6 +154,7 @@ impl Writer {
         self.quarantine.tick(cx);
         self.pin_inherited();
         for (name, file) in &mut self.files {
+            // `hold_ticks` is the longest deferral.
             if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
                 || file.age(cx.now) >= options.hold_ticks / FILE_TICKS_SHARE
             {
@@ -267,6 +270,8 @@ impl Writer {
         file.is_none_or(|file| has_records(file, unsynced.records))
     }
 
+    /// Returns whether the log accepts records. That needs `tail_crowd` partitions with small
+    /// writes, which then share its syncs.
     fn intake(&self, cx: &TailContext<'_>) -> Intake {
         let has_enough_partitions = self
             .quiet_partitions
