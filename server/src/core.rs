@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `agreement` | what the nodes derive from each other's reports; see below |
 //! | `audit` | writes every audit line; counts refusals and limits their lines |
-//! | `boot` | before the core opens: reads markers and operator commands, salvages redo files |
+//! | `boot` | before the core opens: reads marker files and operator commands, checks redo files |
 //! | `clients` | connections, sessions, waiting requests and consumer group members |
 //! | `shard` | one partition plane with its recovery and memory; exchanges only owned values |
 //! | `shards` | routing to the shards, their queues, poll admission and the one group commit |
@@ -138,7 +138,7 @@ pub struct Core {
     lacks_inodes: bool,
     backlog: Backlog,
     space: disk_space::DiskSpace,
-    /// A readiness check is waiting until no shard is lent.
+    /// A readiness check waits until no shard is lent to another thread.
     is_check_wanted: bool,
     /// The peers that the shards know to be gone.
     gone_peers: ReplicaSet,
@@ -199,6 +199,7 @@ impl Core {
             Input::LinkLoad(peer, load) => {
                 let config = self.metadata.replica().config();
                 let round_trips = self.agreement.round_trips(peer);
+                // This is the time by which queues on the link lengthen its round trips.
                 let excess = round_trips.map_or(0, RoundTrips::excess_micros);
                 self.network.on_load(peer, &load, excess, config, self.tick);
             }
@@ -265,6 +266,7 @@ impl Core {
         let mut delays = self
             .network
             .tick(self.agreement.reported(), config, self.moment(), out);
+        // If this folder is an old copy, its first elections wait for the peers with newer ones.
         delays.awaited = self.agreement.awaited_peers(self.tick);
         let mut tick = biplane_metadata_plane::Tick::new(wall_micros);
         tick.delays = delays;
@@ -276,6 +278,7 @@ impl Core {
         for peer in self.gone_peers.minus(known).iter() {
             self.queue_shard(shard::Input::Gone(peer));
         }
+        // The pace says whether the disk keeps up with the write backlog.
         let pace = self.backlog.pace();
         let mut conditions = self
             .agreement
@@ -284,11 +287,14 @@ impl Core {
         conditions.is_closed |= self.stop.is_stopping();
         conditions.is_disk_full = self.is_disk_full;
         conditions.disk_room = self.space.free();
+        // These limit the partitions that defer flushes, and the growth of the write backlog.
         conditions.holders_max = self.backlog.holders_max(self.policy.stop_ticks);
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);
+        // With this feature, a time is added to the views that clients see, so that they never
+        // fall.
         if self.agreement.has(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
             self.clients.route_views.advance(applied);
@@ -441,6 +447,8 @@ impl Core {
         let mut outputs = std::mem::take(&mut self.metadata_out);
         for output in outputs.drain(..) {
             match output {
+                // Frames are dropped if this folder may be an old copy and they would vote, if the
+                // peer is blocked, or if they would help to confirm a write under a freeze.
                 From::Send { message, .. }
                     if self.agreement.withholds(message.command(), self.tick) => {}
                 From::Send { to, message } if self.agreement.blocks(to, message.command()) => {}

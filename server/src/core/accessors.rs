@@ -74,7 +74,8 @@ impl Core {
         )
     }
 
-    /// Sets the roster that clients are told, once it has the ports that the driver really bound.
+    /// Replaces this node's id and the roster that clients are told, once the roster has the ports
+    /// that the driver really bound.
     pub(crate) fn set_identity(&mut self, identity: crate::config::Identity) {
         self.policy.identity = identity;
     }

@@ -64,11 +64,13 @@ impl Core {
             levels::begin(folder, nodes)?;
         }
         let lost_files = salvage::secure_redo(folder, setup.metadata.seed)?;
+        // An `Order` is an operator command that `biplane recover` has left in the folder.
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
             reconcile_counters(folder, is_new || force_lead.covers_metadata())?;
         }
         setup.metadata_options.force_lead = force_lead.covers_metadata();
+        // Only a node that has run has a partition registry.
         setup.metadata_options.has_run = folder
             .view()
             .len(&folder::path(REGISTRY_FILE))
@@ -90,6 +92,7 @@ impl Core {
         }
         let options = &mut setup.partition_options;
         options.force_lead = force_lead.partitions();
+        // With `biplane recover accept-damage` the operator gives up messages that no peer has.
         options.accept_damage = Order::read(folder, OrderKind::AcceptDamage)?.partitions();
         options.stopped_cleanly = read(folder, CLEAN_STOP)?.is_some();
         let mut core = Self::open(setup, folder.view(), wall_micros, out)?;
@@ -102,8 +105,11 @@ impl Core {
 }
 
 /// Marks the folder as amnesic if its last run found it to be an old copy. A folder that is marked,
-/// new or forced to lead then drops its progress counter, or the peers would take it for an old
+/// new or forced to lead then drops its own progress counter, or the peers would take it for an old
 /// copy after the next crash.
+///
+/// A progress counter is a number that a node raises while it runs and that its peers remember.
+/// `reached` and `lapsed` are what this node remembers of the counters of all nodes.
 fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
     let stored = Counters::read(folder.view());
     if stored.must_rejoin && !starts_anew {

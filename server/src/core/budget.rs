@@ -58,8 +58,8 @@ impl Shares {
 }
 
 impl Setup {
-    /// Gives the core a memory budget. The driver must then send
-    /// [`Input::Unwritten`](super::Input::Unwritten) and follow [`Core::pressure`].
+    /// Gives the core a memory budget. The driver must then report the bytes of unread replies with
+    /// [`Input::Unwritten`](super::Input::Unwritten), and follow [`Core::pressure`].
     pub fn limit_memory(&mut self, shares: Shares) {
         self.memory = Some(shares);
         let limits = &mut self.partitions.limits;
@@ -85,9 +85,12 @@ pub struct Pressure {
 /// The bytes in memory, and how often the budget has intervened.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryReport {
+    /// Writes that wait for admission to a partition.
     pub(crate) waiting: usize,
+    /// Prepares that are not committed or not flushed.
     pub(crate) pending: usize,
     pub(crate) cached: usize,
+    /// The last batch of each partition, which an election needs and eviction cannot free.
     pub(crate) last: usize,
     pub(crate) writes_refused: u64,
     pub(crate) evictions: u64,

@@ -5,10 +5,10 @@
 //! ```text
 //!   request ─► dispatch ─► handler ─┬─ replies at once
 //!                 ▲                 ├─ forwards it to a plane, whose reply carries its token
-//!                 └─────────────────┴─ parks it for a job, an answer of the shard, or metadata
+//!                 └─────────────────┴─ suspends it for a job, an answer of the shard, or metadata
 //! ```
 //!
-//! A parked request is dispatched again from the start, with the result attached. Every check
+//! A suspended request is dispatched again from the start, with the result attached. Every check
 //! therefore sees the metadata of the moment in which the request takes effect.
 //!
 //! Only `dispatch.rs` sees all parts. Every handler gets a `Step`, which has the planes and the
@@ -18,15 +18,15 @@
 //!
 //! | Part | State that it owns |
 //! |---|---|
-//! | `Sessions` | each connection with its login and requests; leases and tokens of 0.12 sessions |
-//! | `Pending` | the request behind each token that a plane or a job will answer |
+//! | `Sessions` | each connection with its login and requests; when 0.12 sessions expire |
+//! | `Pending` | the request that waits for each token's answer from a plane or a job |
 //! | `Logins` | logins that wait for a read index, and the `Register`s submitted ahead of them |
-//! | `Sends` | the round robin of balanced sends |
-//! | `Reads` | reads that wait for messages, with their timers and memory |
-//! | `Groups` | consumer group members: their nodes, in-flight messages and moving partitions |
-//! | `Frozen` | the refusals that a freeze delays |
+//! | `Sends` | the round robin of sends that leave the choice of partition to the server |
+//! | `WaitingReads` | reads that wait for messages, with their timers and memory |
+//! | `ConsumerGroups` | the members' nodes and in-flight messages, and partitions that move |
+//! | `FreezeRefusals` | the refusals that a freeze delays |
 //! | `SessionEviction` | the evictions from a full session table |
-//! | `RouteViews` | the time that routes add to their views |
+//! | `RouteViews` | the time that is added to the views told to clients, so that they never fall |
 //!
 //! Each part has a `check_invariants`. Exactly one part keeps each unanswered request, so a new
 //! place in which requests wait must report them to `session/invariants.rs`.

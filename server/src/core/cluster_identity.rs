@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// asks for the identity.
 pub(crate) const KEYWORD: &str = "biplane-cluster";
 
-/// The id of a [`History`], with the view whose primary proposed it. Of two, the greater wins.
+/// A history id, with the view whose primary proposed it. Of two, the greater wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ClusterIdentity {
     view: u32,
@@ -48,6 +48,7 @@ impl ClusterIdentity {
 /// Whether two identities, as nodes print them, name the same cluster history.
 pub(crate) fn is_same(meant: &str, found: &str) -> bool {
     let history = |text| History::with_id(u64::from_str_radix(text, 16).ok());
+    // The `Kinship` of two histories is `Same`, `Other`, or unknown if an id is missing.
     history(meant).compare(history(found)) == Kinship::Same
 }
 

@@ -102,6 +102,7 @@ impl Core {
         if self.space.needs_count(self.tick)
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
+            // `held_disk_bytes` is the disk space that deferred ops will need.
             let deferred: u64 = planes
                 .partitions
                 .planes()

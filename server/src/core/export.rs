@@ -102,10 +102,13 @@ impl Core {
                     used_keys: self.agreement.used_keys().clone(),
                     restore: None,
                     history: self.agreement.history().id,
+                    // This is a digest of the hash that root's password had when the node was set
+                    // up.
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
                     freeze: self.completed_freeze(),
                     metadata: metadata_status(metadata),
                     partitions: query.partitions.iter().map(status).collect(),
+                    // The backup may ask the node to sync the partitions up to what it has copied.
                     syncs: vec![SyncState::Pending; query.sync.len()],
                 };
                 Task::Survey {

@@ -26,7 +26,8 @@ pub(crate) const UNREADABLE_ID: &str = "0000000000000000";
 pub(super) enum Phase {
     /// Nodes refuse applications, and answer what they have admitted.
     Closing,
-    /// Nodes confirm no more writes, and do not help a peer that still might to commit.
+    /// Nodes confirm no more writes, and send no acknowledgement to a peer that still might confirm
+    /// one.
     Sealed,
     /// A majority is sealed, and has committed and synced the same ops.
     Complete,
@@ -42,6 +43,7 @@ pub(super) struct Record {
     /// The metadata view of the primary that accepted the last operator command. A command
     /// therefore outranks those that earlier primaries had no time to announce.
     view: u32,
+    /// Counts the operator commands.
     serial: u64,
     pub(super) phase: Phase,
     /// When the last freeze was requested, in microseconds since the epoch. This is also its id.
@@ -99,6 +101,7 @@ impl Record {
         }
     }
 
+    /// Returns the record after the operator has undone the freeze.
     pub(super) fn thaw(self, view: View) -> Self {
         if self.is_frozen() {
             self.next_command(view, Phase::Thawing)

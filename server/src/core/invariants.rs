@@ -6,7 +6,7 @@
 
 use super::Core;
 
-/// Names something that a part still keeps for clients.
+/// Names something that a part still keeps for clients, which is a leak once all are gone.
 pub(super) type Leftover = Option<&'static str>;
 
 /// Returns the first name whose count is not zero.

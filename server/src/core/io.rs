@@ -171,7 +171,7 @@ pub enum Output {
     Disconnect,
     /// The graceful stop is complete.
     Stopped {
-        /// The next start may trust all files: see `Setup::partition_options`.
+        /// Everything was written and synced, so the next start may trust all files.
         is_clean: bool,
     },
     /// The [`Scheduler`](super::network::Scheduler) of every link must drop the queued frames of
@@ -253,11 +253,11 @@ pub enum Credential {
     Token(String),
     /// A token of the HTTP API whose signature the driver has verified.
     Issued(Issued),
-    /// A token of a trusted issuer whose signature the driver has verified.
+    /// A token of an external identity provider whose signature the driver has verified.
     Mapped(Mapped),
 }
 
-/// The user that a trusted issuer's token acts as.
+/// The user that a token of an external identity provider maps to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mapped {
     pub(crate) user_id: u32,
@@ -275,7 +275,8 @@ pub struct Issued {
     pub(crate) created_at: Option<u64>,
     /// Seconds since the epoch.
     pub(crate) issued_at: u64,
-    /// See [`Identified::proof`].
+    /// A fingerprint of the password or access token, if the login was checked against metadata
+    /// that may have been stale.
     pub(crate) proof: Option<u64>,
     /// The access token that it was made from.
     pub(crate) source: Option<TokenMark>,

@@ -61,9 +61,9 @@ pub(super) struct Record {
     builds: BTreeMap<u8, ObservedBuild>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<ClusterIdentity>,
-    /// This folder was created by a build that confirms cluster identities, and has not stored a
-    /// confirmed one, so its identity may still be replaced. The flag is not merged, and release
-    /// 0.3.0 drops it.
+    /// This folder may be taking part in a first boot: it was created by a build that confirms
+    /// cluster identities, and has not stored a confirmed one, so its identity may still be
+    /// replaced. The flag is not merged, and release 0.3.0 drops it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_founding: bool,
 }

@@ -58,7 +58,8 @@ pub(super) struct Waits {
 #[serde(default)]
 pub(super) struct OutboundLink {
     waits: Waits,
-    /// The recent peak of the time that control frames wait behind each other, in ticks.
+    /// The recent peak of the time that control frames, such as heartbeats, wait for each other, in
+    /// ticks.
     crowded: u32,
     /// The link's throughput in bytes per second, if it is saturated.
     limit: Option<u64>,
@@ -103,7 +104,8 @@ impl Network {
         self.links.remove(&peer);
     }
 
-    /// Records a link's load for this tick. `excess_micros` comes from the link's [`RoundTrips`].
+    /// Records a link's load for this tick. Its last round trips took `excess_micros` longer than
+    /// on the idle link.
     pub(super) fn on_load(
         &mut self,
         peer: ReplicaId,
@@ -121,8 +123,8 @@ impl Network {
         self.load += bytes as u64;
     }
 
-    /// Handles a frame of the metadata group if it is the padding of a bandwidth probe, or the
-    /// receipt for one. Returns whether it was.
+    /// Handles a frame of the metadata group if it belongs to a bandwidth probe, and returns
+    /// whether it did. A probe sends padding frames, and times the peer's receipt for the last one.
     pub(super) fn on_probe_frame(
         &mut self,
         from: ReplicaId,
@@ -168,7 +170,7 @@ impl Network {
             .collect()
     }
 
-    /// Returns the peers whose link is occupied by one long frame; see [`Delays::occupied`].
+    /// Returns the peers whose link is occupied by one long frame, which delays their heartbeats.
     pub(super) fn occupied(&self, now: u64) -> ReplicaSet {
         let is_busy = |link: &Link| link.sent.is_occupied(now) || link.received.is_occupied(now);
         let busy = self.links.iter().filter(|(_, link)| is_busy(link));
@@ -192,6 +194,7 @@ impl Network {
                 .links
                 .get(&id)
                 .map_or(0, |link| link.received.idle_ticks());
+            // The beat is the report interval.
             let is_heard =
                 reported.is_none() || still <= SILENT_REPORT_INTERVALS * config.timers.beat();
             Node {

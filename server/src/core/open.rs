@@ -77,7 +77,9 @@ impl Core {
         let view_floor = ViewFloor::read(disk);
         let mut start = Start::new(wall_micros, view_floor.stored());
         start.options = setup.metadata_options;
+        // The core, not the plane, chooses which sessions a full table evicts.
         start.keeps_sessions = true;
+        // An empty replica joins its peers only once the core has compared their settings.
         start.vets_peers = true;
         let (metadata, metadata_out) = MetadataPlane::start(setup.metadata, start, disk)?;
         let replay = Replay::read(disk)?;
@@ -118,6 +120,8 @@ impl Core {
             network: Network::default(),
             metadata,
             shards,
+            // Early sends, and below the reads that wait for messages, each get a quarter of the
+            // memory for requests.
             sessions: Sessions::new(
                 setup
                     .memory

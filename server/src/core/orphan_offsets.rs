@@ -63,6 +63,7 @@ fn deletes(planes: Planes<'_>, group: GroupId) -> Option<impl Iterator<Item = In
     // this node has not applied yet.
     let is_deleted = move |id: u64| id < topic.next_group_id && !topic.groups().contains_key(&id);
     let keys = plane.stored_offsets(group).into_iter().map(|(key, _)| key);
+    // A group may have keys for special offsets, whose `owner` is the group's ordinary key.
     let orphans = keys
         .filter(move |key| matches!(key.owner(), ConsumerKey::Group(id) if is_deleted(id.into())));
     Some(

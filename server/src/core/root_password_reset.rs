@@ -17,6 +17,7 @@ pub(crate) struct RootPasswordReset {
 }
 
 impl RootPasswordReset {
+    /// The file of the command, which its name and the log messages call an order.
     pub(crate) const FILE: &str = "root-password.order";
 
     pub(super) fn path() -> DiskPath {

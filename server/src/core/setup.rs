@@ -18,7 +18,7 @@ pub const SERVER_VERSION: &str = "0.9.0";
 pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
 /// Verifying this many bytes of small messages takes about as long as a hop to another thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
-/// How long a partition may defer a small flush; see [`partition::RecoveryOptions::hold_ticks`].
+/// How long a partition may defer a small flush.
 const FLUSH_DEFERRAL_TICKS: u64 = ticks_from_secs(120);
 /// The shortest time for which a gap in the log must last before its repair starts.
 const GAP_DEBOUNCE_TICKS_MIN: u32 = ticks_from_millis(500) as u32;
@@ -50,11 +50,13 @@ pub struct Setup {
     /// The initial tick count. It lets a simulated node begin where a real one is after years.
     #[doc(hidden)]
     pub first_tick: u64,
-    /// Set by [`Setup::limit_memory`].
+    /// The memory budget, if [`Setup::limit_memory`] has set one.
     pub(super) memory: Option<super::Shares>,
     /// The settings that the node compares with those of its peers.
     pub(super) shared: Settings,
+    /// The encryption keys other than the one that encrypts.
     pub(super) other_keys: OtherKeys,
+    /// The root password that the node was started with.
     pub(super) root_password: Option<Password>,
 }
 
@@ -81,7 +83,8 @@ pub struct Policy {
     /// With more partitions than this, heartbeats are coalesced: the node's reports replace most
     /// heartbeats of idle partitions.
     pub vouches_above: usize,
-    /// `cluster.front`: the one address that binary clients are told for every node.
+    /// `cluster.front`: the address of a load balancer, which binary clients are told for every
+    /// node.
     pub(crate) front: Option<crate::config::Front>,
     /// Messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
@@ -95,9 +98,9 @@ pub struct Policy {
 pub struct Host {
     /// The memory budget.
     pub memory: super::Shares,
-    /// See [`Setup::shards`].
+    /// The number of shards.
     pub shards: usize,
-    /// See [`partition::RecoveryOptions::page_cache_id`].
+    /// Changes whenever unsynced writes may have been lost from the page cache. 0 means unknown.
     pub page_cache_id: u64,
     /// For encryption at rest.
     pub cipher: Option<partition::cipher::SharedCipher>,
@@ -253,6 +256,7 @@ fn metadata_config(
     seed: u64,
 ) -> metadata::Config {
     let cluster = &config.cluster;
+    // The node stops if it cannot write its superblock for this long.
     let wedged = cluster.superblock_wedged_fatal_timeout;
     let tokens = &config.personal_access_token.cleaner;
     metadata::Config {
@@ -300,6 +304,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
         replica_count: identity.replica_count(),
         limits: partition::Limits {
             prepare_queue_depth: section.prepare_queue_depth,
+            // This ring is the cache of flushed prepares.
             ring_entries: section.evicted_ring_capacity,
             ring_bytes: section.evicted_ring_bytes_max.as_usize(),
             dedup_clients_max: section.dedup_clients_max,
@@ -321,6 +326,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             retention_enabled: config.data_maintenance.messages.cleaner_enabled,
             ..partition::Limits::default()
         },
+        // `sparing` makes the heartbeats of idle partitions as rare as the timeout allows.
         timers: replica_timers(config).sparing(),
         view_probe_attempts_max: narrow(cluster.view_probe_attempts_max, u8::MAX),
         seed,

@@ -54,20 +54,25 @@ pub(super) enum Input {
     Ask(u64, Question),
     /// Starts a read barrier. Its end is an answer with this token.
     ReadBarrier(u64, GroupId, Recency),
-    /// Begins the watch with this token, or ends it.
+    /// Begins the watch with this token, or ends it. A watch reports when a poll would find
+    /// messages.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
+    /// A query of `biplane backup`, with its number.
     Export(u64, Box<Task>),
     Tick(Box<Conditions>),
     /// A completion for the group commit, whose answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
+    /// Creates a partition. A `Log` describes it: its id, incarnation and options.
     Create(Box<Log>),
+    /// Opens a partition that may already have a folder.
     Rejoin(Box<Log>),
     Update(Box<Log>),
     Close(GroupId),
     /// Replaces the topology: these are all groups that exist.
     Replace(Vec<Log>),
     History(History),
-    /// See [`PartitionPlane::sweep`].
+    /// Removes or quarantines the folders of partitions that do not exist at this topology
+    /// revision.
     Sweep(u64),
     /// Deletes the offsets of a deleted consumer group.
     ForgetConsumerGroup {
@@ -76,12 +81,14 @@ pub(super) enum Input {
         id: u32,
     },
     Recovered(Recovered),
-    /// See [`PartitionPlane::set_shared_revision`].
+    /// Only the groups that were created up to this topology revision may exchange frames with this
+    /// peer. `None` allows all.
     SharedRevision(ReplicaId, Option<u64>),
     /// A quorum has lost its links to this peer.
     Gone(ReplicaId),
+    /// Begins a graceful stop, and says which node should take over.
     BeginStop(Lead),
-    /// See [`PartitionPlane::sync_all`].
+    /// Writes and syncs all committed data without the usual delays.
     Sync,
     /// Changes of the files that all partitions share. The first shard writes them, and any other
     /// shard learns that they were written.
@@ -128,7 +135,7 @@ pub(super) enum Question {
     Route((GroupId, u64)),
     /// Where this many sealed segments end. The answer repeats the revision of the topology.
     SealedEnd((GroupId, u64), u32),
-    /// Whether each of these partitions has committed the marker of its last purge.
+    /// Whether each of these partitions has committed the op of its last purge.
     Purged(Vec<GroupId>),
     /// The stored offset of each of these consumers.
     Stored(Vec<Cursor>),

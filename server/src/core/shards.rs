@@ -70,7 +70,8 @@ impl Slot {
     }
 }
 
-/// Whether the shared files may be written yet; see [`PartitionPlane::release_rows`].
+/// How far the shards have read their folders after the start. The shared files are written only
+/// when all are done, because the first write replaces a damaged file and must cover every group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Start {
     Unread,
@@ -80,7 +81,7 @@ enum Start {
 
 pub(super) struct Shards {
     slots: Vec<Slot>,
-    /// Gathers the synced writes of all groups.
+    /// The group commit, which gathers the synced writes of all groups into the redo files.
     commit: GroupCommit,
     /// The admission of polls, if the node has a memory budget.
     pub(super) polls: Option<Polls>,
@@ -139,7 +140,7 @@ impl Shards {
         }
     }
 
-    /// See [`GroupCommit::limit_deferred_bytes`].
+    /// Limits the bytes of the writes that only the redo files have.
     pub(super) fn limit_redo(&mut self, bytes: u64) {
         self.commit.limit_deferred_bytes(bytes);
     }
@@ -236,8 +237,8 @@ impl Shards {
             return false;
         };
         let index = self.index_for(&poll);
-        // The poll skips the shard's queue. It arrived before those inputs, and behind them it
-        // could read a later topic with the same id.
+        // The poll skips the shard's queue. It arrived before those inputs, and after them it could
+        // read a later topic with the same id.
         match self.slots[index].shard {
             Some(_) => self.run_here(index, poll, out),
             None => self.slots[index].queue.push_front(poll),

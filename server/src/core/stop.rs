@@ -231,6 +231,7 @@ impl Stop {
     /// still treat unopened partitions as crashed. In a cluster that includes partitions that
     /// refused to open, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
+        // An unusable partition is one that has refused to open.
         let is_unopened = |why| match why {
             Unready::Opening | Unready::Unavailable => true,
             Unready::Unusable | Unready::DirectoryMissing => self.has_peers,

@@ -1,6 +1,9 @@
 //! Translates committed metadata changes into inputs of the shards, in commit order (spec chapter
 //! 06 section 2.2). This is how a partition is opened, updated or closed on every node. The two
 //! planes do not know each other, and no message between nodes creates a group.
+//!
+//! The metadata plane describes a partition with a `PartitionSpec`, and the partition plane with a
+//! `Log`, which is built from a `GroupSpec`.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
@@ -23,6 +26,7 @@ pub(super) fn translate(
     };
     match change {
         TopologyChange::PartitionCreated(spec) => vec![Input::Create(log(spec))],
+        // The partition may be older than this node's boot, and so may have files.
         TopologyChange::PartitionLearnt(spec) => vec![Input::Rejoin(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
         TopologyChange::PartitionPurged { group, .. }
@@ -56,9 +60,13 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let mut log = Log::from(group_spec(spec, policy.size_divisor));
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
+    // Primaries are not spread if clients reach all nodes through one load balancer.
     log.is_spread =
         policy.front.is_none() && topic.is_some_and(|topic| topic.options.spreads_primaries());
+    // With prompt retention, segments also roll by age and by the topic's size limit.
     log.has_prompt_retention = topic.is_some_and(|topic| topic.options.has_prompt_retention());
+    // The node has lost no disk since the partition was created, if its last recovery from the
+    // peers ended before that.
     log.has_same_disk = spec.created_revision > metadata.refilled_revision();
     log
 }

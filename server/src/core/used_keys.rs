@@ -26,6 +26,7 @@ pub(super) struct Period {
     pub(super) is_unneeded: bool,
 }
 
+/// What the record says about one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyUse {

@@ -1,6 +1,10 @@
-//! Carries the preconditions of a conditional HTTP write, such as the expected number of
-//! partitions, from the listener to the core. They are encoded in the context fields of the request
-//! header, which a metadata write does not use otherwise. A field that is 0 means no precondition.
+//! Carries the preconditions of a conditional HTTP write from the listener to the core. They are
+//! the creation time of the object, a topic's number of partitions, and the incarnation of its last
+//! partition.
+//!
+//! They are encoded in the three context fields of the request header, whatever those fields are
+//! named, since a metadata write does not use them otherwise. A field that is 0 means no
+//! precondition.
 
 use biplane_metadata_plane::Expected;
 use biplane_wire::v12::Context;

@@ -19,7 +19,7 @@ pub(crate) enum PresentedCredential {
     Issued(Issued),
     /// A token of the HTTP API with a valid signature that has expired.
     Expired(Issued),
-    /// A trusted issuer's token for this user.
+    /// A token of an external identity provider, which maps to the user with this id.
     Mapped(u32),
     /// The request is not a valid login in any protocol version that is served.
     Malformed,
@@ -58,6 +58,7 @@ impl PresentedCredential {
         )
     }
 
+    /// Returns the user and the access token that the credential names, and why it is not valid.
     fn trace<'a>(
         &self,
         metadata: &'a MetadataPlane,
@@ -85,6 +86,7 @@ impl PresentedCredential {
                 let is_same =
                     |user: &&User| user.id == 0 || token.created_at == Some(user.created_at);
                 let user = users.by_id().get(&token.user_id).filter(is_same);
+                // The source is the access token that was exchanged for this one.
                 let reason = match token.source {
                     _ if matches!(self, Self::Expired(_)) => Reason::ExpiredToken,
                     Some(mark) if is_deleted(token.user_id, mark) => Reason::DeletedToken,

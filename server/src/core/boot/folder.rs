@@ -95,6 +95,7 @@ pub(crate) fn read(folder: &dyn Folder, name: &str) -> Result<Option<String>, Fi
 
 /// Creates or replaces a marker atomically.
 pub(super) fn write(folder: &mut dyn Folder, name: &str, text: &str) -> Result<(), FileError> {
+    // A `Chunk` is a buffer of bytes to write.
     let (path, data) = (path(name), vec![Chunk::from(text.as_bytes().to_vec())]);
     execute(folder, DiskOp::Replace { path, data })
 }

@@ -1,6 +1,7 @@
 //! The operator commands that `biplane recover force-lead` and `biplane recover accept-damage`
-//! leave in the folder of a stopped node, for its next start. Such a command is called an order
-//! here. It is a text file with one line per group, or the line `all`.
+//! leave in the folder of a stopped node, for its next start. A command is a text file with one
+//! line per group, or the line `all`. The type `Order` and the `.order` files are named after
+//! another word for it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -85,7 +86,8 @@ impl Order {
         self.all || self.groups.contains(&GroupId::METADATA)
     }
 
-    /// Returns the partitions that the command applies to.
+    /// Returns the partitions that the command applies to. Both kinds of command use the type
+    /// `ForceLead` for such a set.
     pub(super) fn partitions(&self) -> ForceLead {
         let mut groups = self.groups.clone();
         groups.remove(&GroupId::METADATA);

@@ -34,6 +34,8 @@ pub(super) fn secure_redo(
     if kept.is_damaged {
         super::rejoin(folder)?;
     }
+    // The `records` are files that say which kept writes must exist. Older releases would leave
+    // them stale, so they need a feature level.
     let level = Record::read(folder.view()).unwrap_or_default().level;
     let records = (kept.records.into_iter()).filter(|_| Feature::FileRecords.is_of_level(level));
     for step in kept.steps.into_iter().chain(records) {
@@ -66,6 +68,7 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(
         }
         folder::execute(folder, DiskOp::Sync { path: path.clone() })?;
     }
+    // This file says that both redo files exist, so it must go before they do.
     if let Some(marker) = replay.marker() {
         folder::remove(folder, &[marker.as_str()])?;
     }

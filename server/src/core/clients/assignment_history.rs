@@ -1,7 +1,10 @@
 //! Keeps the history of each 0.11 consumer group member: which partitions it has gained and lost,
-//! and how it has polled them. The node needs this to tell a member about new partitions and to
-//! recognise stale offset stores. The metadata has only the current assignment, so the node
-//! compares each assignment with the one before.
+//! and how it has polled them. The node needs this to tell a member about new partitions, and to
+//! recognise a stale request to store an offset. The metadata has only the current assignment, so
+//! the node compares each assignment with the one before.
+//!
+//! A member *syncs* by asking for its assignment with `SyncConsumerGroup`. A poll with strategy
+//! `Next` starts after the group's stored offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +21,7 @@ use crate::core::shard::Cursor;
 struct MemberHistory {
     /// The creation time of the topic, and the generation of the group.
     version: (u64, u64),
+    /// The partitions that the member may poll.
     pollable: BTreeSet<u32>,
     /// The tick at which the member lost each of these partitions.
     lost: BTreeMap<u32, u64>,

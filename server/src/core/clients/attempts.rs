@@ -3,7 +3,7 @@
 //!
 //! The replicated deduplication tables assume that a request number far enough below a client's
 //! highest has been executed. A 0.11 login has only one connection, so that connection knows
-//! better: it can tell which numbers were never admitted.
+//! better: it can tell which numbers were never accepted for replication.
 
 use std::collections::BTreeMap;
 
@@ -20,15 +20,18 @@ pub(super) const REFUSED_MAX: usize = 4096;
 pub(super) enum AttemptHistory {
     /// There was no earlier attempt, or none was accepted.
     Unadmitted,
-    /// An attempt may have been admitted. If so, it is in the metadata log after this op.
+    /// An attempt may have been accepted. If so, it is in the metadata log after this op.
     UncertainAfter(Op),
+    /// The connection has forgotten the earlier attempts, or one may still be in progress.
     Unknown,
 }
 
 /// How a write was answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteOutcome {
+    /// The write was refused, and certainly has no effect.
     NotAccepted,
+    /// The write was refused, but may still commit.
     NotCommitted,
     /// The reply is a success or a permanent error, so the client will not retry.
     Final,
@@ -41,6 +44,7 @@ impl WriteOutcome {
             _ => return Self::Final,
         };
         let header = reply.header::<ReplyHeader>();
+        // Some replies have their error code at the start of the body, and not in the header.
         let is_framed = header.operation().is_result_framed(reply.body().len());
         let code = match is_framed.then(|| ResultSection::decode(reply.body())) {
             Some(Ok(ResultSection::Rejection(code))) => code,
@@ -91,7 +95,7 @@ impl Attempts {
                 .unwrap_or(AttemptHistory::Unknown)
         };
         // Another attempt may still be in flight. If that one is refused later, its refusal must
-        // not mark the number as unadmitted.
+        // not mark the number as never accepted.
         if history == AttemptHistory::Unknown {
             self.remember(number, history);
         }

@@ -28,6 +28,7 @@ fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
         Some(session.address),
     );
     actor.client = (session.protocol() != Protocol::Http).then_some(bound.client);
+    // Only the node at which a 0.12 session logged in knows its access token.
     if session.protocol() == Protocol::V12 && !keyed.contains(bound.client) {
         actor.mark_token_unknown();
     }
@@ -39,6 +40,7 @@ fn event(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (AuditEvent, &'static
     let state = step.metadata.state();
     let header = &origin.header;
     let caller = step.sessions.user_of(origin.connection).unwrap_or(u32::MAX);
+    // An administrator's request may act on the password or tokens of another user.
     let Some(subject) = on_behalf::subject(origin, body) else {
         let is_snapshot = header.code() == ClientCode::GetSnapshot.as_u32();
         let right = if is_snapshot && origin.protocol == Protocol::V12 {

@@ -15,7 +15,9 @@ const CLAIMS_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Claim {
+    /// The client has seen this metadata op.
     Op(u64),
+    /// The client has seen this incarnation of a partition.
     Incarnation(GroupId, u64),
 }
 

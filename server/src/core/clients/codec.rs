@@ -27,10 +27,12 @@ pub(super) fn is_write(header: &RequestHeader) -> bool {
     )
 }
 
+/// Whether the request is a `BindSession`, which joins a connection to an existing 0.12 session.
 pub(crate) fn is_bind(header: &RequestHeader) -> bool {
     command(header) == Some(code::BIND_SESSION)
 }
 
+/// Whether the request cancels a poll that waits for messages.
 pub(crate) fn is_cancel(header: &RequestHeader) -> bool {
     command(header) == Some(code::CANCEL)
 }
@@ -56,6 +58,7 @@ pub(super) fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode>
     }
     let is_poll = known == Some(C::PollMessages)
         || matches!(command(header), Some(code::POLL_DEFERRED | code::FETCH));
+    // An external group is managed outside Biplane. It can store offsets here, but cannot poll.
     let is_external = is_poll && body.first() == Some(&v12::EXTERNAL_GROUP);
     (is_external || command(header) == Some(code::GET_METADATA_CHANGES))
         .then_some(ErrorCode::FeatureUnavailable)
@@ -83,6 +86,7 @@ pub(super) fn to_v12(
     frame: ClientFrame,
     is_committed: bool,
 ) -> ClientFrame {
+    // The header must echo the request, and say whether the write has committed.
     let marked = |mut reply| {
         v12::mark_reply(&mut reply, &origin.header, is_committed);
         reply

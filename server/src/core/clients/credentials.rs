@@ -64,6 +64,7 @@ pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
 pub(super) fn has_all_changes(metadata: &MetadataPlane) -> bool {
     metadata.replica().is_caught_up_primary()
         && metadata.freshness(metadata.next_round()).is_none()
+        // `doubt` estimates the freshness from local knowledge, without asking a quorum.
         && metadata.doubt() != Freshness::Behind
 }
 
@@ -122,6 +123,7 @@ impl<'a> Verifier<'a> {
     /// Returns a fingerprint of the stored hash of a password or token. It is equal on all nodes
     /// and does not reveal the hash.
     fn proof_of(&self, hash: &str) -> u64 {
+        // Root's initial password has a different salt on every node, and so a different hash.
         if self.metadata.is_first_root_hash(hash) {
             return 0;
         }
@@ -150,6 +152,7 @@ impl<'a> Verifier<'a> {
         user.filter(|user| user.status == UserStatus::Active)
     }
 
+    /// Returns the job that checks a password. It takes equally long if the user does not exist.
     pub(super) fn verification(&self, name: &str, password: &str) -> Job {
         let is_possible =
             USERNAME_BYTES.contains(&name.len()) && PASSWORD_BYTES.contains(&password.len());
@@ -188,6 +191,7 @@ impl<'a> Verifier<'a> {
     fn mapped_user(&self, token: &Mapped) -> Result<Identified, ErrorCode> {
         let is_meant = |user: &&User| {
             user.id != ROOT_USER_ID
+                // `created_by` is the latest time at which the user can have been created.
                 && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
                 && (token.username.as_ref()).is_none_or(|name| *name == user.username)
         };
@@ -199,7 +203,9 @@ impl<'a> Verifier<'a> {
         Ok(self.identified(user, None))
     }
 
-    /// Returns the user that a token of the HTTP API was issued to.
+    /// Returns the user that a token of the HTTP API was issued to. The token's `source` is the
+    /// access token that was exchanged for it, and its `session_tag` is the low half of its
+    /// sessions' ids.
     fn bearer_of(&self, token: &Issued) -> Result<Identified, ErrorCode> {
         let users = self.metadata.state().users();
         let is_same = |user: &&User| match token.created_at {

@@ -9,12 +9,13 @@
 /// The metadata revision that created a partition, and its purge generation.
 pub(super) type Incarnation = (u64, u64);
 
-/// The messages of one reply to a poll.
+/// The offsets of the messages in one reply to a poll. This file calls them a batch.
 #[derive(Clone, Copy)]
 pub(super) struct Batch {
     pub(super) incarnation: Incarnation,
     pub(super) first: u64,
     pub(super) last: u64,
+    /// The poll had strategy `Next`, which starts after the group's stored offset.
     pub(super) is_by_next: bool,
 }
 

@@ -325,6 +325,7 @@ impl Clients {
                 return Err(Refusal::Evict(EvictionReason::MalformedLogin));
             }
             (Some(ClientCode::Ping), _) => {
+                // A ping with this keyword as its body asks for the cluster identity.
                 let cluster = step.agreement.cluster_identity();
                 let asked = cluster.filter(|_| request.frame.body() == KEYWORD.as_bytes());
                 let identity = asked.as_ref().map(ToString::to_string).unwrap_or_default();
@@ -372,6 +373,7 @@ impl Clients {
             session.has_read_roster = true;
         }
         match code {
+            // An outvoted node has another encryption key than the cluster.
             C::PollMessages | C::PollMessagesOnPrimary if step.agreement.is_outvoted() => TRY_AGAIN,
             C::PollMessages if origin.protocol == Protocol::V12 => {
                 self.reads.begin(step, groups, &request, bound)
@@ -508,7 +510,8 @@ impl Clients {
                     status: BEFORE_HORIZON,
                     ..
                 } => {
-                    // The replica may have forgotten this send, so the client must reconnect.
+                    // The send may be a retry that is too old to recognise. A new connection proves
+                    // that later sends are new.
                     session_links::renew_link(step, &mut self.reads, origin.connection);
                     step.refuse(&origin, ErrorCode::TransientNotAccepted);
                 }

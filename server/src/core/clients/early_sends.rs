@@ -1,8 +1,8 @@
 //! Buffers early sends: sends that arrived before the retry of an earlier, refused send to the same
 //! partition. They wait for that retry, so that the messages are stored in order.
 //!
-//! An early send releases what it took of its connection's limits, or the node could not read the
-//! retry. Until it is answered, it counts against a separate memory share.
+//! An early send stops counting against its connection's memory limit, or the node could not read
+//! the retry. Until it is answered, it counts against a separate memory share.
 
 use std::collections::BTreeMap;
 

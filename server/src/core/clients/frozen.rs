@@ -37,6 +37,7 @@ impl Frozen {
         if !(is_repeated && origin.protocol == Protocol::V11 && self.delays_refusals(step)) {
             return step.refuse(&origin, ErrorCode::TransientNotAccepted);
         }
+        // The frame is not kept, so its memory is released now.
         let size = std::mem::take(&mut origin.size);
         step.out.push(Output::Release(origin.connection, size));
         self.delayed.push(origin);

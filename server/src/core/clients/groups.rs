@@ -1,8 +1,12 @@
 //! Rebalances consumer groups cooperatively, so that two members do not process the same messages.
 //!
 //! A partition moves to its new owner once the old owner has stored the offset of what it was
-//! served (spec chapter 05 section 6.3). The metadata primary also rebalances groups with uneven
-//! assignments, and members whose client is gone are logged out.
+//! served (spec chapter 05 section 6.3). Until then the metadata has a *pending revocation* for it.
+//! The metadata primary also rebalances groups with uneven assignments, and members whose client is
+//! gone are logged out.
+//!
+//! In this file a `Group` is a consumer group, and a store is a request to store its offset. A poll
+//! with strategy `Next` starts after the stored offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +55,7 @@ pub(in crate::core) struct Groups {
     /// The partitions that the rebalance of an uneven group will move. They are paused: 0.11 polls
     /// with strategy `Next` find nothing there.
     moving: BTreeSet<Cursor>,
+    /// The members whose node the metadata log does not show.
     unlocated: UnlocatedMembers,
     /// The tick of each peer's last metadata frame. An open link alone does not prove that the peer
     /// is alive.
@@ -196,6 +201,9 @@ impl Groups {
     /// Decides what a store of `offset` may change, or returns `None` to refuse it here. A former
     /// owner must not undo another member's progress. But a client retries a refused store for
     /// ever, so a stale store is accepted without effect where possible.
+    ///
+    /// `Overwrite` sets any offset, `Raise` never lowers it, `Confirm` succeeds only if the group
+    /// has already reached it, and `Discard` always succeeds without effect.
     pub(super) fn store_mode(
         &mut self,
         step: &Step<'_>,
@@ -273,6 +281,7 @@ impl Groups {
         }
         if !step.metadata.replica().is_primary() {
             self.moving.clear();
+            // Both checks wait while a rebalance is being committed (`is_evening_out`).
         } else if is_due && !step.metadata.is_evening_out() {
             self.check_revocations(step);
             self.check_balance(step);

@@ -2,9 +2,10 @@
 //! member beyond the group's stored offset.
 //!
 //! When a partition is reassigned, the former owner's in-flight messages delay the handover, so
-//! that they are not processed twice. The new owner's polls with strategy `Next` find nothing, and
-//! the former owner may still store its offset. The delay ends with that store, with the
-//! membership, or after a timeout. Spec chapter 06 section 11.5 calls it a hold.
+//! that they are not processed twice. The new owner's polls with strategy `Next` (from the stored
+//! offset) find nothing, and the former owner may still store its offset. The delay ends with that
+//! store, with the membership, or after a timeout. The assertions here and spec chapter 06 section
+//! 11.5 call a member's in-flight messages a *hold*.
 //!
 //! None of this is replicated, so the assignments in the metadata equal those of any peer.
 
@@ -40,12 +41,13 @@ struct MemberInFlight {
     /// The tokens of the member's unanswered polls, which may serve it more messages.
     polls: BTreeSet<u64>,
     /// Whether the member's last poll was a 0.11 poll with strategy `Next`. Only those can be
-    /// paused before a rebalance.
+    /// paused, that is, answered with no messages, before a rebalance.
     can_pause: bool,
     /// The first reassignment since the member last polled this partition.
     moved: Option<Move>,
 }
 
+/// The reassignment of a partition away from a member.
 #[derive(Clone, Copy)]
 struct Move {
     tick: u64,

@@ -3,7 +3,8 @@
 //! `Register` to the metadata group.
 //!
 //! Logins by password and by access token are the same operation. The layout of the body tells them
-//! apart, and the password layout is tried first.
+//! apart, and the password layout is tried first. A 0.12 login also has a `Secret`, which the
+//! client presents again to bind further connections, called links, to its session.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -60,7 +61,8 @@ pub(super) enum ReadIndexWait {
 }
 
 /// A `Register` that the metadata primary submits while the login still waits for a read index, so
-/// that both share one round trip. If the login then fails, the node ends the new session.
+/// that both share one round trip. If the login then fails, the node ends the new session. The
+/// assertions call it a head start.
 struct EarlyRegister {
     token: u64,
     client: ClientId,
@@ -105,6 +107,7 @@ impl Logins {
                 && step.agreement.gate(Feature::ClientProtocol12) == FeatureGate::Undecided
             || matches!(request.job, Some(JobResult::Failed));
         let Some(freshness) = request.freshness else {
+            // Only a caught-up primary checks the credentials before the read index has ended.
             let is_early = !is_stuck && has_all_changes(step.metadata);
             let register = match is_early
                 .then(|| check_credentials(step.metadata, &body, request.job.as_ref()))
@@ -257,6 +260,7 @@ impl Logins {
         let (round, deadline, _) = self.read_index_waits.front()?;
         let is_late = step.tick >= *deadline;
         let known = step.metadata.freshness(*round);
+        // If no quorum has answered in time, `doubt` estimates the freshness locally.
         let freshness = known.or_else(|| is_late.then(|| step.metadata.doubt()))?;
         Some((self.read_index_waits.pop_front()?.2, freshness))
     }
@@ -334,6 +338,7 @@ pub(super) fn check_version(
     let served = match (step.sessions.bound(origin.connection), gate) {
         // A session fixes the protocol of its connection.
         (Some(bound), _) if !v12::is_key(bound.client) => old,
+        // This peer's release does not support protocol 0.12.
         (_, FeatureGate::ClosedBy(peer)) if is_new && is_login => {
             older_peer = Some(peer.0);
             old
@@ -427,7 +432,7 @@ fn record_token(
 }
 
 /// Ends a session that no login uses. A 0.12 session may have other connections, so it is left to
-/// its lease.
+/// expire.
 fn end_unused(step: &mut Step<'_>, client: ClientId, outcome: RegisterOutcome) {
     if let RegisterOutcome::Registered { session, .. } = outcome
         && !v12::is_key(client)

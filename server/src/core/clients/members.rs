@@ -78,7 +78,7 @@ pub(in crate::core) fn members(metadata: &MetadataPlane, sessions: &Sessions) ->
     state.members().flat_map(of_client).collect()
 }
 
-/// Handles `Input::Evict` with this number, by logging the client out.
+/// Logs a client out on an operator's request. The answer repeats `number`.
 pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evictee: Evictee) {
     let client = match find_evictee(step, operator, evictee) {
         Ok(client) => client,
@@ -87,6 +87,7 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
     send_stale_eviction(step, client);
     let token = step.pending.add(Wait::Eviction(number));
+    // This request number marks a logout that the server submits on a client's behalf.
     let request = DISCONNECT_REQUEST;
     step.send_to_metadata(Input::Logout {
         token,
@@ -118,8 +119,8 @@ fn find_evictee(
     client.ok_or(ErrorCode::ResourceNotFound)
 }
 
-/// Unbinds the connection of a 0.11 `client`, if it is at this node, and sends it a `StaleClient`
-/// eviction. Returns the epoch of its session.
+/// Tells a 0.11 `client` that its session has ended, if it is connected to this node, and logs its
+/// connection out. Returns the epoch of the session.
 pub(super) fn send_stale_eviction(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
     let id = step.sessions.bound_on(client)?;
     Some(

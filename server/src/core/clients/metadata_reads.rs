@@ -35,7 +35,7 @@ impl Statistics for Local<'_> {
 }
 
 /// Handles every non-replicated command except polls, offsets and routing. A request that needs a
-/// job or partition counters is parked, and comes back here with the result.
+/// job or partition counters is suspended, and comes back here with the result.
 pub(super) fn read(
     step: &mut Step<'_>,
     groups: &mut Groups,
@@ -46,6 +46,7 @@ pub(super) fn read(
     use ClientCode::{DescribeOptions, GetClusterMetadata, GetSnapshot, GetStats};
     let reads_state = !matches!(code, GetClusterMetadata | DescribeOptions | GetSnapshot);
     let is_v12 = request.origin.protocol == Protocol::V12;
+    // `GetSnapshot` returns an archive of diagnostics, not a snapshot of the metadata.
     if is_v12 && code == GetSnapshot {
         system::may_manage_servers(step.metadata, bound.user)?;
     }
@@ -122,6 +123,7 @@ fn read_body(
         }
         ClientCode::GetUsers => state.read_users(user),
         ClientCode::GetPersonalAccessTokens => {
+            // An administrator may list the tokens of another user.
             let owner = match on_behalf::subject(&request.origin, body) {
                 Some(subject) => {
                     on_behalf::authorize(state, user, Operation::NonReplicated, subject)?

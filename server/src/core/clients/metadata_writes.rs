@@ -62,6 +62,8 @@ fn check_and_submit(
     bound: Bound,
 ) -> Served {
     let origin = request.origin;
+    // Protocol 0.12 has one request that updates some options of a stream, topic or user. It is
+    // translated into the matching 0.11 update below.
     let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
     let mut operation = match origin.header.operation() {
         _ if is_patch => Operation::UpdateStream,
@@ -110,6 +112,7 @@ fn check_and_submit(
         }
         step.require(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
     }
+    // An administrator's request may act on the password or tokens of another user.
     let subject = on_behalf::subject(&origin, body);
     let owner = match subject {
         Some(_) if step.metadata.are_users_changing() => {
@@ -124,6 +127,7 @@ fn check_and_submit(
         client: bound.client,
         tokens_max: step.policy.tokens_max,
     };
+    // The preflight says what it `needs`, such as a hash, and this node has it `supplied`.
     let needs = preflight::needs(state, &caller, operation, body)?;
     let (in_flight, token_hash): (Vec<u32>, _);
     let mut secret = None;
@@ -162,6 +166,8 @@ fn check_and_submit(
             (Some(_), _) => Ok(Supplied::PasswordChange(None)),
         },
     };
+    // With retention markers, segments roll early, so a topic's size limit may be below its segment
+    // size.
     let rewrite = match step.agreement.gate(Feature::RetentionMarkers) {
         FeatureGate::Open => preflight::rewrite_for_early_rolls,
         FeatureGate::Undecided | FeatureGate::ClosedBy(_) => preflight::rewrite,
@@ -203,6 +209,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
     let up_to_offset = match (group, &request.answer) {
         // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
         (None, _) => 0,
+        // The shard has answered with the offset at which the segments to delete end.
         (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
             SealedEnd::UpTo(offset) => *offset,
             SealedEnd::Nothing => 0,
@@ -269,6 +276,8 @@ fn submit_metadata(
         .pending
         .add(Wait::Metadata(origin, follow_up, span, change));
     let is_http = origin.protocol == Protocol::Http;
+    // A retry that later writes have overtaken would count as a duplicate, unless the connection
+    // knows an op up to which the log lacks it.
     let absent_through = step.sessions.get(origin.connection).and_then(|session| {
         let number = header.request().0;
         session.attempts.absent_through(number, origin.attempt?)
@@ -307,6 +316,7 @@ pub(super) fn on_written(
         }
         match follow_up {
             FollowUp::AddToken(token) if code == 0 => message = splice_token(&message, &token),
+            // The reply to a purge waits until every partition has logged that purge.
             FollowUp::AwaitMarkers(frame) if code == 0 => {
                 return purges::on_purge_committed(step, origin, frame, message);
             }

@@ -22,8 +22,9 @@ use super::session::{Bound, Origin, Protocol, Request};
 use super::step::{Refusal, Served, Step, routed};
 use crate::core::agreement::Feature;
 
-/// The owner generation with which the HTTP listener marks a seek, which is an operator's move of a
-/// consumer group. No session has this epoch.
+/// The value of a request context's `owner_generation` by which the HTTP listener marks a seek,
+/// which is an operator's move of a consumer group. A member puts its session's epoch there, and no
+/// session has this one.
 pub(crate) const AS_MANAGER: u64 = u64::MAX;
 /// The offset that a seek stores for a group that is to read offset 0 next.
 pub(crate) const BEFORE_START: u64 = u64::MAX;
@@ -82,6 +83,7 @@ pub(super) fn write_offset(
     let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
     let offset = offset.copied().map(u64::from_le_bytes);
+    // The mode says what the store may change: a member's stale store may be limited or discarded.
     let mode = match member.zip(offset) {
         Some((member, offset)) => groups.store_mode(step, target, member, offset),
         None => (target.ownership != Ownership::None).then_some(StoreMode::Overwrite),
@@ -147,6 +149,7 @@ pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -
     };
     let group = target.group;
     let key = key_of(target, meaning)?;
+    // `Arrival` makes the read see every write that was acknowledged before it arrived.
     if step.pass_barrier(request, group, Recency::Arrival)? {
         let preconditions =
             resolve::preconditions(step, &origin, group, origin.context(), OPEN_TICKS)

@@ -83,6 +83,7 @@ pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
     }
 }
 
+/// Returns the flags of an option, which say whether an update may change or reset it.
 pub(crate) fn flags(key: &str) -> u8 {
     match key {
         "name" | "username" | "status" => UPDATABLE,

@@ -21,7 +21,7 @@ pub(super) enum FollowUp {
     Reply,
     /// This raw access token goes into the reply.
     AddToken(String),
-    /// The reply to this purge waits until the partitions have committed their purge markers.
+    /// The reply to this purge waits until each partition has committed the op that purges it.
     AwaitMarkers(Typed<RequestHeader>),
 }
 
@@ -44,6 +44,7 @@ pub(super) struct AuditedChange {
 pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
     Parked(Request),
+    /// A login that waits for its `Register`.
     Register(Origin, Account, ClientId),
     /// A `Register` that was submitted while this connection's login waits for a read index.
     EarlyRegister(ConnectionId, ClientId),
@@ -51,13 +52,14 @@ pub(super) enum Wait {
     Logout(Origin, u64),
     /// A metadata write, with its trace.
     Metadata(Origin, FollowUp, tracing::Span, Option<Box<AuditedChange>>),
+    /// A request that was forwarded to this partition.
     Partition(Origin, GroupId),
-    /// A poll for the read with this number.
+    /// A poll of one partition, for the 0.12 read with this number.
     Read(u64),
-    /// A password check for `Input::Identify`: its number, the user name, and how current the
-    /// metadata was.
+    /// A password check that the driver has asked for: the number of its query, the user name, and
+    /// how current the metadata was.
     Identify(u64, String, Freshness),
-    /// The logout of `Input::Evict` with this number.
+    /// A logout that an operator has asked for, with the number that the answer repeats.
     Eviction(u64),
     /// A read of the stored offsets of partitions whose handover waits for in-flight messages.
     StoredOffsets,

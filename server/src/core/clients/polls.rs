@@ -113,6 +113,8 @@ pub(super) fn poll(
         // Only the primary can store the offset, and the listener forwards a refused poll.
         primary_only: primary_only || can_forward && wanted.auto_commit,
     };
+    // A backup must first have the writes that were acknowledged before the poll arrived
+    // (`Arrival`), or only those from before the replica opened (`Start`).
     let recency = if is_http || query.strategy == Strategy::Next {
         Recency::Arrival
     } else {
@@ -242,6 +244,8 @@ pub(super) fn route_partition(
             let seen = context.map_or(0, |context| context.metadata_op);
             let applied = step.metadata.commit_min().0.max(seen);
             let count = topic.partitions.len() as u32;
+            // A time is added to the view, so that clients never see it fall. That time is the
+            // timestamp of the last metadata op, which must be renewed if it is old.
             let view = route_views.advertised(view);
             if RouteViews::is_stale(step.metadata.applied_timestamp(), step.wall_micros) {
                 step.work.push_back(Work::RenewTimestamp);

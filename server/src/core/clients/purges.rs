@@ -1,4 +1,5 @@
-//! Delays the reply to a purge until each partition has committed its purge marker.
+//! Delays the reply to a purge until each partition has committed its purge marker, the op in its
+//! own log at which the purge takes effect.
 //!
 //! The metadata group commits the purge, and a partition's primary may learn of it later. A send
 //! that the primary accepts before then precedes the marker and is purged. With an early reply, a

@@ -17,8 +17,11 @@ use super::session::{Bound, Origin};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
+    /// The read waits for messages.
     Waiting,
+    /// The read waits for its connection's turn.
     Woken,
+    /// The read polls its targets, one at a time.
     Polling,
 }
 
@@ -57,7 +60,8 @@ pub(super) struct Target {
     pub(super) strategy: Strategy,
     pub(super) bytes_max: usize,
     pub(super) context: Option<Context>,
-    /// The last report of its watch, or the status that says why it has no watch.
+    /// The range of offsets that its watch last reported, or the status that says why it has no
+    /// watch.
     pub(super) found: Option<Result<Prospect, u32>>,
     /// The number of messages in that report. It is reset when the partition is polled.
     pub(super) ready: u32,
@@ -142,7 +146,9 @@ impl Targets {
 #[derive(Clone, Copy)]
 pub(super) struct ReadDemand {
     pub(super) is_fetch: bool,
+    /// The most messages in the reply.
     pub(super) count: u32,
+    /// The read waits for this many messages.
     pub(super) min_count: u32,
     /// The most bytes of records in the reply.
     pub(super) bytes_max: usize,

@@ -11,7 +11,7 @@ use biplane_wire::{
 use crate::core::io::ClientFrame;
 use crate::core::setup::Policy;
 
-/// The `op` and `commit` fields of a reply that no log entry stands behind.
+/// The `op` and `commit` fields of a reply that does not result from a log entry.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct ReplyPosition {
     /// The session's epoch for a read, and otherwise 0 or a commit point.
@@ -59,8 +59,8 @@ pub(super) fn success(
     ClientFrame::Message(Message::from_parts(echo(request, client, position), body))
 }
 
-/// Builds a refusal that has its code in the body's result section, for operations whose replies
-/// have one. `operation` may be the one that the request was rewritten to.
+/// Builds a refusal that has its code at the start of the body, for operations whose replies carry
+/// their result there. `operation` may be the one that the request was rewritten to.
 pub(super) fn rejection(
     request: &RequestHeader,
     operation: Operation,

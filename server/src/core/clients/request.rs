@@ -1,6 +1,6 @@
 //! The types that represent a client's request while the node serves it. `Request` has the frame
-//! and the results that it has waited for. `Origin` is the part that is still needed for the reply
-//! once the frame has been passed on.
+//! and the results that it has waited for. `RequestInfo` is the part that is still needed for the
+//! reply once the frame has been passed on.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub(super) enum Protocol {
     Http,
 }
 
-/// Where the reply to a request goes.
+/// What the node keeps of a request until it replies.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin {
     pub(super) connection: ConnectionId,
@@ -40,11 +40,12 @@ pub(super) struct Origin {
     /// The number of messages, if the request is a send.
     pub(super) messages: u32,
     pub(super) protocol: Protocol,
-    /// Set for a write, except in protocol 0.12, whose sessions have several connections.
+    /// What became of a write's earlier attempts. It is not set in protocol 0.12, whose sessions
+    /// have several connections.
     pub(super) attempt: Option<Attempt>,
-    /// The request is a send that has an entry in its connection's send order.
+    /// The request is a send that its connection keeps in order with the others, across retries.
     pub(super) is_in_sequence: bool,
-    /// The bytes that the request has taken of the share for early sends.
+    /// The bytes that the request has taken of the memory for early sends.
     pub(super) early_bytes: usize,
 }
 
@@ -90,12 +91,12 @@ pub(super) struct Request {
     pub(super) frame: Typed<RequestHeader>,
     /// The tick at which the request is refused if it is still queued.
     pub(super) deadline: Option<u64>,
-    /// The result of the job that the request was parked for. The next two fields have the results
+    /// The result of the job that the request has waited for. The next two fields have the results
     /// of a question to a shard and of a read index.
     pub(super) job: Option<JobResult>,
     pub(super) answer: Option<Answer>,
     pub(super) freshness: Option<Freshness>,
-    /// The reply to a committed purge, withheld until the partitions have their purge markers.
+    /// The reply to a committed purge, withheld until each partition has logged the purge.
     pub(super) withheld: Option<Box<Message>>,
 }
 

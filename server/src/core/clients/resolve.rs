@@ -67,8 +67,9 @@ impl Target {
         (self.group, self.key)
     }
 
-    /// Whether the request names a valid owner generation. A member's generation is the epoch of
-    /// its session, and 0 stands for the current one.
+    /// Whether the request is for the caller's own assignment of the partition. A member names its
+    /// assignment by an owner generation, which is the epoch of its session, or 0 for the current
+    /// one.
     pub(super) fn has_generation(&self, context: Option<Context>, bound: Bound) -> bool {
         let named = context.map_or(0, |it| it.owner_generation);
         named == 0 || named == bound.epoch && matches!(self.key, ConsumerKey::Group(_))
@@ -108,6 +109,7 @@ pub(super) fn preconditions(
     }
     preconditions.incarnation = Some((partition.created_revision, partition.purge_generation));
     preconditions.needs_primary = origin.protocol == Protocol::V12;
+    // A partition can prove that a 0.12 send is no retry if it knows when the client created it.
     let link = step.sessions.get(origin.connection);
     preconditions.created_after = link.and_then(|link| link.created_after(origin.header.request()));
     Ok(preconditions)
@@ -163,8 +165,9 @@ pub(super) fn resolve(
     })
 }
 
-/// Whether a claim that is ahead of the metadata is known to come from another cluster history. If
-/// not, the caller queues or refuses the request, and asks again when it comes back.
+/// Whether an op or incarnation that a client claims to have seen, and that this node's metadata
+/// lacks, is known to come from another cluster history. If not, the caller queues or refuses the
+/// request, and asks again when it comes back.
 pub(super) fn is_of_other_history(
     step: &mut Step<'_>,
     connection: ConnectionId,

@@ -1,4 +1,5 @@
-//! Keeps the view numbers that 0.12 clients see in partition routes from going backwards.
+//! Keeps the view numbers that 0.12 clients see in partition routes from going backwards. A route
+//! is the reply that tells a client the view and the primary of a partition.
 //!
 //! For as long as it runs, such a client ignores a route with a lower view than it has seen. But a
 //! restore or a forced change of primary lowers the views of a partition. So a route adds the time

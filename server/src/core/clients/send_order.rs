@@ -1,8 +1,8 @@
 //! Keeps the sends of a 0.11 connection in order across refusals and retries.
 //!
 //! A client with many sends in flight retries a refused one, and sends newer ones meanwhile. Those
-//! for the same partition must stay behind the retry. A client may also give up a refused send, so
-//! the node waits for the retry only for a limited time.
+//! for the same partition must be stored after the retry. A client may also give up a refused send,
+//! so the node waits for the retry only for a limited time.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,7 @@ enum Stage {
 #[derive(Debug)]
 struct SendEntry {
     number: u64,
-    /// See [`content_of`].
+    /// A hash of the send's destination and messages, which recognises a retry under a new number.
     content: Option<u64>,
     /// A send that was refused before its partition was found precedes those of all partitions.
     group: Option<GroupId>,
@@ -210,7 +210,7 @@ impl SendOrder {
     }
 
     /// `is_kept` says whether the send with a number waits in the node, and `number_of` which send
-    /// a partition has under a token.
+    /// a partition has under a token. The messages call an entry a place.
     pub(super) fn check_invariants(
         &self,
         is_kept: impl Fn(u64) -> bool,

@@ -36,8 +36,8 @@ pub(crate) fn send_target<'a>(
     Ok((stream.id, topic))
 }
 
-/// Removes the producer identity from a 0.12 batch and returns it, which leaves a batch that 0.11
-/// consumers and replicas can read.
+/// Removes the id and sequence number of an idempotent producer from a 0.12 batch and returns them,
+/// which leaves a batch that 0.11 consumers and replicas can read.
 fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
     let (wanted, start) = SendMessages::decode_metadata(body).map_err(|it| it.code().as_u32())?;
     let names_partition = matches!(wanted.partitioning, Partitioning::PartitionId(_));
@@ -49,7 +49,8 @@ fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
 
 #[derive(Default)]
 pub(super) struct Sends {
-    /// The next turn in the round robin of balanced sends, by stream and topic.
+    /// The next turn in the round robin of balanced sends, which leave the choice of partition to
+    /// the server, by stream and topic.
     balance: BTreeMap<(u32, u32), u32>,
     /// The metadata op at which `balance` was last cleared of deleted topics.
     cleaned_at: Op,
@@ -73,6 +74,7 @@ impl Sends {
         let limit = step.tick + origin.wait_ticks();
         let deadline = *request.deadline.get_or_insert(limit);
         let session = step.sessions.get_mut(id);
+        // The partition accepts this send only if it has accepted the one that it `follows`.
         let follows = match session
             .map(|session| session.sequence.assign_partition(number, group, step.tick))
         {
@@ -195,6 +197,7 @@ fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
     }
 }
 
+/// Whether the local replica would refuse a send at once, for example because another node leads.
 fn refuses_sends(step: &Step<'_>, group: GroupId) -> bool {
     let plane = step.shards.plane_of(group);
     plane.is_some_and(|plane| plane.turns_sends_away(group))
@@ -231,7 +234,7 @@ pub(super) fn submit_partition(
 }
 
 /// Returns the partition that the retry of a balanced send must keep, because an earlier attempt
-/// may be stored there or later sends wait behind it.
+/// may be stored there or later sends wait for it.
 fn earlier_partition(step: &Step<'_>, origin: &Origin) -> Option<u32> {
     let sequence = &step.sessions.get(origin.connection)?.sequence;
     let group = sequence.group_of(origin.header.request().0)?;

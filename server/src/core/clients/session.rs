@@ -23,7 +23,7 @@ use super::send_order::{SendOrder, content_of};
 use super::v12_logins::V12Logins;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
-/// The most requests queued behind the one being served. Further ones get `TransientNotAccepted`.
+/// The most requests queued after the one being served. Further ones get `TransientNotAccepted`.
 const QUEUE_MAX: usize = 1024;
 /// Bytes of replies after which the driver must confirm that the client reads them.
 const PAUSE_BYTES: usize = 1 << 20;
@@ -74,17 +74,21 @@ pub(super) struct Session {
     refused: VecDeque<u64>,
     /// The last request that a freeze has refused.
     last_frozen_request: Option<(RequestNumber, Operation)>,
+    /// What became of the earlier attempts of each write.
     pub(super) attempts: Attempts,
+    /// Keeps the sends in order across retries.
     pub(super) sequence: SendOrder,
+    /// The ops and incarnations that the client has named and this node does not know yet.
     pub(super) claims: Claims,
     pub(super) has_read_roster: bool,
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
     unanswered: usize,
-    /// The waiting reads that are ready to poll. They are served before `queue`.
+    /// The reads that have waited for messages and are ready to poll. They are served before
+    /// `queue`.
     woken: VecDeque<u64>,
     queue: VecDeque<Typed<RequestHeader>>,
-    /// An ordered request is in progress.
+    /// A request that blocks the connection is in progress.
     is_busy: bool,
     /// Bytes of replies since the last pause.
     unconfirmed: usize,
@@ -201,13 +205,15 @@ pub(super) fn transport_id(id: ConnectionId) -> ClientId {
 pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
     by_client: BTreeSet<(ClientId, ConnectionId)>,
-    /// For each 0.12 session whose lease runs, the tick at which this primary last heard from it.
+    /// For each 0.12 session that is about to expire unless its client shows a sign of life, the
+    /// tick at which this primary last heard from it.
     leases: BTreeMap<ClientId, u64>,
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
     /// Requests that wait for metadata, and the op at which they were last dispatched.
     queued: (Vec<Request>, Op),
     early: EarlySends,
+    /// The access tokens with which 0.12 sessions have logged in at this node.
     pub(super) v12_logins: V12Logins,
     /// The requests that are dispatched next, whatever their connection is doing.
     due: VecDeque<Request>,
@@ -419,7 +425,7 @@ impl Sessions {
         }
     }
 
-    /// Queues a request behind the connection's earlier ones. Returns it to the caller if the queue
+    /// Queues a request after the connection's earlier ones. Returns it to the caller if the queue
     /// is full or the node is draining.
     pub(super) fn enqueue(
         &mut self,
@@ -520,7 +526,8 @@ impl Sessions {
         self.due.extend(self.early.take_all());
     }
 
-    /// Records that a send has reached its partition, and releases the early send behind it.
+    /// Records that a send has reached its partition, and releases the early send that waits for
+    /// it.
     pub(super) fn record_forwarded(
         &mut self,
         id: ConnectionId,

@@ -1,10 +1,11 @@
 //! Binds connections to sessions of protocol 0.12, closes connections, and expires sessions (spec
 //! chapter 12 section 10). A 0.12 session has a connection, called a link, to every node. It
-//! outlives each link, and ends when its lease expires at the metadata primary.
+//! outlives each link, and ends when its lease, a timeout at the metadata primary, expires.
 //!
-//! The session is registered under a key that is derived from the client's secret, so every node
-//! can verify a bind with the unchanged client table of 0.11. Operators see keys, but a key alone
-//! grants nothing.
+//! The session is registered under a key that is derived from a secret which the client chose at
+//! its login. To bind a further link, the client presents that secret. So every node can verify a
+//! bind with the unchanged client table of 0.11. Operators see keys, but a key alone grants
+//! nothing.
 
 use std::collections::BTreeMap;
 

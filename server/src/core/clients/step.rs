@@ -1,6 +1,6 @@
-//! `Step`, the context that every request handler gets, with its methods to reply to, refuse, park
-//! or forward a request. Handlers only read the planes, and queue `Work` to change them, so no part
-//! of the core calls another.
+//! `Step`, the context that every request handler gets, with its methods to reply to, refuse,
+//! suspend or forward a request. Handlers only read the planes, and queue `Work` to change them, so
+//! no part of the core calls another.
 
 use std::collections::VecDeque;
 
@@ -56,11 +56,12 @@ pub(in crate::core) enum FeatureGate {
     Open,
     /// Node reports are missing, or the feature level has not risen yet.
     Undecided,
+    /// This peer does not support the feature.
     ClosedBy(ReplicaId),
 }
 
-/// The result of a handler. `Ok` means that it has answered, forwarded or parked its request. With
-/// `Err` the dispatcher sends the refusal.
+/// The result of a handler. `Ok` means that it has answered, forwarded or suspended its request.
+/// With `Err` the dispatcher sends the refusal.
 pub(super) type Served = Result<(), Refusal>;
 
 pub(super) enum Refusal {
@@ -92,7 +93,9 @@ pub(in crate::core) struct Step<'a> {
     pub(in crate::core) tick: u64,
     pub(in crate::core) wall_micros: u64,
     pub(in crate::core) started_micros: u64,
+    /// The client connections.
     pub(in crate::core) sessions: &'a mut Sessions,
+    /// The requests that wait for a plane or a job, by token.
     pub(in crate::core) pending: &'a mut Pending,
     pub(in crate::core) traffic: &'a mut Traffic,
     pub(in crate::core) audit: &'a mut Audit,
@@ -124,7 +127,7 @@ pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
 pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedRequestHeader {
     let mut header = origin.header;
     Context::default().put(&mut header);
-    // A partition would mistake the client's checksum for a producer's identity.
+    // A partition reads this field as the id of an idempotent producer, not as a checksum.
     if origin.protocol == Protocol::V12 && !group.is_metadata() {
         header.set_request_checksum(Checksum::ZERO);
     }
@@ -136,6 +139,7 @@ pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedReq
 }
 
 impl Step<'_> {
+    /// Returns how far a freeze restricts the requests of applications.
     pub(super) fn admission(&self) -> Admission {
         self.agreement.freezing.admission()
     }
@@ -189,8 +193,8 @@ impl Step<'_> {
     }
 
     /// Ends a 0.12 session that retries a write which was refused with a permanent error. A client
-    /// retries a write with an unknown outcome until it commits, and sends nothing behind it. Only
-    /// a new session unblocks it (spec chapter 12 section 12.3).
+    /// retries a write with an unknown outcome until it commits, and sends nothing after it. Only a
+    /// new session unblocks it (spec chapter 12 section 12.3).
     fn record_refusal(&mut self, origin: &Origin, code: u32) {
         use ErrorCode as E;
         let blocks_nothing = code == status::HISTORY_UNAVAILABLE
@@ -246,7 +250,8 @@ impl Step<'_> {
         self.reply(origin, frame);
     }
 
-    /// Replies with a code in the result section, which the replies of `operation` have.
+    /// Replies with an error code at the start of the body, where the replies of `operation` have
+    /// it.
     pub(super) fn reject(&mut self, origin: &Origin, operation: Operation, code: ErrorCode) {
         let commit = self.metadata.commit_min();
         let frame = reply::rejection(&origin.header, operation, commit, code);
@@ -270,6 +275,7 @@ impl Step<'_> {
             token: 0,
             client,
             session: epoch,
+            // This request number marks a logout that the server submits for a client.
             request: DISCONNECT_REQUEST,
         });
     }
@@ -297,8 +303,9 @@ impl Step<'_> {
         self.send_to_shard(shard::Input::Ask(token, question));
     }
 
-    /// Returns whether this node may answer a read now. If not, the read is parked, and dispatched
-    /// again once the replica has caught up or the read barrier has timed out.
+    /// Returns whether this node may answer a read now. If not, the read is suspended, and
+    /// dispatched again once the replica has caught up or the read barrier has timed out. `recency`
+    /// says which acknowledged writes the read must see.
     pub(super) fn pass_barrier(
         &mut self,
         request: &Request,

@@ -58,6 +58,7 @@ pub(super) fn node_record<'a>(
 ) -> NodeRecord<'a> {
     let session = step.sessions.get(origin.connection);
     let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
+    // Behind a load balancer, clients get its address for every node, if it has this transport.
     let (host, ports) = match (&step.policy.front, session) {
         (Some(front), Some(session)) if front.carries(session.transport) => {
             (front.host.as_str(), front.ports)

@@ -5,7 +5,8 @@ use biplane_partition_plane::Output as Partition;
 use super::pending::{Forwarded, Wait};
 use super::step::Step;
 
-/// Records the number of messages and the latency of a successful send or poll.
+/// Records the number of messages and the latency of a successful send or poll. `wait` is the
+/// request that has waited for `reply` from the partition `group`, starting at the time `since`.
 pub(super) fn count_traffic(
     step: &mut Step<'_>,
     wait: &Wait,

@@ -80,6 +80,8 @@ pub(super) fn new_records(
     Ok(bytes)
 }
 
+/// Writes a stream. A 0.12 record has two blocks of options: the explicit ones, which the user has
+/// set, and the derived ones, which the server adds.
 fn put_stream(policy: &Policy, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
     stream.write(out);
     let source = if policy.is_encrypted {

@@ -94,6 +94,7 @@ impl Reads {
             targets,
         } = decode(&origin, request.frame.body())?;
         let wait = limits.wait_micros.div_ceil(TICK_MICROS).min(WAIT_TICKS_MAX);
+        // A fetch is the read that names several partitions.
         let is_watched = demand.is_fetch || wait > 0;
         let named = by_ids(step.metadata, &named, bound)?;
         if let Some(limit) = polls::relay_limit(step.policy, &origin, demand.auto_commit) {
@@ -305,6 +306,8 @@ impl Reads {
                 checked.ok().filter(|_| is_polled)
             {
                 preconditions.bytes_max = Some(bytes_left.min(asked.bytes_max));
+                // If the reply already has messages, not even the poll's first one may exceed the
+                // limit.
                 preconditions.is_addition = read.reply.count > 0;
                 preconditions.poll_ticks = Some(read.deadline.saturating_sub(step.tick));
                 let query = demand.query(key, asked.strategy, read.reply.count);
@@ -426,6 +429,7 @@ fn check_target(
     index: usize,
 ) -> Result<(resolve::Target, Terms, Context), u32> {
     let (bound, asked) = (read.bound, &read.targets.all[index]);
+    // An outvoted node has another encryption key than the cluster.
     if step.agreement.is_outvoted() || has_metadata(step.metadata).is_err() {
         // After `TransientNotAccepted` for one target of a fetch, the client would stay on this
         // node.
@@ -448,6 +452,7 @@ fn check_target(
     if !is_assigned || !target.has_generation(asked.context, bound) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
     }
+    // A member that names its assignment (the owner generation) has a read position from it.
     let has_position = asked
         .context
         .is_some_and(|context| context.owner_generation != 0);

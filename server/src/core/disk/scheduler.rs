@@ -74,6 +74,8 @@ impl Class {
 
     fn of(request: &DiskRequest) -> Self {
         let queue = request.queue;
+        // The group commit is the writer of the redo files. On its other queues it copies their
+        // writes to the prepare logs, which no client waits for.
         let is_retiring = GroupCommit::owns(queue) && !GroupCommit::is_urgent(queue);
         let purpose = QueueClass::of(queue);
         if !is_retiring && (purpose == QueueClass::Shared || !QueueClass::is_of_plane(queue)) {

@@ -1,6 +1,9 @@
 //! Measures the capacity of an idle link while another link is saturated, to learn whether sending
 //! prepares directly would be faster. The node sends a run of [`Mark::Padding`] frames, and times
-//! the receipt that the peer returns for the last one.
+//! the receipt (an acknowledgement) that the peer returns for the last one.
+//!
+//! Both reuse the header of a state transfer chunk. Its `offset` has the tick at which the run
+//! began, and its `artifact` the number of frames that follow.
 
 use biplane_vsr::Config;
 use biplane_vsr::constants::ticks_from_secs;

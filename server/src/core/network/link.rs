@@ -52,7 +52,10 @@ pub(super) struct Link {
     pub(super) received: Flow,
     pub(super) queued_bytes: u64,
     pub(super) probe: BandwidthProbe,
+    /// How long the oldest queued prepare has waited.
     backlog_ticks: u32,
+    /// The recent peaks of the time in the queue: of prepares, of repair and state transfer frames,
+    /// and of control frames such as heartbeats.
     live: Peak,
     catch_up: Peak,
     crowded: Peak,
@@ -84,6 +87,8 @@ impl Link {
         }
     }
 
+    /// Returns what this node reports about the link. `live`, `catch_up` and `crowded` are the
+    /// three peaks, and `limit` is the link's rate if it is saturated.
     pub(super) fn outbound(&self, now: u64) -> OutboundLink {
         OutboundLink {
             waits: Waits {

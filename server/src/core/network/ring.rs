@@ -84,6 +84,13 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     for replica in (0..config.replica_count).map(ReplicaId) {
         delays.set_route(replica, without_primary);
     }
+    // The route of a peer has these delays:
+    //
+    // - `straight`: the round trip of a prepare that is sent to it directly;
+    // - `relayed`: the extra delay if it gets the prepare from its predecessor in the ring;
+    // - `inbound`: the time that its prepares take to arrive here, while it is the primary;
+    // - `answer`: the round trip of a repair or state transfer request to it;
+    // - `crowded`: the round trip of a control frame, while such frames fill the link.
     for (position, peer) in ring.iter().enumerate().skip(1) {
         let before = &ring[position - 1];
         let crowded = own.crowded(peer);
@@ -105,6 +112,7 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
             route.crowded = ticks(crowded + peer.round_trip());
         }
         delays.set_route(peer.id, route);
+        // `live` is the longest delay of a prepare, and `catch_up` that of a repair request.
         delays.live = delays.live.max(route.inbound.into());
         delays.catch_up = delays
             .catch_up
@@ -142,8 +150,8 @@ fn arrivals(ring: &[Node<'_>], position: usize) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Returns the ticks that a prepare needs to reach the fastest quorum; see
-/// [`Delays::nearest_quorum`].
+/// Returns the ticks in which the nearest backups that make a quorum would acknowledge a small
+/// prepare.
 fn nearest_quorum(ring: &[Node<'_>], config: &Config) -> Option<u32> {
     let backups = Quorums::new(config.replica_count).replication - 1;
     let last = usize::from(backups).checked_sub(1)?;

@@ -24,7 +24,7 @@ const HIDDEN_QUEUE_BYTES: u64 = 32 << 10;
 #[derive(Debug, Default)]
 struct Window {
     ticks: u64,
-    /// Ticks in which any frame waited, and those in which a prepare had done so for a while.
+    /// Ticks in which any frame waited, and those in which a prepare had waited for over a tick.
     busy_ticks: u64,
     backed_up_ticks: u64,
 }

@@ -89,8 +89,8 @@ pub struct LinkLoad {
 #[derive(Clone, Copy)]
 enum Class {
     Control,
-    /// A control frame that stays behind its group's prepares, because the receiver would drop them
-    /// after it.
+    /// A control frame that stays after its group's prepares, because the receiver would drop them
+    /// once it has this frame.
     ViewChange(GroupId),
     Live(GroupId),
     CatchUp(GroupId),
@@ -105,6 +105,8 @@ impl Class {
                 Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())
             }
             Command::StateChunk => match message.header::<StateChunkHeader>() {
+                // Barriers, and other frames between nodes that reuse this command, are control
+                // frames. The padding that measures a link's bandwidth is not.
                 header if header.group().is_metadata() && !Mark::Padding.is_in(header.nonce()) => {
                     Self::Control
                 }
@@ -233,8 +235,8 @@ impl Scheduler {
     }
 
     /// Returns whether the frame belongs to a repair response that may exceed the limits, as one
-    /// large frame may. Apache Iggy can use what follows `RangeEvicted` only if none of it is
-    /// missing.
+    /// large frame may. Such a response begins with `RangeEvicted`, which says that the first ops
+    /// are gone. Apache Iggy can use the rest only if none of it is missing.
     fn track_whole_answer(&mut self, class: Class, message: &Message) -> bool {
         let Class::CatchUp(group) = class else {
             return false;

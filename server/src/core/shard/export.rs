@@ -152,8 +152,10 @@ impl SurveyStatus {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct PrimaryState {
     pub(crate) view: u32,
+    /// The highest op in the log, and the highest that is applied.
     pub(crate) head: u64,
     pub(crate) applied: u64,
+    /// The first offset, and the offset after the last committed message.
     pub(crate) first: u64,
     pub(crate) end: u64,
     /// The offsets that an offset jump has skipped, and that no batch has.

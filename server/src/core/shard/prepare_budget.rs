@@ -39,6 +39,8 @@ const RELEASE_TICKS: u64 = ticks_from_millis(200);
 
 /// A part of the cache that eviction does not free.
 struct Part {
+    /// The kind of memory: `Logged` for prepares that only a prepare log keeps, `Last` for the last
+    /// batch of a partition, or `ForPolls` for indexes and data that polls have read ahead.
     kept: Kept,
     bytes: fn(&MemoryUse) -> usize,
     /// The part's limit, in eighths of the cache's share.
@@ -92,7 +94,7 @@ pub(in crate::core) struct ShardMemory {
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
-    /// The bytes of each of the [`PARTS`].
+    /// The bytes of each of the [`CACHE_PARTS`].
     kept: [usize; PARTS.len()],
     /// The number of groups whose repair may exceed the share.
     turns: usize,
@@ -309,6 +311,7 @@ impl PrepareBudget {
     fn tick(&mut self, is_disk_full: bool, plane: &mut PartitionPlane) {
         self.tick += 1;
         self.is_disk_full = is_disk_full;
+        // These groups have grown by disk reads or parked frames, which no input shows.
         for (group, bytes) in plane.take_loaded() {
             self.tracked_groups.insert(group);
             self.unmeasured += bytes;

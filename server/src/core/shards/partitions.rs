@@ -27,6 +27,7 @@ impl ScrubPasses {
     pub(super) fn update(&mut self, plane: &PartitionPlane) {
         self.is_scrubbing = plane.is_scrubbing();
         self.done = plane.scrub_totals().passes;
+        // A scrub rests when it has done what was due, and waits for its next pass.
         self.needs_no_pass = !plane.has_groups() || self.done == 0 && plane.is_scrub_resting();
     }
 }

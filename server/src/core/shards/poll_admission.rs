@@ -143,6 +143,7 @@ impl Polls {
     ) -> Option<Input> {
         match source {
             _ if self.running.contains_key(&token) => {}
+            // The poll finds no message, so its reply needs no memory.
             PollSource::Nothing => {}
             PollSource::Memory if self.has_capacity(1) => {}
             _ if self.waiting.is_empty() && self.has_capacity(2) => self.reserve(token),

@@ -130,6 +130,7 @@ impl Shards {
             self.give(index, Input::Tick(of_shard), out);
         }
         self.relay_inputs(out);
+        // File records say which files must exist, and depend on the feature level.
         self.commit
             .set_file_records(conditions.features.file_records);
         self.commit.tick(&mut self.disk_out);

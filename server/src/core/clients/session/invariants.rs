@@ -9,13 +9,14 @@ use crate::core::clients::pending::{Pending, Wait};
 use crate::core::invariants::{Leftover, first_left};
 use crate::core::io::ConnectionId;
 
-/// Whether a client request stands behind `origin`. A login that the HTTP listener has checked has
-/// none.
+/// Whether `info` belongs to a request that a client has sent. A login that the HTTP listener has
+/// checked does not.
 fn is_request(origin: &Origin) -> bool {
     origin.protocol != Protocol::Http || origin.header.operation() != Operation::Register
 }
 
 impl Session {
+    /// Whether the read with this number has stopped waiting for messages, and is served next.
     pub(in crate::core::clients) fn has_turn_for(&self, read: u64) -> bool {
         self.woken.contains(&read)
     }
@@ -78,6 +79,8 @@ impl Sessions {
         self.v12_logins.check_invariants();
     }
 
+    /// Checks that each send in the connection's send order is where that order says: still in the
+    /// node, or at its partition.
     fn check_sequence(
         &self,
         id: ConnectionId,

@@ -1,6 +1,9 @@
-//! Checks the invariants of the waiting reads, which the simulator does between two steps of the
-//! core: every read can still make progress or time out, and the memory accounting matches the
-//! reads.
+//! Checks the invariants of the reads that wait for messages (long polls), which the simulator does
+//! between two steps of the core: every read can still make progress or time out, and the memory
+//! accounting matches the reads.
+//!
+//! A read waits, is woken, gets a turn among its connection's requests, and then polls. Its slot is
+//! the memory that it has reserved for the wait.
 
 use super::{READS_MAX, Reads, WAIT_TICKS_MAX};
 use crate::core::clients::pending::{Pending, Wait};

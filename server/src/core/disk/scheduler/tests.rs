@@ -5,6 +5,8 @@ use biplane_journal::DiskPath;
 
 use super::*;
 
+// The kinds of a partition's disk queues: for its prepare log, its segments, reads, and background
+// work.
 const PREPARE_LOG: u64 = 1;
 const FILES: u64 = 2;
 const READS: u64 = 4;
@@ -12,6 +14,7 @@ const BACKGROUND: u64 = 7;
 const METADATA: QueueId = QueueId(1 << 61);
 
 fn queue(group: u64, kind: u64) -> QueueId {
+    // Bit 62 marks the queues of partitions, and each partition has 13 numbers.
     QueueId(1 << 62 | (group * 13 + kind))
 }
 

@@ -1,5 +1,7 @@
 //! Tests the order in which the link scheduler writes the frames of one connection, and the limits
-//! of its queues.
+//! of its queues. Metadata frames go first, then control frames such as heartbeats, and then
+//! prepares (called live) and repair frames. `withdraw` drops the frames of deleted (`Ended`)
+//! partitions, and `Moved` counts the bytes that a connection has carried.
 
 use biplane_wire::{CommitHeader, View};
 
