@@ -126,6 +126,7 @@ pub(crate) struct Group {
 
 impl Group {
     fn accepts_requests(&self) -> bool {
+        // A pending purge leaves the next offset undecided (`allows_offsets`).
         self.part.replica.is_primary()
             && self.purge.allows_offsets(&self.part)
             && !self.part.state.lacks_messages()
@@ -141,6 +142,7 @@ impl Group {
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
         self.record_out_of_range_poll(&query, terms, cx);
         let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
+        // A poll with `Strategy::Next` starts after the consumer's stored offset.
         let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
         if let Err(status) = self.check_preconditions(terms, cx) {
             let reply = PollReply::refused(status);
@@ -179,13 +181,15 @@ impl Group {
         let part = &mut self.part;
         let is_stored = part.state.offsets.has(key);
         if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
+            // An own request, with `OWN_TOKEN`, has no client and gets no reply.
             let request = own_request::frame(part.id(), 1, key, None);
             let _ = part.propose(OWN_TOKEN, request, cx);
             self.settle(cx);
         }
     }
 
-    /// Forgets what a consumer group was served here, because no member works on it any more.
+    /// Forgets the highest offset that polls have returned to a consumer group here, because no
+    /// member reads this partition any more.
     pub(crate) fn forget_served(&mut self, consumer_group: u32) {
         self.polls.forget_served(Some(consumer_group));
     }
@@ -235,6 +239,7 @@ impl Group {
                 part.step(vsr::Input::Frame(frame), cx)
             }
             ReplicaFrame::StartViewChange(_) | ReplicaFrame::DoViewChange(_) => {
+                // "Current" peers are those that are known not to be older peers.
                 part.replica.set_current_peers(cx.peers.current());
                 part.step(vsr::Input::Frame(frame), cx);
             }
@@ -359,6 +364,7 @@ impl Group {
         loop {
             self.apply_committed(cx);
             let Partition { replica, state, .. } = &mut self.part;
+            // `promote` turns the replica's queued requests into prepares.
             if !replica.promote(state, &mut cx.scratch.vsr) && cx.scratch.vsr.is_empty() {
                 break;
             }
@@ -468,6 +474,7 @@ impl Group {
             cx.budgets.elections.ended(part.id(), cx.now);
         }
         self.repair.set_normal_since(is_normal.then_some(cx.now));
+        // The next op to apply may have changed, so the purge must find its marker again.
         self.purge.forget_reached();
         self.older.on_role();
         self.inheritance.on_role(&self.part);
@@ -485,6 +492,7 @@ impl Group {
         if !is_primary {
             cx.provider.withdraw(group);
         }
+        // Forget any batch that was refused for its offsets under the previous primary.
         self.repair.forget_refusal(part);
         let (view, primary) = (part.replica.view(), part.replica.primary());
         cx.out.push(Output::Role(RoleChange {
@@ -505,6 +513,7 @@ impl Group {
         self.step(vsr::Input::Peer { replica, connected }, cx);
     }
 
+    /// Tells the replica that a quorum has lost its links to `peer`.
     pub(crate) fn on_peer_gone(&mut self, peer: ReplicaId) {
         self.part.replica.note_gone(peer);
     }
@@ -513,6 +522,7 @@ impl Group {
         self.part.replica.limit_pipeline(depth);
     }
 
+    /// Tells the replica which disconnected peers may still be connected to another node.
     pub(crate) fn on_linked_elsewhere(&mut self, cx: &mut Context) {
         self.part
             .replica

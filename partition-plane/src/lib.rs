@@ -60,7 +60,8 @@
 //! | any other | The request is refused. | reports the error |
 //!
 //! A send to a deleted log waits and then gets `NOT_ACCEPTED`, so retry only while the log exists.
-//! Sessions of client protocol 0.12 and requests with `Terms` can get that protocol's statuses too.
+//! A session of Apache Iggy's client protocol 0.12, or a request with preconditions ([`Terms`]),
+//! can get that protocol's statuses too.
 //!
 //! # Updating and deleting a log
 //!
@@ -273,6 +274,10 @@ mod segment_repair;
 mod group;
 mod plane;
 
+// Some released names are terse. `Kinship` is how a peer's cluster history relates to this node's,
+// `Prospect` the offset range that a poll would find, `Recency` which writes a read must see,
+// `Kept` a kind of memory, `Lead` the node that should lead, `Rows` changes of the shared files,
+// and `Hold` a consumer offset that blocks retention.
 pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::Log;

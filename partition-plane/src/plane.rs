@@ -99,7 +99,8 @@ pub struct PartitionPlane {
     group_ticks: u64,
     /// Running groups that were not idle when they were called last.
     active: BTreeSet<GroupId>,
-    /// Groups that wait for a recovery job. `unread` has those that no job has taken yet.
+    /// Groups whose folders a recovery job has yet to read. The next field has those that no job
+    /// has taken yet.
     reading: BTreeSet<GroupId>,
     unread: VecDeque<GroupSpec>,
     /// A search for orphaned folders, which the next recovery job runs.
@@ -109,7 +110,7 @@ pub struct PartitionPlane {
     /// Groups that are opening or closing. `closing` has only the latter.
     opening_or_closing: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
-    /// Groups whose files cannot be used.
+    /// Groups that stay closed, because their files cannot be used.
     refused: BTreeSet<GroupId>,
     /// Refused groups whose folders a recovery job is reading again. They may have been deleted
     /// since.
@@ -121,11 +122,16 @@ pub struct PartitionPlane {
     parking: Parking,
     /// Commands for groups that wait for a recovery job.
     pending_commands: BTreeMap<GroupId, Vec<PendingCommand>>,
+    /// Finds the replicas that may have lost data.
     amnesia: Amnesia,
+    /// Moves the primary role of groups to other nodes.
     handovers: Handovers,
+    /// Hashes segments in advance for state transfers, unless `load` shows that clients keep the
+    /// node busy.
     hash_scan: HashScan,
     load: Load,
     scrub: Scrub,
+    /// The registered long polls.
     watches: Watches,
     read_barriers: ReadBarriers,
     /// `None` if the host coordinates the nodes itself.
@@ -222,6 +228,7 @@ impl PartitionPlane {
             Input::ForgetOffset { group, key } => {
                 plane.command(group, PendingCommand::ForgetOffset(key))
             }
+            // The host's metadata is current, so frames of much higher views may pass again.
             Input::TopologyConfirmed => plane.cx.incarnations.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
@@ -339,6 +346,7 @@ impl PartitionPlane {
             }
             (Some(Slot::Refused(_)), _) => return request.refuse(&mut cx.out),
             (_, Kind::Write(_)) => {
+                // A parked write is refused after `park_passes` whole periods of `reconcile_ticks`.
                 let pass = cx.limits.reconcile_ticks.max(1);
                 opened_by.max((cx.now / pass + 1 + u64::from(cx.limits.park_passes)) * pass)
             }
@@ -397,6 +405,7 @@ impl PartitionPlane {
             Some(Slot::Running(running)) if running.may_have_purged_messages(&mut self.cx) => false,
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
+                // The guard drops frames whose view suggests another incarnation of the partition.
                 let (guard, own) = (&mut self.cx.incarnations, replica.view());
                 let admits = match &frame {
                     // The replica takes its view from this answer, so that view is checked like the
@@ -473,6 +482,7 @@ impl PartitionPlane {
         self.cx.tick_micros = self.cx.stamp_micros();
         self.cx.budgets.begin_tick();
         self.take_resets();
+        // Starts or retries the writes of the shared files.
         self.cx.files.pump(now, &mut self.cx.out);
         for group in self.cx.budgets.elections.next_queued(now) {
             self.tick_group(group);
@@ -544,7 +554,8 @@ impl PartitionPlane {
         self.cx.disk.set_preallocating(group, is_preallocating);
     }
 
-    /// Forgets what a consumer group was served here, because the member that polled is gone.
+    /// Forgets the highest offset that polls have returned to a consumer group here, because the
+    /// member that polled is gone.
     pub fn forget_served(&mut self, group: GroupId, consumer_group: u32) {
         if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
             running.forget_served(consumer_group);

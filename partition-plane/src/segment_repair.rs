@@ -67,6 +67,7 @@ impl SegmentRepair {
     /// can supply.
     pub(crate) fn accepting(part: &mut Partition) -> Self {
         let starts: Vec<u64> = part.stored_segments().map(|it| it.start).collect();
+        // The verifier reads these segments at once.
         part.faults.unchecked.extend(starts);
         Self {
             is_accepting: true,
@@ -168,7 +169,8 @@ impl SegmentRepair {
             || self.server.on_read(done, conditions, part, cx)
     }
 
-    /// Whether a frame is for [`Self::on_frame`].
+    /// Whether a frame is for [`Self::on_frame`]: a state transfer frame whose nonce has the mark
+    /// of segment repair, `Mark::Heal`.
     pub(crate) fn owns(frame: &ReplicaFrame) -> bool {
         Mark::of(frame.message().header_bytes()) == Some(Mark::Heal)
     }

@@ -1,7 +1,8 @@
 //! Decides whether a request to store a consumer offset produces an op.
 //!
-//! The host chooses a [`StoreMode`], for example to keep a late request from lowering the offset.
-//! The comparison happens here because only the primary knows the stores in flight.
+//! The host chooses a [`StoreMode`]: `Overwrite` always stores, `Raise` never lowers the offset,
+//! `Confirm` only checks that it is already that high, and `Discard` ignores the request. The
+//! comparison happens here because only the primary knows the stores in flight.
 
 use biplane_wire::{FrameBuffer, RoutedRequestHeader};
 
@@ -80,6 +81,7 @@ mod tests {
             let mut offsets = ConsumerOffsets::new(1);
             offsets.store(KEY, 5);
             if let Some(offset) = under_way {
+                // Records a store that is admitted and not yet committed.
                 offsets.promise_offset(KEY, offset);
             }
             let decisions = [4, 5, 6, 7, 8].map(|offset| compare(KEY, offset, mode, &offsets));

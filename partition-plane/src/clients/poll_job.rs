@@ -1,5 +1,6 @@
-//! Executes one poll. It finds the first message by a bookmark or the index, reads the segments
-//! chunk by chunk, and continues with the batches in memory.
+//! Executes one poll. It finds the first message by the index or by a *bookmark* (the position at
+//! which an earlier poll stopped), reads the segments piece by piece, and continues with the
+//! batches in memory. The `Selection` collects the messages of the reply.
 //!
 //! A job reads only bytes that were flushed when it issued the read, and switches to memory as soon
 //! as memory has its next message. So a flush or an eviction between two reads cannot make it skip
@@ -24,9 +25,10 @@ use crate::node::io::PollQuery;
 use crate::node::requests::preconditions::Terms;
 use crate::recovery::scan;
 
-/// Largest read of a poll, for a batch that does not fit a chunk.
+/// Largest read of a poll, for a batch that exceeds the usual read size.
 const READ_BYTES_MAX: u64 = 1 << 30;
-/// Largest first read. An index with a wider distance between two entries is incomplete.
+/// Largest first read, whose length is the `span` between two index entries. An index with a wider
+/// span is incomplete.
 const SPAN_BYTES_MAX: u64 = 16 << 20;
 /// The file position of a [`Read::Pause`], which is beyond the end of any index file.
 const PAUSE_POSITION: u64 = 1 << 40;
@@ -95,6 +97,7 @@ impl PollJob {
         let limits = &cx.limits;
         let mut selection = Selection::new(start, query.count, committed, limits.poll_bytes_max);
         if let Some(bytes) = terms.bytes_max {
+            // One message may exceed the limit, unless this poll adds to a reply that has some.
             selection.cut_at(bytes, (!terms.is_addition).into());
         }
         Self {
@@ -422,6 +425,7 @@ impl PollJob {
             Some((_, Read::Log(location, len, end))) => (location, len, end),
             Some((_, Read::Index(mut search))) => {
                 search.feed(bytes.map_or(&[], ReadBytes::as_bytes));
+                // Have the segment verified if its index is damaged or lacks entries.
                 if search.is_bad || part.faults.coarse.contains(&search.segment) {
                     part.faults.unchecked.insert(search.segment);
                 }

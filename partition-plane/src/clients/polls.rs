@@ -1,6 +1,9 @@
 //! Manages the polls of one group: starts them, tracks those that wait for the disk, enforces their
 //! deadlines and sends the replies. It also answers reads of consumer offsets (chapter 06 sections
 //! 10.7, 11 and 12).
+//!
+//! A `PollJob` executes one poll. A *bookmark* caches the position in a segment at which a poll
+//! stopped, for that reader's next poll.
 
 use std::collections::BTreeMap;
 
@@ -93,6 +96,7 @@ impl Polls {
         part: &Partition,
         cx: &mut Context,
     ) -> Option<Polled> {
+        // The `visible` consumer offset includes an auto-commit that has not committed yet.
         let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
         let start = part.poll_start(&query, committed);
         let committed = match part.state.next_offset.checked_sub(1) {

@@ -55,10 +55,12 @@ pub(crate) enum Submitted {
 pub(crate) struct Gate {
     /// The status that refuses any request right now, if there is one.
     pub(crate) refusal: Option<u32>,
+    /// The limits of the prepare log, if there is one.
     pub(crate) space: Option<LogSpace>,
     pub(crate) store: StoreDecision,
-    /// This field and the next are copied from the request's [`Terms`].
+    /// A tick before which no node can have seen the request, if the host knows one.
     pub(crate) created_after: Option<u64>,
+    /// Whether the host knows that no node has admitted an attempt of the request.
     pub(crate) is_unadmitted: bool,
 }
 
@@ -80,6 +82,7 @@ pub(crate) struct Clients {
     pub(crate) confirmations: Confirmations,
     /// The keys with an auto-commit in flight, each with the newest offset to store after it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
+    /// Decides when to seal the active segment early.
     roller: Roller,
 }
 
@@ -217,7 +220,7 @@ impl Clients {
         Submitted::Answered
     }
 
-    /// Finds the stored copy of a batch from a session of client protocol 0.12, if there is one.
+    /// Finds the stored copy of a batch from a session of client protocol 0.12 (`is_key`), if any.
     fn find_copy(
         &self,
         header: &RoutedRequestHeader,
@@ -348,9 +351,11 @@ impl Clients {
         {
             cipher.on_committed(newest.message.body());
         }
+        // An op with `OWN_TOKEN` was proposed by the primary itself, and gets no reply.
         let Some(token) = applied.token.filter(|token| *token != OWN_TOKEN) else {
             return;
         };
+        // These are reusable buffers for replies.
         let confirmations = &mut cx.scratch.confirmations;
         let request = self.take_admitted(token).map(|admitted| admitted.header);
         let mut echoed = *prepare;
@@ -379,7 +384,8 @@ impl Clients {
     /// Returns the write that brings the offset file of `key` up to date. An op that changes
     /// nothing, such as a second delete, depends on the write for the op before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<Wait> {
-        // The file of the key's other stored form is removed last, so wait for that one.
+        // A consumer group has two keys, "last read" and "nothing read". The file of the other one
+        // (`counterpart`) is removed last, so wait for that.
         let keys = || key.counterpart().into_iter().chain([key]);
         let behind = keys().find(|key| part.state.offsets.is_behind(*key));
         (behind.map(Wait::Store)).or_else(|| keys().find_map(|key| self.confirmations.storing(key)))
@@ -407,6 +413,7 @@ impl Clients {
         let (client, number) = (header.client().0, header.request().0);
         part.state.dedup.ended(client, number);
         if let Some(key) = admission::stored_key(header.operation(), request.body()) {
+            // A promise is the record of a store that is admitted and not yet committed.
             part.state.offsets.release_promise(key);
             if token == OWN_TOKEN {
                 self.auto_commits.remove(&key);
@@ -531,6 +538,7 @@ fn applied_key(prepare: &PrepareHeader, part: &Partition) -> Option<ConsumerKey>
     Some(OffsetRequest::decode(prepare.operation(), body).ok()?.key)
 }
 
+/// Returns the fields of a reply's header that describe this replica.
 fn origin(part: &Partition, cx: &Context) -> Origin {
     Origin {
         cluster: cx.identity.cluster,

@@ -50,6 +50,7 @@ enum Comparison {
 pub(super) fn add_fingerprint(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
     let mut header = *request.header::<RoutedRequestHeader>();
     let plain = Digest::of_request(header.operation(), request.body());
+    // With encryption only a keyed digest may be stored, or it would reveal the content.
     let storable = plain.storable(cx.cipher_for(header.operation()));
     let fingerprint = Fingerprint {
         login: header.session(),
@@ -76,7 +77,7 @@ fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
 }
 
 /// Decides whether a request with a used number is a retry, is new, or must be refused.
-/// `is_unadmitted` says that no node has admitted an earlier attempt of it.
+/// `was_never_admitted` says that no node has admitted an earlier attempt of it.
 pub(super) fn classify(
     header: &RoutedRequestHeader,
     body: &[u8],
@@ -86,12 +87,14 @@ pub(super) fn classify(
 ) -> Repeat {
     let client = header.client().0;
     let number = header.request().0;
+    // The table's window has the client's last 128 numbers over all logins. The login window has
+    // only the numbers of its latest login.
     let login_window = dedup.login_window(client);
     let is_in_window = dedup.is_in_window((client, number));
     let is_latest_login = login_window.login == Some(header.session());
     // Whether this login itself has used the number; `None` if that is no longer known.
     let is_own_number = match is_latest_login {
-        // A 0.12 session keeps its numbers over all its logins.
+        // A session of protocol 0.12 (`is_key`) keeps its numbers over all its logins.
         _ if v12::is_key(header.client()) => is_in_window.then_some(true),
         true => login_window
             .has_used(number)
@@ -146,6 +149,7 @@ pub(super) fn find_first_copy(
         .rev()
         .take(SEARCHED_OPS_MAX)
         .find(is_copy)?;
+    // A purge or a state transfer has made the offsets of earlier ops meaningless.
     (copy.op > state.void_through).then_some(BatchLocation {
         op: copy.op,
         base_offset: copy.base_offset,
@@ -171,7 +175,8 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     let number = header.request().0;
     let plain = Digest::of_request(operation, body);
     let is_sent = |known| plain.is_stored_as(known, cx.cipher_for(operation));
-    // The two differ if the client has filled in fields of the batch that the server overwrites.
+    // `recomputed` differs if the client has filled in fields of the batch that the server
+    // overwrites.
     let is_same = |known| is_sent(known) || Some(known) == Digest::recomputed(operation, body);
     let login_window = dedup.login_window(client);
     let key = dedup.key(client, header.user_id(), number);

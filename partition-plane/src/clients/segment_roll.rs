@@ -46,10 +46,12 @@ impl ActiveSegment {
     /// time.
     fn is_due(&mut self, part: &Partition, cx: &Context) -> bool {
         let options = &part.spec.options;
+        // The partition's share of the topic's size limit.
         let bytes_max = rule::share(options).map(|share| SEGMENT_BYTES_MIN.max(share / 2));
         if bytes_max.is_some_and(|most| most < options.segment_size && self.bytes >= most) {
             return true;
         }
+        // The interval between two retention runs.
         let pass_micros = cx.limits.retention_ticks.saturating_mul(TICK_MICROS);
         let span = rule::expiry(options).map(|expiry| expiry.max(pass_micros) / 2);
         if span.is_none_or(|span| cx.stamp_micros().abs_diff(self.began_micros) < span) {
@@ -82,6 +84,7 @@ impl Roller {
         part: &mut Partition,
         cx: &mut Context,
     ) -> Result<(), u32> {
+        // Only some topics roll segments before they are full.
         if !cx.rolls_early(part.id()) {
             self.active_segment = None;
             return Ok(());
@@ -95,6 +98,7 @@ impl Roller {
             .active_segment
             .get_or_insert_with(|| ActiveSegment::of(part, cx.stamp_micros()));
         if is_emptied || active_segment.is_due(part, cx) {
+            // An own request, with `OWN_TOKEN`, has no client and gets no reply.
             part.propose(OWN_TOKEN, Marker::Roll.frame(part.id()), cx)?;
             self.rolled_at = next;
             active_segment.bytes = 0;

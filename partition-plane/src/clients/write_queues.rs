@@ -65,6 +65,7 @@ impl WriteQueues {
         let client = header.client();
         let is_of_session =
             |write: &QueuedWrite| write.request.header::<RoutedRequestHeader>().client() == client;
+        // `is_key` holds for the client ids of 0.12 sessions.
         match &self.0 {
             Some(queues)
                 if v12::is_key(client) && queues[other as usize].iter().any(is_of_session) =>
@@ -119,6 +120,7 @@ impl WriteQueues {
         refused: &mut RefusedWrites,
     ) -> Vec<QueuedWrite> {
         self.extract(|write| {
+            // `follows` names an earlier write that must be accepted before this one.
             let follows = write.terms.follows;
             let has_expired =
                 now >= write.deadline || follows.is_some_and(|token| refused.contains(token));

@@ -96,6 +96,8 @@ impl Group {
 
     fn finish_install(&mut self, end: Installed, cx: &mut Context) {
         let (part, syncer) = (&mut self.part, &mut self.storage.syncer);
+        // The replica now has a primary's state, so it need not ask an older primary what its log
+        // began with.
         self.older.on_base_known();
         syncer.schedule_now(cx);
         for key in part.state.offsets.keys() {
@@ -143,6 +145,7 @@ impl Group {
             // If this is refused, it is proposed again when the peer repeats its request.
             let _ = self.part.propose(OWN_TOKEN, no_op, cx);
         }
+        // The offer identifies segments by sums or by digests. Missing sums are computed now.
         ChecksumScheme::for_peer(request, &self.part, cx).prepare(&mut self.part);
         let gate = self.gate(from, request, cx);
         if gate.flush == Flush::Pending && self.offers.queue_peer(from, request, cx) {
@@ -182,7 +185,7 @@ impl Group {
             && !replica.log().contains(applied)
     }
 
-    /// Collects the facts that decide whether a peer gets an offer.
+    /// Collects the facts from which the provider decides whether a peer gets an offer.
     fn gate(
         &self,
         peer: ReplicaId,
@@ -207,6 +210,8 @@ impl Group {
             // refusal.
             has_directory: !is_empty || cx.peers.current().contains(peer),
             repairing: self.repair.requester().has_session(),
+            // The provider refuses for now while a purge, an install or a split uses the files. The
+            // next offset (the frontier) is always known here.
             purge_deferred: self.is_moving_files(),
             frontier_installed: true,
             segments: u32::try_from(part.stored_segments().count()).unwrap_or(u32::MAX),

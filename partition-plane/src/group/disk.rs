@@ -93,8 +93,10 @@ impl Group {
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
+        // Folders with segments that were quarantined after a torn write.
         self.torn_folders.complete(&done);
         storage.retention.remover.complete(&done, part, cx);
+        // The disk space that is preallocated for the active segment.
         storage.reservation.complete(&done, part);
         if storage
             .syncer
@@ -198,6 +200,7 @@ impl Group {
         let has_log = match self.part.state.log_storage {
             LogStorage::SingleNode => false,
             LogStorage::Memory => {
+                // The tail log accepts the ops only of a group with little traffic.
                 cx.has_tail_log && self.storage.traffic.count_op(prepare.size(), cx)
             }
             LogStorage::PrepareLog => true,
@@ -223,6 +226,7 @@ impl Group {
             return;
         }
         if !self.may_defer(cx) {
+            // `release` ends the deferral, so that a flush starts.
             self.storage.deferred.release();
         }
         self.storage.advance_deferral(&self.part, cx);
@@ -271,6 +275,7 @@ impl Group {
         if cx.disk.is_full && self.purge.awaits_marker() {
             self.free_space(Reason::Purged, cx);
         }
+        // An offset means the same message to metadata and to the log only in one purge generation.
         let is_current = self.purge.allows_offsets(&self.part)
             && self.purge.applied() == self.part.spec.purge_generation;
         let generation = if is_current {
@@ -315,6 +320,8 @@ impl Group {
         }
     }
 
+    /// Removes the segments that were quarantined after a torn write, once the replica has good
+    /// data again.
     pub(super) fn remove_torn_folders(&mut self, cx: &mut Context) {
         if self.torn_folders.is_waiting()
             && self.part.replica.is_normal()
@@ -342,10 +349,12 @@ impl Group {
                 let flusher = &mut self.storage.flusher;
                 flusher.remove_unfinished(Reason::Purged, &self.part, cx);
                 flusher.abandon();
+                // Forget any batch that was refused for its offsets, which now restart at 0.
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);
             }
             Some(PurgeEvent::NeedsTransfer) => self.pull_state(cx),
+            // The files name a purge that metadata lacks, and would ignore the next real one.
             Some(PurgeEvent::Uncommitted) if self.are_files_idle() => {
                 let (part, storage) = (&mut self.part, &mut self.storage);
                 self.purge.lower_generation(part, storage, cx);

@@ -9,8 +9,8 @@ use super::Group;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::node::context::Context;
 
-/// The status of a replica, for a backup; see
-/// [`PartitionPlane::standing`](crate::PartitionPlane::standing).
+/// The view and the content of a replica, as
+/// [`PartitionPlane::standing`](crate::PartitionPlane::standing) reports them to the backup tool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Standing {
@@ -92,8 +92,8 @@ impl Group {
         }
     }
 
-    /// Returns the status for a backup, or `None` if the replica is amnesic and may have forgotten
-    /// a view.
+    /// Returns the status for the backup tool, or `None` if the replica is amnesic and may have
+    /// forgotten a view.
     pub(crate) fn export_status(&self, generation: u64, cx: &Context) -> Option<Standing> {
         let part = &self.part;
         let is_complete = part.replica.is_primary()

@@ -131,9 +131,11 @@ impl Group {
             Kept::Logged if self.memory_use().held > self.storage.log.memory(&self.part) => {
                 self.storage.deferred.release()
             }
+            // Asks the prepare log to checkpoint soon.
             Kept::Logged => self.storage.log.want_memory(),
             Kept::Last if self.may_commit_no_op(cx) => {
-                // If this is refused, it is proposed again when the host asks again.
+                // If this is refused, it is proposed again when the host asks again. With
+                // `OWN_TOKEN` it gets no reply.
                 let _ = self
                     .part
                     .admit(OWN_TOKEN, Marker::NoOp.frame(self.part.id()), cx);
@@ -156,6 +158,7 @@ impl Group {
     fn may_commit_no_op(&self, cx: &Context) -> bool {
         let is_batch =
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;
+        // Peers understand a no-op marker if they understand drop markers (`is_logged`).
         (cx.retention.is_logged || !cx.is_replicated())
             && self.accepts_requests()
             && !self.offers.is_queueing()

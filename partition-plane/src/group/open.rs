@@ -50,7 +50,8 @@ use crate::transfer::offers::Offers;
 use crate::transfer::pull::Transfer;
 
 impl Group {
-    /// Opens a group whose files have been prepared. `known` is its entry in the registry.
+    /// Opens a group whose files have been prepared. `opening.begin` says whether the partition is
+    /// new (`Fresh`) or may have run before (`Used`).
     pub(crate) fn open(
         opening: Opening,
         known: RegistryRow,
@@ -112,9 +113,13 @@ impl Group {
         // Otherwise thousands of groups would send their heartbeats on one tick, and overflow the
         // queues to the peers.
         replica.stagger_heartbeat(replica.config().seed);
+        // Nodes that start together may have data of different ages, so the first election waits
+        // for all connected peers. It also waits for peers that only another node can reach.
         replica.hear_all_first();
         replica.set_linked_elsewhere(cx.peers.linked_elsewhere);
+        // A partial replica, whose install was interrupted, votes but starts no view.
         replica.set_partial(found.is_partial && part.state.is_persisted());
+        // An older primary may have had messages at op 0 (its base), which this replica may lack.
         let may_lack_base =
             in_memory && opening.begin == Begin::Used && replica.commit_min() == Op::ZERO;
         if cx.options.force_lead.includes(part.spec.group) {
@@ -124,6 +129,7 @@ impl Group {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
+        // A tombstone marks a deleted consumer offset, so that its missing file is not damage.
         storage.offsets.adopt_tombstones(&found.tombstones);
         storage.replay(&records, &mut part, cx);
         // Unsynced writes of the previous process are readable, but a power cut could still lose
@@ -161,6 +167,7 @@ impl Group {
             repair: Repair::new(&part, cx),
             segment_repair,
             pending_offer: None,
+            // Folders with segments that were quarantined after a torn write.
             torn_folders: TornFolders::new(found.torn_folders, cx),
             contact: Contact::None,
             clock: Clock::new(cx.now),
@@ -258,6 +265,7 @@ fn resume(
 /// Returns the state with which the consensus core starts.
 fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> vsr::Boot {
     let (view, record) = (spec.created_view, found.superblock.record);
+    // The shared file may have newer views than the superblock.
     let record = record.map(|record| found.views.map_or(record, |it| it.over(record)));
     let record = record.unwrap_or_else(|| opening::first_record(spec, begin, None, cx));
     let start = match begin {

@@ -3,6 +3,9 @@
 //! A replica *diverges* when the group continues without an op that the replica has applied. It
 //! then detaches, or its files are quarantined. It gets a position again by a state transfer from
 //! the primary, or by winning an election.
+//!
+//! The *base* of a log is the state from which it begins. It need not be empty: an older primary
+//! restarts its log at op 0, and an election may declare the winner's files to be a new base.
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
@@ -58,6 +61,7 @@ impl Group {
                 // Flush the deferred ops, because an operator will search the quarantined segments
                 // for the lost messages.
                 self.storage.deferred.release();
+                // The plane quarantines the folder and opens the group again, on its next tick.
                 cx.findings.ask_reset(self.part.id(), reason)
             }
             Some(_) => self.detach(reason, cx),
@@ -86,10 +90,12 @@ impl Group {
         state.message_status.on_detached(reason.is_some());
         state.void_through = Op::ZERO;
         state.drops = Default::default();
+        // Forget what the old log has led to: a batch refused for its offsets, and a purge marker.
         self.repair.forget_refusal(&mut self.part);
         self.purge.forget_reached();
         self.storage.flusher.force();
         if cx.has_tail_log {
+            // Keep a restart from replaying the lost ops from the tail log.
             self.storage.checkpoints.void_records();
         }
         cx.provider.forget(group);
@@ -143,6 +149,7 @@ impl Group {
         let Some(action) = action else {
             return false;
         };
+        // A peer whose answer has no position is an older peer.
         if vsr::PeerQuery::shows_positions(header) {
             cx.peers.mark_current(header.frame.replica())
         } else {

@@ -12,7 +12,7 @@ use crate::node::context::Context;
 use crate::node::io::PollQuery;
 use crate::node::requests::preconditions::Terms;
 
-/// The range of offsets that a poll would find now.
+/// The range of offsets that a poll would find now. The host uses it for long polls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Prospect {
@@ -42,7 +42,8 @@ impl Group {
         cx: &Context,
     ) -> Result<(), u32> {
         let (spec, purge) = (&self.part.spec, &self.purge);
-        // A purge can arrive through the partition's log before this node's metadata has it.
+        // A purge can arrive through the partition's log (`is_reached`) before this node's metadata
+        // has it (`is_wanted`).
         let is_ahead =
             purge.applied() > spec.purge_generation || purge.is_reached() && !purge.is_wanted();
         let own = (spec.created_revision, spec.purge_generation);
@@ -74,6 +75,7 @@ impl Group {
         }
     }
 
+    /// Returns the offsets that a poll would find now, or the status that refuses it.
     pub(crate) fn prospect(
         &self,
         query: &PollQuery,

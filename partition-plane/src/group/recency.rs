@@ -44,6 +44,8 @@ impl Contact {
 /// Returns the connected peers that understand queries. Any other peer would mistake each query for
 /// a state transfer request, and build an offer.
 fn answering_peers(cx: &Context) -> ReplicaSet {
+    // Eager peers are those that the host knows to run a recent release, and current peers those
+    // that have shown it on their link.
     let know_queries = cx.peers.eager.union(cx.peers.current());
     know_queries.minus(cx.peers.absent())
 }
@@ -56,6 +58,7 @@ impl Group {
             return false;
         }
         match (recency, self.contact) {
+            // A new primary must first apply the ops that its view took over from earlier views.
             _ if replica.is_primary() => recency == Recency::Arrival && !replica.has_applied_view(),
             (Recency::Start, Contact::Heard(commit)) => !self.has_reached(commit),
             (Recency::Start, Contact::CaughtUp | Contact::TimedOut) => false,

@@ -27,6 +27,7 @@ impl Group {
                 purge.applied(),
             ),
             is_locked: self.is_moving_files(),
+            // `is_wanted` means that a purge is committed and not applied yet.
             is_superseded: part.replica.is_detached() || purge.is_wanted(),
             is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
             is_up_to_date: part.replica.is_normal() && !self.may_lack_messages(),
@@ -47,6 +48,7 @@ impl Group {
         segment_repair.advance(repair_context, part, &mut self.storage, cx);
         self.segment_repair
             .take_if(|segment_repair| segment_repair.is_idle(part));
+        // The offer may go on once no segment awaits verification.
         if part.faults.unchecked.is_empty()
             && let Some(offer) = self.pending_offer.take()
         {
@@ -133,6 +135,7 @@ impl Group {
         let part = &mut self.part;
         let last = part.stored_segments().next_back().map(|it| it.start);
         listed.retain(|entry| {
+            // An entry's `frontier` is the start offset of its segment.
             let own = part.segments.get(entry.frontier);
             own.is_some_and(|own| match own.size.cmp(&entry.length) {
                 Ordering::Equal => own.digest.is_none(),

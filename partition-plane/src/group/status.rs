@@ -1,5 +1,5 @@
 //! Read-only queries of a group, for the plane: its statistics, consumer offsets, status and
-//! readiness. They hide data that a committed purge is about to remove.
+//! readiness. They hide data that a committed purge is about to remove (`purge.is_wanted()`).
 
 use biplane_vsr::{self as vsr, Unready};
 
@@ -38,6 +38,8 @@ impl Group {
         self.purge.awaits_marker()
     }
 
+    /// Whether a consumer group has stored the offset of every message that polls here returned to
+    /// it.
     pub(crate) fn is_drained(&self, consumer_group: u32) -> bool {
         self.polls.is_drained(consumer_group, &self.part)
     }
@@ -78,6 +80,7 @@ impl Group {
         }
     }
 
+    /// Returns the last offset of each sealed segment.
     pub(crate) fn sealed_ends(&self) -> Vec<u64> {
         if self.purge.is_wanted() {
             Vec::new()
@@ -91,6 +94,8 @@ impl Group {
         self.transfer.is_installing() || self.part.needs_state() || !self.part.replica.is_member()
     }
 
+    /// Whether messages before the log may be missing here. That includes those that an older
+    /// primary already had at op 0 (its base).
     pub(super) fn may_lack_messages(&self) -> bool {
         self.part.state.lacks_messages() || self.older.may_lack_base()
     }

@@ -163,6 +163,7 @@ impl Group {
 
     /// Whether the replica still needs data or an answer from its peers. Such a group is not idle.
     fn awaits_peers(&self) -> bool {
+        // An older primary may have had messages at op 0 (its base), which this replica may lack.
         self.older.may_lack_base() && self.part.replica.is_normal()
             || self.transfer.is_busy()
             || !self.part.replica.is_member()
@@ -201,6 +202,7 @@ impl Group {
         self.clock.ticked_at = cx.now;
         let replica = &mut self.part.replica;
         debug_assert!(replica.ticks_to_wake() > 1, "a skipped tick has no effect");
+        // The link delays lengthen the replica's timers and choose the route of prepares.
         replica.heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
         let wall_micros = cx.tick_micros;
         self.part.step(vsr::Input::Tick { wall_micros }, cx);
@@ -376,12 +378,14 @@ impl Group {
         if self.part.replica.transfer_stage() == vsr::TransferStage::Idle {
             self.older.tick(&self.part, cx);
         }
+        // A backup that keeps refusing batches for their offsets needs a state transfer, or has
+        // diverged.
         let remedy = self
             .repair
             .tick_refusals(&mut self.part, &self.transfer, cx);
         self.remedy(remedy, cx);
         // If the primary's log is empty, a detached replica first asks whether it runs an older
-        // release.
+        // release. One whose install was interrupted (`is_partial`) need not ask.
         let replica = &self.part.replica;
         let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
         if self.part.needs_state() && replica.is_normal() && may_pull {

@@ -123,6 +123,7 @@ impl Group {
         let size = write.request.size();
         let space = self.storage.log.space(cx);
         let flusher = &self.storage.flusher;
+        // The flusher is overfull while too many unflushed bytes are in memory.
         let awaits_flush = flusher.is_overfull(cx)
             || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
         let is_busy = !self.clients.has_capacity(kind, &self.part)
@@ -152,6 +153,7 @@ impl Group {
         // Until a peer has confirmed the clock, a slow clock could stamp messages as already
         // expired. Nothing can commit before a peer is heard anyway.
         let lacks_time = cx.clock.is_unchecked() && rule::expiry(&self.part.spec.options).is_some();
+        // `follows` names an earlier write that must be accepted before this one.
         let accepts = self.accepts_requests()
             && !lacks_time
             && !cx.is_cut_off
@@ -170,6 +172,8 @@ impl Group {
             refusal: self.refusal(&write.terms, cx).or(overfull),
             space: self.storage.log.space(cx),
             store: self.decide_store(&write),
+            // These two help to tell a new request from a retry: a tick before which no node can
+            // have seen it, and whether no node has admitted an attempt of it.
             created_after: write.terms.created_after,
             is_unadmitted: write.terms.is_unadmitted,
         };

@@ -240,7 +240,8 @@ impl Partition {
             Some(fingerprint) => Some(fingerprint.content),
             // The digest is of the plaintext, and this replica has only the encrypted batch.
             None if cx.cipher_for(header.operation()).is_some() => None,
-            // A 0.12 session never restarts its request numbers, so hashing is not needed.
+            // A session of protocol 0.12 (`is_key`) never restarts its request numbers, so hashing
+            // is not needed.
             None if v12::is_key(client) => None,
             None => Digest::recomputed(header.operation(), body),
         };
@@ -311,7 +312,8 @@ impl Partition {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
-        // A consumer group's position has two stored forms, and changing one deletes the other.
+        // A consumer group has two keys, "last read" and "nothing read", each the other's
+        // `counterpart`. Changing one deletes the other.
         if let Some(key) = request.key.counterpart()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_offsets.contains(&key))
@@ -328,6 +330,7 @@ impl Partition {
         }
         match request.offset {
             Some(offset) if header.client().0 == AUTO_COMMIT_CLIENT => {
+                // An auto-commit never moves the offset backwards.
                 offsets.fold(request.key, offset)
             }
             Some(offset) => offsets.store(request.key, offset),

@@ -44,13 +44,14 @@ pub enum Verdict {
 /// Committed windows of the clients of one group, and the requests in flight on a primary.
 #[derive(Debug, Clone)]
 pub struct Dedup {
+    /// Each client's entry, and the request numbers that its latest login has used.
     entries: BTreeMap<u128, (Entry, LoginWindow)>,
     capacity: usize,
     /// Client id and request number of each request in flight, with its fingerprint if this node
     /// admitted it.
     in_flight: Vec<((u128, u64), Option<Fingerprint>)>,
-    /// Scopes this table's keys in the node's fingerprint cache. A state transfer resets it, which
-    /// invalidates those keys. See [`Fingerprints::begin_history`].
+    /// A number that is part of this table's keys in the node's fingerprint cache. A state transfer
+    /// resets it, so that requests from before the transfer cannot confirm a retry.
     history: Option<u64>,
 }
 

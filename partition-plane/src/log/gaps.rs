@@ -31,6 +31,7 @@ impl Partition {
 
     /// Returns where a poll starts, given that it may see the offsets up to `last`.
     pub(crate) fn poll_start(&self, query: &PollQuery, last: Option<u64>) -> Start {
+        // The `visible` consumer offset includes an auto-commit that has not committed yet.
         let stored = self.state.offsets.visible(query.key);
         let start = poll::resolve(query.strategy, query.count, last, stored);
         let (Strategy::Last, Start::Offset(mut first), Some(last)) = (query.strategy, start, last)

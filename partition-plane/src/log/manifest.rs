@@ -34,6 +34,7 @@ impl Partition {
         manifest.is_end_unsynced = cx.is_replicated() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
+            // Tells a later start whether the page cache, with its unsynced writes, has survived.
             page_cache_id: cx.options.page_cache_id,
             first: self.segments.start(),
             written: manifest.written,
@@ -53,6 +54,7 @@ impl Partition {
     pub(crate) fn table_of(&self, is_listed: impl Fn(u64) -> bool) -> SegmentTable {
         let sealed = self.segments.iter().take(self.segments.count() - 1);
         let sealed = sealed.filter(|segment| {
+            // A segment whose end is lost has only an estimated size, which must not be recorded.
             is_listed(segment.start) && !self.faults.estimated.contains(&segment.start)
         });
         let sealed: Vec<_> = sealed.map(Segment::summary).collect();
@@ -74,6 +76,7 @@ impl Partition {
         SegmentTable {
             gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
             damaged: self.faults.segments().into_iter().collect(),
+            // If deleted offset files leave tombstones, a missing file is certainly damage.
             has_exact_keys: self.manifest.keeps_tombstones && !keys.is_empty(),
             keys,
             ..SegmentTable::default()
@@ -86,7 +89,7 @@ impl Partition {
         let synced = self.manifest.synced.clone();
         let table = self.table_of(|other| other != start && other < synced.start);
         let bytes = table.encode(self.spec.created_revision);
-        // The write may or may not succeed, so record a fingerprint that matches no table.
+        // The write may or may not succeed, so record a hash that matches no table.
         self.manifest.table = u64::MAX;
         if synced.start == start {
             self.manifest.synced = Segment::empty(start);

@@ -71,7 +71,8 @@ impl Partition {
                 ..vsr::Limits::default()
             },
             timers: cx.timers,
-            // It marks the answers to this start's probes. Other kinds of replica pick their own.
+            // It identifies the answers to this start's probes. Other kinds of replica pick their
+            // own.
             incarnation: if is_member && state.is_persisted() {
                 u128::from(seed) << 1 | 1
             } else {
@@ -79,6 +80,7 @@ impl Partition {
             },
             seed,
         };
+        // An amnesic replica must never conclude that this is the cluster's first boot.
         let (never, extent) = (vsr::FirstBoot::Never, state.committed_next);
         let mut replica = if is_member {
             vsr::Replica::open(config, boot)?
@@ -140,6 +142,7 @@ impl Partition {
             return Err(reason.code());
         }
         if let Some((key, offset)) = stored {
+            // The store is pending until it commits, and counts against the limit of offsets.
             self.state.offsets.promise_offset(key, offset);
         }
         self.state.dedup.began(client, number);
@@ -316,7 +319,8 @@ impl Partition {
             .unwrap_or(primary)
     }
 
-    /// Whether the state must be replaced by the primary's before any op can be applied.
+    /// Whether the state must be replaced by the primary's before any op can be applied: an install
+    /// was interrupted (`is_partial`), or the replica is detached.
     pub(crate) fn needs_state(&self) -> bool {
         self.replica.is_partial() || self.replica.is_detached()
     }

@@ -146,6 +146,7 @@ impl Receipts {
         tick: u64,
     ) {
         let (client, request) = (header.client(), header.request().0);
+        // `is_key` holds for the client ids of 0.12 sessions.
         if !v12::is_key(client) {
             return;
         }
@@ -201,7 +202,8 @@ impl Receipts {
     }
 
     /// Checks the write of a 0.12 session by its request number. If the deduplication table knows
-    /// that number, this returns `Ok(None)` and leaves the answer to the table.
+    /// that number, this returns `Ok(None)` and leaves the answer to the table. `created_after` is
+    /// a tick before which no node can have seen the write.
     pub(crate) fn check_session(
         &self,
         header: &RoutedRequestHeader,
@@ -226,7 +228,7 @@ impl Receipts {
             _ if highest > Some(request) => Err(REQUEST_TOO_OLD),
             _ if !is_send || has_seen_all || mutated!(HorizonIgnored) => Ok(None),
             // Without a receipt, the send is provably new only if it was created after the last
-            // time that this replica forgot a send.
+            // time that this replica forgot a send (its horizon).
             None => Err(LIFECYCLE_BUSY),
             Some(tick) if tick < self.horizon => Err(status::BEFORE_HORIZON),
             Some(_) => Ok(None),

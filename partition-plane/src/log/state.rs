@@ -47,7 +47,9 @@ pub(crate) struct LogState {
     /// Whether metadata has committed a purge that this log has not reached yet.
     pub(crate) has_pending_purge: bool,
     pub(crate) log_storage: LogStorage,
+    /// Whether the stored messages match the group's log.
     pub(crate) message_status: MessageStatus,
+    /// Whether committed batches may repeat some that the segments already have.
     pub(crate) replay: Replay,
     pub(crate) acks: WithheldAcks,
     pub(crate) lease: Lease,
@@ -208,6 +210,7 @@ impl LogState {
         if request.key.clamp_to_end(offset, self.committed_next) != Some(offset) {
             return Err(status::INVALID_OFFSET);
         }
+        // A partition limits the number of consumer offsets that it stores.
         if !self.offsets.has_room(request.key) {
             return Err(status::TOO_MANY_OFFSETS);
         }
@@ -394,6 +397,7 @@ impl vsr::Plane for LogState {
         self.follow_log();
     }
 
+    /// Decides whether a request that leaves the replica's queue becomes a prepare.
     fn promote(&mut self, request: &FrameBuffer) -> vsr::Promotion {
         let header = RoutedRequestHeader::over(request.header_bytes());
         match self.recheck(header, request.body()) {
@@ -411,6 +415,7 @@ impl vsr::Plane for LogState {
         !self.is_in_memory() || self.unapplied.batch_at(op).is_none_or(is_leased)
     }
 
+    /// Returns the offset jump with which a view begins if it may have lost ops.
     fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
         let jump = self.lease.jump_from(self.next_offset)?;
         (!vsr::mutated!(JumpIsOmitted)).then(|| jump.frame(group))

@@ -69,7 +69,7 @@ pub(crate) fn complete(cx: &mut Context, error: Option<DiskErrorKind>) -> Vec<Di
     cx.out.drain(..).filter_map(answer).collect()
 }
 
-/// Returns a converted `SendMessages` of one message.
+/// Returns a `SendMessages` of one message, already without its routing metadata.
 pub(crate) fn batch_request(number: u64) -> FrameBuffer {
     let mut batch = producer_batch(&[0], 1);
     batch[..4].copy_from_slice(&PARTITION.partition.to_le_bytes());

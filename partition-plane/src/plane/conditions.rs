@@ -1,7 +1,7 @@
 //! [`Conditions`]: everything that the host tells the plane about its node and the cluster.
 //!
 //! It is one value that comes with every tick, so a host cannot forget a setter or leave a stale
-//! value behind.
+//! value behind. A *log* here is the replicated log of one partition.
 
 use biplane_vsr::{Delays, ReplicaSet};
 
@@ -40,7 +40,8 @@ pub struct Conditions {
     /// Which node should take over the groups that this node leads. With `None`, they move only
     /// when this node's disk is full.
     pub lead: Option<Lead>,
-    /// The peers that may lead their share of the spread logs under [`Lead::Gather`].
+    /// The peers that may lead their share of the spread topics, while [`Lead::Gather`] moves all
+    /// other groups to one node.
     pub spread_hosts: ReplicaSet,
     /// The delays that the host has measured on the links. They only adjust timers and the route of
     /// prepares.
@@ -59,8 +60,9 @@ pub struct Conditions {
     /// A revision such that no log created after it has run here before this start. Damage that the
     /// start found in the shared files cannot affect those logs.
     pub past_revision: Option<u64>,
-    /// Whether a confirmed round also proves that the plane has been given every committed purge.
-    /// A group that has applied a later purge then forgets it, so that it carries out the next one.
+    /// Whether a confirmed round of the read index also proves that the plane has been given every
+    /// committed purge. A group that has applied a later purge then forgets it, so that it carries
+    /// out the next one.
     #[doc(hidden)]
     pub rounds_confirm_purges: bool,
 }

@@ -1,5 +1,6 @@
 //! Applies the node-wide rules for a host that leaves coordination to the plane. It feeds the
-//! [`PeerRecord`]s and the [`DiskRule`], as a coordinating host would.
+//! [`PeerRecord`]s (what each peer has announced) and the [`DiskRule`], as a coordinating host
+//! would.
 //!
 //! Once per report interval, the planes send each other a *barrier* frame with their topology
 //! revision. Its body has the sender's clock, and one byte for each peer to which the sender has no
@@ -106,6 +107,8 @@ impl Coordinator {
         let peers_needed = usize::from(Quorums::new(nodes).view_change) - 1;
         let is_active = |peer: &&Peer| cx.now - peer.active_at <= u64::from(cx.timers.heartbeat);
         let has_quorum = self.peers.values().filter(is_active).count() >= peers_needed;
+        // The pace says whether the disk keeps up. The grant is the number of bytes that the plane
+        // may add to the write backlog in this tick.
         let disk_pace = self
             .disk
             .on_tick(cx.disk.backlog.snapshot(cx.now), cx.disk.is_full);
@@ -124,7 +127,7 @@ impl Coordinator {
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
         // Barriers keep incarnations apart on every link. So a frame with a much higher view is of
-        // this incarnation, and can be accepted.
+        // this incarnation, and can be accepted. Confirm that once per report interval (`beat`).
         if cx.now.is_multiple_of(cx.timers.beat()) {
             cx.incarnations.confirm();
         }
@@ -141,6 +144,7 @@ impl Coordinator {
             clock: MajorityClock::of(nodes, own_micros, clocks, 0).awaiting_peers(),
             disk_pace,
             is_cut_off: cx.is_replicated() && self.unready.is_some(),
+            // The disconnected peers to which another node may have a link.
             linked_elsewhere: PeerRecord::reached(absent, linked.map(|(_, peer)| peer.record)),
             next_round: cx.now + 1,
             confirmed_round: confirmed.max().unwrap_or(0),

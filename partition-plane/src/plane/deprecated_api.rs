@@ -107,7 +107,8 @@ impl PartitionPlane {
         self.cx.disk.pace = pace;
     }
 
-    /// See [`biplane_vsr::Replica::set_linked_elsewhere`].
+    /// Sets the disconnected peers that may have a link to another node. An election that may lose
+    /// ops waits for them.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, an election may give up on a running peer early")]
     pub fn set_linked_elsewhere(&mut self, peers: ReplicaSet) {
@@ -162,8 +163,8 @@ impl PartitionPlane {
         self.cx.disk.lacks_inodes = lacks_inodes;
     }
 
-    /// Sets the nodes that send coalesced heartbeats. Those that are no longer listed sent their
-    /// last one `age` ticks ago.
+    /// Sets the nodes that send coalesced heartbeats ("vouch" for their primaries). Those that are
+    /// no longer listed sent their last one `age` ticks ago.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::vouching`")]
     pub fn set_vouching(&mut self, nodes: ReplicaSet, age: u32) {
@@ -177,7 +178,7 @@ impl PartitionPlane {
         self.change_delays(delays);
     }
 
-    /// See [`biplane_vsr::Replica::limit_pipeline`].
+    /// Limits the prepares in flight of each group, for a cluster whose nodes differ in that limit.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::pipeline_depth`")]
     pub fn limit_pipelines(&mut self, depth: u16) {
@@ -191,7 +192,8 @@ impl PartitionPlane {
         self.steer(Some(lead));
     }
 
-    /// Sets the peers that may lead their share of the spread topics under [`Lead::Gather`].
+    /// Sets the peers that may lead their share of the spread topics, while [`Lead::Gather`] moves
+    /// all other groups to one node.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::spread_hosts`")]
     pub fn set_spread_hosts(&mut self, hosts: ReplicaSet) {

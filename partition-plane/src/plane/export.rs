@@ -80,6 +80,7 @@ impl PartitionPlane {
         out: &mut Outputs,
     ) {
         let query = PollQuery {
+            // A reserved consumer key, whose polls get the batches as they are stored.
             key: gap::BACKUP_READER,
             strategy: Strategy::Offset(from),
             count: u32::MAX,

@@ -20,8 +20,8 @@ use crate::node::io::Outputs;
 /// The maximum number of concurrent handovers. Their frames must fit the queues to the peers. The
 /// other groups keep serving until their turn.
 const WINDOW: usize = 512;
-/// The lower maximum for groups with files when the move is not urgent, because each handover
-/// refuses writes for a moment.
+/// The lower maximum for groups with files when the move is not urgent ([`Lead::Gather`]), because
+/// each handover refuses writes for a moment.
 const GATHER_WINDOW: usize = 64;
 /// The interval between the queries of one attempt, and the duration of the attempt.
 const ASK_TICKS: u64 = ticks_from_millis(80);
@@ -100,7 +100,8 @@ pub(super) struct Handovers {
     /// The backoffs of handovers to the node `backoffs_for`.
     backoffs: BTreeMap<GroupId, HandoverBackoff>,
     backoffs_for: Option<ReplicaId>,
-    /// The partitions of spread topics. `hosts` has the peers that may lead their share of them.
+    /// The partitions of spread topics. `hosts` has the peer nodes that may lead their share of
+    /// them.
     spread: BTreeSet<GroupId>,
     hosts: ReplicaSet,
 }
@@ -266,6 +267,7 @@ impl PartitionPlane {
     }
 
     pub(super) fn tick_handovers(&mut self) {
+        // `beat` is the report interval.
         let (now, report_interval) = (self.cx.now, self.cx.timers.beat());
         let moves_groups = self.handovers.moves_groups(self.cx.identity.replica);
         let mut again: Vec<_> = self
@@ -308,6 +310,7 @@ impl PartitionPlane {
             } else {
                 GATHER_WINDOW
             };
+            // The planes of a node share the limit.
             if self.handovers.under_way.len() >= window.div_ceil(self.cx.budgets.planes()) {
                 return;
             }

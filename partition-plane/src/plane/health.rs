@@ -63,6 +63,7 @@ impl PartitionPlane {
         }
     }
 
+    /// Sets the disconnected peers that may have a link to another node.
     pub(super) fn change_linked_elsewhere(&mut self, peers: ReplicaSet) {
         if std::mem::replace(&mut self.cx.peers.linked_elsewhere, peers) != peers {
             for group in self.groups().collect::<Vec<_>>() {
@@ -71,6 +72,7 @@ impl PartitionPlane {
         }
     }
 
+    /// Sets the measured link delays, to which timeouts and chunk sizes adapt.
     pub(super) fn change_delays(&mut self, delays: &biplane_vsr::Delays) {
         self.cx.peers.delays = *delays;
         self.cx.provider.heed_delays(delays);
@@ -105,6 +107,8 @@ impl PartitionPlane {
         }
     }
 
+    /// Sets whether a group has "prompt" retention: it seals segments by age and by the topic's
+    /// size limit, before they are full.
     pub(super) fn mark_prompt(&mut self, group: GroupId, is_prompt: bool) {
         self.cx.retention.set_prompt(group, is_prompt);
     }

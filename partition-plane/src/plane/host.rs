@@ -1,5 +1,6 @@
 //! The methods that every host (the program that embeds the plane) needs: starting the plane,
-//! giving it logs and inputs, and the tick. The crate's front page lists them in order.
+//! giving it logs and inputs, and the tick. A [`Log`] describes one partition. The crate's front
+//! page lists the methods in order.
 
 use biplane_journal::DiskView;
 use biplane_wire::marks::Mark;
@@ -88,6 +89,7 @@ impl PartitionPlane {
 
     /// Records the settings of a log that its `GroupSpec` does not carry.
     fn record_settings(&mut self, log: &Log) {
+        // The creation time tells this partition's folder from that of another with the same ids.
         self.cx.owners.record_creation(log);
         self.mark_preallocating(log.group, log.is_preallocating);
         self.mark_prompt(log.group, log.has_prompt_retention);
@@ -154,21 +156,26 @@ impl PartitionPlane {
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
         self.cx.has_file_records = features.file_records;
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
+        // Eager peers start a state transfer at the first `RangeEvicted`.
         self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
+        // No log that was created after this revision has run here before this start.
         self.amnesia.past_revision = conditions.past_revision;
         self.cx.is_closed = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
+            // The grant is the number of bytes that the plane may add to the write backlog.
             self.cx.disk.renew_grant(conditions.disk_grant);
         }
         self.scrub.share(conditions.others_scrubbing);
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);
+        // `vouching` has the nodes that send coalesced heartbeats.
         self.change_coalesced_heartbeats(conditions.vouching, conditions.vouching_age);
         self.change_spread_hosts(conditions.spread_hosts);
         self.steer(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
         self.cx.disk.is_exhausted = conditions.is_disk_full && conditions.disk_room == 0;
+        // The number of partitions that may defer their flushes.
         self.cx.deferrals.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let free_space = if is_full { 0 } else { conditions.disk_room };
@@ -197,6 +204,7 @@ impl PartitionPlane {
                 next_round,
                 confirmed_round,
             } => {
+                // Timestamps and retention use the time of a majority of the nodes' clocks.
                 cx.wall_micros = clock.correct(own_micros);
                 cx.clock = clock;
                 cx.retention.set_clock(clock.reached());
@@ -204,6 +212,7 @@ impl PartitionPlane {
                 if cx.is_replicated() {
                     cx.read_index.update(next_round, confirmed_round);
                 }
+                // These disconnected peers may have a link to another node.
                 self.change_linked_elsewhere(linked_elsewhere);
                 self.change_cut_off(is_cut_off);
             }

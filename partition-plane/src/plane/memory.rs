@@ -45,8 +45,8 @@ impl PartitionPlane {
         std::mem::take(&mut self.cx.loaded)
     }
 
-    /// Starts to free one kind of a group's memory, if that is possible now. The host repeats the
-    /// call while memory is short.
+    /// Starts to free the kind of a group's memory that `kept` names, if that is possible now. The
+    /// host repeats the call while memory is short.
     pub fn release(&mut self, group: GroupId, kept: Kept, out: &mut Outputs) {
         self.act(out, |plane| {
             plane.visit(group, |group, cx| group.release(kept, cx));

@@ -26,9 +26,12 @@ use crate::recovery::Views;
 /// in order.
 #[derive(Debug, Default)]
 pub struct Rows {
+    /// The views of partitions without files.
     dormant: Vec<Change<DormantViews>>,
     registry: Vec<Change<RegistryRow>>,
+    /// The views of partitions with files.
     views: Vec<Change<Views>>,
+    /// Messages to or from the writer of the tail log.
     tail: Vec<Relayed>,
 }
 
@@ -106,6 +109,7 @@ impl PartitionPlane {
     #[inline]
     pub fn take_rows(&mut self) -> Option<Rows> {
         let files = &mut self.cx.files;
+        // A change is "relayed" while it waits to be carried to another plane.
         let has_any = files.dormant.has_relayed()
             || files.registry.has_relayed()
             || files.views.has_relayed()

@@ -88,7 +88,7 @@ pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView)
     let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);
     let bytes = file.as_ref().map_or(&[][..], |file| file.as_bytes());
     let last = checkpoint::decode(bytes, created_revision).pop();
-    // An unreadable entry behind it may be that of a stop.
+    // An unreadable entry after it may be that of a stop.
     last.is_some_and(|last| last.checkpoint.uses_tail_log && last.end == bytes.len() as u64)
 }
 
@@ -117,6 +117,7 @@ impl<'a> StoppedNode<'a> {
 
     /// Describes the damage in the tail log, which may have the newest ops of any partition.
     pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
+        // `inherited` has the records that the tail log had on disk.
         let inherited = &self.shared.tail.inherited;
         let damage = inherited.damage().iter().map(|(_, text)| text.as_str());
         damage.chain(inherited.unavailable())
@@ -151,9 +152,9 @@ impl<'a> StoppedNode<'a> {
         }
         let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
+        // The successor is the folder that replaces a quarantined one.
         let is_gone = is_empty(paths.dir()) && is_empty(&paths.successor());
-        // The earliest build opens all partitions, and writes neither a registry nor the mark of a
-        // clean stop.
+        // The earliest build opens all partitions, and records neither a registry nor a clean stop.
         let registry = DiskPath::new(REGISTRY_FILE).ok()?;
         let has_run = known.is_some() || !stopped_cleanly && self.view.len(&registry) == Ok(None);
         (has_run && dormant.damage().is_none() && has_no_row && is_gone).then_some(Lack::Directory)
@@ -380,6 +381,8 @@ fn replay(
     } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
     {
+        // A consumer group has two keys, "last read" and "nothing read". Changing one deletes the
+        // other.
         if let Some(rival) = key.counterpart() {
             contents.offsets.remove(&rival);
         }
@@ -466,6 +469,7 @@ pub fn summary_files(
     };
     let end = EndRecord {
         sequence: 0,
+        // With 0, a start assumes nothing about unsynced writes.
         page_cache_id: 0,
         first: segments[0].0.start,
         written: active.next,
@@ -483,6 +487,7 @@ pub fn summary_files(
         damaged: Vec::new(),
         gap_runs: Some(Vec::new()),
         keys: contents.clamped().map(|(key, _)| key).collect(),
+        // A missing offset file does not count as damage.
         has_exact_keys: false,
     };
     vec![

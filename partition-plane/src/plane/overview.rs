@@ -71,7 +71,8 @@ impl PartitionPlane {
         match ends.take(segments_count as usize).next_back() {
             Some(end) => SealedEnd::UpTo(end),
             None if running.status().caught_up => SealedEnd::Nothing,
-            // The request comes to the metadata primary, which may never lead this partition.
+            // The request comes to the metadata primary, which may never lead a partition of a
+            // spread topic.
             None if self.preferred_primary(group).is_some()
                 && running.part().has_applied_log()
                 && running.unready().is_none() =>

@@ -52,6 +52,7 @@ enum Stage {
 
 struct Barrier {
     token: u64,
+    /// Which writes the read must see: those from before the replica opened, or before the read.
     recency: Recency,
     /// The tick at which the read arrived, or at which the group opened if that was later.
     since: u64,

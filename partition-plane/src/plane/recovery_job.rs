@@ -34,7 +34,9 @@ pub struct RecoveryJob {
     limits: Limits,
     options: RecoveryOptions,
     reads_shared_files: bool,
+    /// Each group, with the cluster history and creation time that its folder must name.
     specs: Vec<(GroupSpec, Option<Owner>)>,
+    /// A search for folders that belong to no partition.
     sweep: Option<Sweep>,
 }
 
@@ -59,6 +61,7 @@ impl RecoveryJob {
             if let Some(key) = spec.group.unpack()
                 && recovered.outcome == RecoveryOutcome::Usable
             {
+                // Segments that were quarantined after a torn write, and are yet to be removed.
                 recovered.torn_folders = survey.torn_folders(key, &recovered, view);
             }
             (spec, recovered)
@@ -97,6 +100,7 @@ impl PartitionPlane {
         let reading = Reading {
             spec: Some(spec.clone()),
             is_closed: false,
+            // Whether the partition is being created right now.
             is_new: spec.is_new,
             began: self.cx.now,
             refilled_revision: self.amnesia.refilled_revision,
@@ -154,6 +158,7 @@ impl PartitionPlane {
             return;
         };
         if reading.is_closed {
+            // A folder that the registry lacks may be left from an interrupted removal.
             self.cx.files.mark_leftovers_stale(&spec, &mut recovered);
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.outcome == RecoveryOutcome::Absent;
@@ -167,6 +172,7 @@ impl PartitionPlane {
             self.pending_commands.remove(&group),
         );
         let update = reading.spec.filter(|latest| *latest != spec);
+        // Partitions created up to this revision may have run here before a loss of data.
         recovered.refilled_revision = Some(reading.refilled_revision);
         self.begin_opening(spec, recovered);
         if let Some(spec) = update {

@@ -71,6 +71,8 @@ impl PartitionPlane {
                 if cx.now - since >= timeout
                     && let Some(known) = cx.files.registry.row(spec.group, spec.created_revision)
                 {
+                    // The new row says that the replica is amnesic, and that its folder is
+                    // replaced.
                     cx.files.registry.put(spec.group, known.replacing_folder());
                     refused.refusal = Refusal::Refilling;
                 }

@@ -47,8 +47,8 @@ impl PartitionPlane {
         Some(oldest..=newest.unwrap_or(part.segments.max_timestamp()))
     }
 
-    /// Returns how many polls and watches have started beyond the end of a partition that this node
-    /// leads.
+    /// Returns how many polls, long polls included, have started beyond the end of a partition that
+    /// this node leads.
     pub fn polls_beyond_end(&self) -> u64 {
         self.cx.findings.out_of_range.count
     }
@@ -81,14 +81,17 @@ impl PartitionPlane {
 fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
+        // The first offset that this consumer has not read, if it pins anything.
         let Some(first) = key.holds_from(offset) else {
             continue;
         };
         let read = part.segments.count_below(first).min(due);
+        // Gap batches do not count.
         let bytes = part.segments.counted_bytes(due) - part.segments.counted_bytes(read);
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),
+                // A consumer group has two keys. Report the group itself.
                 key: key.owner(),
                 offset,
                 bytes,
@@ -100,6 +103,7 @@ fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 /// Returns how many of the oldest segments would be deleted if no consumer offset were stored.
 fn count_due(part: &Partition, cx: &Context) -> usize {
     let expired = if cx.limits.retention_enabled {
+        // What a retention run would delete now, by age or size.
         Pass::of(part, cx).due_below(&part.segments)
     } else {
         0

@@ -83,6 +83,7 @@ impl Scrub {
 
     /// Decides where the scrub of a group starts. Returns `None` to skip the group.
     fn turn_of(&mut self, part: &Partition, cx: &Context) -> Option<ScrubMode> {
+        // A position is the time at which a pass began, and the offset below which it has verified.
         let from_start = ScrubPosition {
             began: self.began,
             below: 0,

@@ -1,5 +1,5 @@
 //! Detects a replica that has lost data, by comparing its folder with the files that all partitions
-//! share (see [`crate::node::shared_files::rows`]).
+//! share: the registry, the views of partitions with files, and the views of dormant ones.
 //!
 //! A missing folder alone looks like a new partition. The shared *registry* lists the partitions
 //! that have run on this node, so it shows the difference. A replica that may have lost data is
@@ -26,9 +26,10 @@ pub(super) struct Amnesia {
     /// Whether this start found a shared file damaged. A partition may then have run here although
     /// the registry has no row for it.
     may_lack_rows: bool,
-    /// See [`crate::Conditions::past_revision`].
+    /// No partition that was created after this revision has run here before this start.
     pub(super) past_revision: Option<u64>,
-    /// Whether the file of views was damaged, and the resulting amnesia marks are not durable yet.
+    /// Whether the file of views was damaged, and the registry does not yet durably say that all
+    /// partitions are amnesic.
     has_unsynced_marks: bool,
 }
 
@@ -37,7 +38,7 @@ pub(super) enum FolderCheck {
     /// The group may open: nothing is lost, it is already marked as amnesic, or an operator has
     /// accepted the loss.
     Intact,
-    /// The replica may have lost data. It opens once its amnesia mark is durable.
+    /// The replica may have lost data. It opens once the registry durably says that it is amnesic.
     Marking,
     /// The partition has run here, and its files are gone.
     DirectoryMissing,
@@ -79,9 +80,9 @@ impl Amnesia {
         }
     }
 
-    /// Handles a durable change of the registry, which includes all amnesia marks. Only now may the
-    /// damaged file of views be replaced. It must be, or the next start would mark every partition
-    /// again.
+    /// Handles a durable change of the registry, which now lists every amnesic partition. Only now
+    /// may the damaged file of views be replaced. It must be, or the next start would make every
+    /// partition amnesic again.
     pub(super) fn on_registered(&mut self, change: &Change<RegistryRow>, cx: &mut Context) {
         if std::mem::take(&mut self.has_unsynced_marks) {
             cx.files.views.force_remove(change.group, change.revision);
@@ -90,6 +91,7 @@ impl Amnesia {
 
     fn may_lack_row(&self, revision: u64) -> bool {
         let is_past = self.past_revision.is_none_or(|past| revision <= past);
+        // The mutation lets the damage affect partitions that were created after it was repaired.
         self.may_lack_rows && (is_past || biplane_vsr::mutated!(HealedDamageCounts))
     }
 
@@ -106,6 +108,7 @@ impl Amnesia {
         {
             return FolderCheck::Intact;
         }
+        // The tail log from before this start cannot be read, and may have ops of this partition.
         if let Some(reason) = cx
             .files
             .tail
@@ -138,6 +141,8 @@ impl Amnesia {
                 if is_missing && !is_forced && !biplane_vsr::mutated!(MissingStartsEmpty) {
                     return FolderCheck::DirectoryMissing;
                 }
+                // The registry and the folder both count how often the folder was replaced
+                // (`refills`). If they differ, an earlier folder has reappeared.
                 if is_missing || known.refills() != 0 && known.refills() != found.refills {
                     cx.files.registry.put(group, known.replacing_folder());
                     return FolderCheck::Marking;
@@ -164,6 +169,7 @@ impl Amnesia {
             if !cx.options.force_lead.includes(group) {
                 return FolderCheck::DirectoryMissing;
             }
+            // A single node reserves offsets in the registry before it assigns them.
             found.offset_floor = known.reserved;
             cx.findings.record_loss(Loss {
                 group,
@@ -192,11 +198,14 @@ fn skip_lost_offsets(
         && (found.superblock.record.is_some() || found.segments.iter().any(|it| it.size > 0))
         && known.is_some_and(|known| known.may_have_lost_writes(&cx.options));
     let end = found.segments.last().map_or(0, |segment| segment.next);
+    // `lost_through` is set if the files show that messages up to that offset are gone.
     if is_uncertain || found.lost_through.is_some() {
+        // Skip to the end of the reserved offsets if the registry has it, or else by one lease.
         let leased = known.and_then(|known| known.leased());
         let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
         found.offset_floor = leased.max(found.lost_through.unwrap_or(0));
     }
+    // `skipped` is the first offset of messages that recovery has already given up.
     if let Some(next_offset) = found.skipped.or((found.offset_floor > end).then_some(end)) {
         cx.findings.record_loss(Loss {
             group: spec.group,

@@ -23,6 +23,7 @@ impl PartitionPlane {
             for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
                 self.on_registry(change);
             }
+            // `pump` starts the next write, with the changes that have accumulated.
             self.cx.files.registry.pump(now, &mut self.cx.out);
         } else if done.queue == Views::QUEUE {
             for change in self.cx.files.views.complete(done, now, &self.cx.limits) {

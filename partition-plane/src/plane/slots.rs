@@ -2,8 +2,8 @@
 //! incarnation (chapter 06 sections 2.2 and 2.4). Each group has a [`Slot`] that names its phase.
 //!
 //! ```text
-//! Reading ─► (Marking) ─► Opening ─► (Registering) ─► Running ─► Closing
-//!    └─► Refused                                                    └─► next incarnation
+//! Reading ─► (MarkingAmnesic) ─► Opening ─► (Registering) ─► Running ─► Closing
+//!    └─► Refused                                                           └─► next incarnation
 //! ```
 //!
 //! A group that closes may still have disk requests in flight. Its folder is moved or removed only
@@ -55,10 +55,12 @@ pub(super) struct Reading {
     pub(super) spec: Option<GroupSpec>,
     /// The incarnation that the job reads was closed: its folder is removed, not opened.
     pub(super) is_closed: bool,
+    /// Whether the partition is being created right now.
     pub(super) is_new: bool,
     /// The tick at which it was queued.
     pub(super) began: u64,
-    /// The node's `refilled_revision` at that time. A later value says nothing about this folder.
+    /// As of that tick: partitions created up to this revision may have run here before the node
+    /// lost its data. A later value says nothing about this folder.
     pub(super) refilled_revision: u64,
 }
 
@@ -111,7 +113,7 @@ pub(super) struct Closing {
     /// The incarnation that is opened afterwards, if any.
     next: Option<GroupSpec>,
     /// If set, the group opens again with this recovery result, which keeps or quarantines the
-    /// folder. Otherwise `fate` says whether the folder is removed or quarantined.
+    /// folder. Otherwise `disposal` says whether the folder is removed or quarantined.
     reopens: Option<Recovered>,
     fate: Disposal,
     removal: Option<IoSequence>,
@@ -129,11 +131,13 @@ impl Closing {
                 steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number()))
             }
             Disposal::Quarantine(number) => {
+                // Keep the partition's tail log records with the quarantined folder.
                 steps.extend(cx.files.tail.inherited.copy_to_folder(group, paths));
                 steps.push(Reason::Foreign.move_away(dir, paths.fenced(number)));
                 steps.push(paths::sync_dir(paths.parent()));
             }
         }
+        // The kept writes, and the file that records their existence.
         let kept = [
             paths::kept_marker(&paths.kept_writes()),
             paths.kept_writes(),
@@ -226,6 +230,7 @@ impl PartitionPlane {
 
     pub(super) fn begin_opening(&mut self, spec: GroupSpec, mut recovered: Recovered) {
         let (group, cx) = (spec.group, &mut self.cx);
+        // A folder that the registry lacks may be left from an interrupted removal.
         cx.files.mark_leftovers_stale(&spec, &mut recovered);
         if spec.is_new && recovered.outcome == RecoveryOutcome::Stale {
             // Any rows with this revision describe the stale folder of another partition.
@@ -247,6 +252,7 @@ impl PartitionPlane {
                         "the directory is of another history or partition".to_owned()
                     }
                 };
+                // `Fenced` tells the host that the partition's files are unusable.
                 cx.out.push(Output::Fenced { group, reason });
                 self.refuse(spec, Refusal::DirectoryMissing);
                 return self.set_fate(group, recovered.disposal);
@@ -359,6 +365,7 @@ impl PartitionPlane {
         if next.is_none() {
             self.cx.owners.forget(group);
             self.cx.disk.set_preallocating(group, false);
+            // "Prompt" retention seals segments before they are full.
             self.cx.retention.set_prompt(group, false);
             self.mark_spread(group, false);
         }

@@ -96,6 +96,7 @@ impl PartitionPlane {
             match self.slots.get(&group) {
                 Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
                     let part = running.part();
+                    // The `owner` file of a folder has the history id.
                     if let Some(owner) = cx.owners.owner(&part.spec) {
                         cx.submit(part.queues.files(), owner.write_unsynced(&part.paths));
                     }

@@ -17,6 +17,7 @@ impl PartitionPlane {
         &mut self,
         step: impl FnOnce(&mut Tail, &mut TailContext<'_>, &mut PlaneBacklog),
     ) {
+        // The intake says whether the log accepts records.
         let before = self.cx.files.tail.intake();
         self.cx.with_tail_log(step);
         if before != Intake::Failed && self.cx.files.tail.intake() == Intake::Failed {
@@ -26,6 +27,7 @@ impl PartitionPlane {
         }
     }
 
+    /// Passes on the messages between the tail log's writer and the node's other planes.
     pub(super) fn receive_for_tail(&mut self, all: Vec<Relayed>) {
         for relayed in all {
             self.step_tail(|tail, context, _| tail.receive(relayed, context));
@@ -34,6 +36,8 @@ impl PartitionPlane {
 
     pub(super) fn tick_tail(&mut self) {
         let tail = &mut self.cx.files.tail;
+        // `inherited` has the records from before this start. Those of deleted partitions (`gone`)
+        // count as covered, up to the serial number of the last one.
         for incarnation @ (group, _) in tail.inherited.gone() {
             // A closing group may still copy its records into its quarantined folder.
             if !self.closing.contains(&group)
@@ -45,8 +49,8 @@ impl PartitionPlane {
         self.step_tail(Tail::tick);
     }
 
-    /// Marks the records of deleted partitions. After a [sweep](Self::sweep), those are all records
-    /// that have no log.
+    /// Marks the records of deleted partitions. After the [search for orphaned
+    /// folders](Self::sweep), those are all records that have no group.
     pub(super) fn sweep_tail(&mut self) {
         let inherited = &mut self.cx.files.tail.inherited;
         for incarnation @ (group, revision) in inherited.incarnations() {

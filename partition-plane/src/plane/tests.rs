@@ -15,7 +15,7 @@ use crate::format::consumer_offsets::ConsumerKey;
 const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
 
-/// Returns a cluster whose partition has its files, and nothing left to write.
+/// Returns a simulated cluster (`World`) whose partition has its files, and nothing left to write.
 fn idle_cluster(nodes: usize) -> World {
     let spec = spec(TopicOptions::default());
     let mut world = World::with_timers(
@@ -53,7 +53,8 @@ fn visits_under_load(nodes: usize) -> Vec<u64> {
 #[test]
 fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
     let visits = visits_under_load(3);
-    // The tick after the prepare, the commit notice and the flush, and a few for sync rounds.
+    // The tick after the prepare, the sending of the commit point and the flush, and a few for sync
+    // rounds.
     assert!(visits[0] <= 7 * SENDS / 2, "{visits:?}");
     assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
 }
@@ -73,6 +74,7 @@ fn deferred_ops_take_no_ticks() {
         Timers::default(),
     );
     world.crash(2, false);
+    // This node may defer flushes for two minutes.
     world.nodes[2].options.hold_ticks = 12_000;
     world.boot(2);
     world.tick(200);
@@ -123,7 +125,7 @@ fn a_group_that_waits_for_its_election_still_writes_its_messages() {
     world.send(&[vec![2; 20 << 10]]);
     let plane = world.nodes[1].plane.as_mut().unwrap();
     assert!(!plane.is_flushed());
-    // Other groups take all turns.
+    // Other groups use up the node's limit of concurrent elections.
     for other in 0..512 {
         let (group, now) = (GroupId(u64::from(u32::MAX) + other), plane.cx.now);
         let elections = &mut plane.cx.budgets.elections;
@@ -131,6 +133,7 @@ fn a_group_that_waits_for_its_election_still_writes_its_messages() {
     }
     world.crash(0, false);
     world.crash(2, false);
+    // Tell node 1 that the primary is down, so that it wants an election at once.
     world.call(1, |plane, out| plane.note_gone(ReplicaId(0), out));
     world.tick(90);
     let plane = world.nodes[1].plane.as_ref().unwrap();

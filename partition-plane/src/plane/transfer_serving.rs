@@ -74,6 +74,7 @@ impl PartitionPlane {
     fn hash_ahead(&mut self, is_busy: bool) {
         let now = self.cx.now;
         let are_all_here = self.cx.peers.absent().is_empty() && now >= self.hash_scan.until;
+        // Peers that compare segments by sums need no digests.
         if are_all_here || self.cx.peers.know_sums {
             return self.cx.provider.stop_hashing_ahead();
         }

@@ -22,7 +22,7 @@ pub struct WatchReport {
     pub token: u64,
     /// The partition.
     pub group: GroupId,
-    /// What the poll would find, or the status with which a fetch from this partition is refused.
+    /// The offset range that the poll would find, or the status with which it is refused.
     pub found: Result<Prospect, u32>,
 }
 

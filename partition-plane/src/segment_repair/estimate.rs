@@ -56,7 +56,7 @@ pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut 
         None => part.segments.insert(empty),
     }
     part.stats.messages_count = part.stats.messages_count.saturating_sub(end - first);
-    // A failure is harmless: the table lists the segment, or the next startup asks again.
+    // A failure is harmless: `segments.table` lists the segment, or the next startup asks again.
     for step in part.paths.create_segment(first) {
         cx.submit(part.queues.files(), step);
     }
@@ -85,6 +85,7 @@ fn end_segment(start: u64, (size, next): (u64, u64), unexplained: u64, part: &mu
     if rest.size > 0 {
         part.faults.suspects.insert(unexplained);
         part.faults.estimated.insert(unexplained);
+        // The gap batches of the new segment are not known yet.
         part.segments.gap_runs.mark_unmeasured(unexplained);
         part.segments.insert(rest);
     }

@@ -1,10 +1,13 @@
 //! Fetches one hole (a damaged range of a segment), or the consumer offsets, from one peer, and
 //! verifies the answer.
 //!
-//! It first requests the hole by its byte positions, which works with every peer that has a segment
-//! of the same name. If that fails, it requests the hole by its offsets: from its front, and then
-//! from its back. If the size of the hole is only an estimate, it first asks the peer whether those
-//! offsets were skipped.
+//! The exchange uses the frames of a state transfer. The peer first sends a *manifest*, which lists
+//! the segment or the consumer offsets (`OFFSETS`) as an artifact.
+//!
+//! This replica then requests the hole by its byte positions, which works with every peer that has
+//! a segment of the same name. If that fails, it requests the hole by its offsets: from its front
+//! `Edge`, and then from its back. If the size of the hole is only an estimate, it first asks the
+//! peer whether those offsets were skipped.
 
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{
@@ -234,6 +237,7 @@ impl Fetch {
             if estimate::is_estimated(hole, part) && end > hole.offsets.start {
                 return Fetched::Gap(end);
             }
+            // A hole that is too small for messages with payloads can only have had gap batches.
             return if edge == Edge::Front && end >= hole.offsets.end && hole.is_payload_free() {
                 Fetched::Skipped
             } else {
@@ -289,6 +293,7 @@ impl Fetch {
     }
 
     fn batches(&mut self, hole: &Hole, part: &Partition) -> Fetched {
+        // A request `insists` once several rounds have found no copy of the messages.
         let accepts_gaps = self.request.insists;
         match fit(hole, (self.position, &self.bytes), accepts_gaps, part) {
             Ok(filled) => {
@@ -320,6 +325,7 @@ pub(super) fn fit(
     accepts_gaps: bool,
     part: &Partition,
 ) -> Result<Hole, BatchError> {
+    // The timestamps of the good batches before and after the hole.
     let (earliest, latest) = hole.times;
     let mut filled: Option<Hole> = None;
     loop {

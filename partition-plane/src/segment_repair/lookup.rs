@@ -1,6 +1,6 @@
-//! Serves a peer's segment repair request by offset: finds the local batches that begin or end at
-//! an edge of the peer's hole. Byte positions are of no use when the two replicas began their
-//! segments at different offsets. The caller performs the reads.
+//! Serves a peer's segment repair request by offset: finds the local batches that begin at the
+//! front edge of the peer's hole, or end at its back edge. Byte positions are of no use when the
+//! two replicas began their segments at different offsets. The caller performs the reads.
 
 use std::ops::Range;
 
@@ -148,6 +148,7 @@ impl Lookup {
         if error == BatchError::Incomplete && advances && needed <= rest.end - rest.start {
             return self.read(rest, needed, part, cx);
         }
+        // The local segment may be damaged too, so have it verified.
         part.faults.on_peer_miss(self.segment, rest.start);
         REFUSAL
     }

@@ -22,6 +22,7 @@ impl RangeCheck {
     /// Returns a limited check, or `None` if the whole segment has to be verified.
     pub(super) fn of(segment: &Segment, part: &Partition, cx: &Context) -> Option<Self> {
         let range = part.faults.suspect_ranges.get(&segment.start)?.clone();
+        // A segment that awaits verification for another reason is read in full.
         let is_enough = segment.size > WHOLE_READS_MAX * cx.limits.read_chunk_bytes as u64
             && part.segments.sums.of(segment).is_some()
             && !part.faults.unchecked.contains(&segment.start);
@@ -53,6 +54,7 @@ impl RangeCheck {
         // The index has no checksum, so only a good batch at the starting entry confirms it.
         let is_start_confirmed =
             self.from == 0 || holes.iter().all(|hole| hole.bytes.start > self.from);
+        // A failed read in the range must be explained by a hole that was not known.
         let is_explained =
             !self.range.is_unexplained || holes.iter().any(|hole| faults.is_new(hole));
         if !is_start_confirmed || !is_explained || !walk.gap_runs.is_empty() {

@@ -173,9 +173,11 @@ impl Repairer {
         }
         let mut request = RangeRequest::default();
         request.segment = hole.as_ref().map_or(OFFSETS, |hole| hole.segment);
+        // `lineage` names the incarnation and purge generation, which the peer must share.
         request.lineage = conditions.generation_tag;
         request.insists = self.rounds >= ROUNDS_INSIST;
         self.cursor.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
+        // The size of a segment whose end is lost is an estimate, which the peer's list corrects.
         let needs_manifest = part.faults.estimated.contains(&request.segment);
         // Reuse the open exchange if it is with the same peer about the same segment.
         self.fetch
@@ -340,6 +342,7 @@ impl Repairer {
                     && old.as_bytes().iter().any(|byte| *byte != 0)
                 {
                     let number = cx.wall_micros.max(cx.now);
+                    // `fenced` names a quarantine folder.
                     let fenced = self.fenced.get_or_insert(part.paths.fenced(number));
                     let name = segments::log_name(filled.segment);
                     let copy = paths::excerpt(fenced, &name, filled.bytes.start);
@@ -369,8 +372,7 @@ impl Repairer {
                     self.stage = Stage::Writing(sequence, filled, patch);
                     return Some(None);
                 }
-                // Progress lowers the count, but the rest of the hole still gets insisting
-                // requests.
+                // Progress lowers the count, but the rest of the hole may still come from any peer.
                 if patch == Patch::Messages {
                     self.rounds = self.rounds.min(ROUNDS_INSIST);
                 }

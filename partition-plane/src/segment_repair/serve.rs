@@ -1,6 +1,7 @@
-//! Serves a peer that is repairing a damaged segment, or lost consumer offsets (see
-//! [`crate::format::range_request`]). It verifies each batch after reading it, so that local damage
-//! never spreads to the peer.
+//! Serves a peer that is repairing a damaged segment, or lost consumer offsets (`OFFSETS`). The
+//! exchange uses the frames of a state transfer: this replica sends a manifest of what it has, and
+//! the peer requests chunks by byte position, or by the offset at one `Edge` of its hole. Each
+//! batch is verified after it is read, so that local damage never spreads to the peer.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +55,8 @@ struct Read {
 
 /// Decodes a request, if this replica may answer it from its own files.
 fn admitted(nonce: u128, conditions: RepairConditions, part: &Partition) -> Option<RangeRequest> {
+    // `lineage` names the incarnation and purge generation. A peer `insists` once no up-to-date
+    // replica had the data. A segment whose size is only an estimate is not served.
     RangeRequest::decode(nonce).filter(|request| {
         request.lineage == conditions.generation_tag
             && !(conditions.is_locked || conditions.is_superseded)
@@ -86,6 +89,7 @@ pub(super) fn describe(
             let segments = part.segments.iter().skip_while(|it| it.start != start);
             let listed = segments.take(2);
             entries.extend(listed.map(|it| entry(artifact_kind::SEGMENT_LOG, it.start, it.size)));
+            // This entry announces that requests by offset are supported.
             entries.push(entry(BY_OFFSETS, 0, 0));
         }
         None => {}
@@ -293,7 +297,8 @@ impl Server {
             self.read(Read { len, ..read }, part, cx);
             return true;
         }
-        // A gap batch need not begin where the peer's batches do, so this does not prove damage.
+        // A gap batch need not begin where the peer's batches do, so this does not prove damage. It
+        // only has the segment verified.
         if good == 0
             && part
                 .segments

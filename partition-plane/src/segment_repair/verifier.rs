@@ -155,6 +155,7 @@ impl Verifier {
             is_new = job.finish(&mut self.rebuilding, part, storage, cx);
         }
         let faults = &part.faults;
+        // `unchecked` segments show no damage, but must be read now, for example for their sums.
         let urgent = faults.suspects.first().or(faults.unchecked.last());
         if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
             // An urgent job displaces that of the scrub, which repeats its segment later.
@@ -363,6 +364,7 @@ impl Job {
         let is_whole = holes.is_empty();
         let found = faults.set_holes(group, whole.start, holes);
         faults.unchecked.remove(&whole.start);
+        // The index is rebuilt below if it lacks entries (`coarse`).
         faults.coarse.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
@@ -392,6 +394,7 @@ impl Job {
         if has_new_sum || !segment.sealed && segment.summary() != before {
             storage.syncer.on_written(None, part, cx);
         }
+        // An index is pinned in memory while its file cannot be used.
         if has_index {
             part.segments.unpin_index(whole.start)
         } else {

@@ -1,9 +1,10 @@
 //! Installs a transferred state: replaces the replica's segments, consumer offsets and applied op
 //! with those of a peer (spec chapter 04 section 3.11).
 //!
-//! The state transfer crate defines the order of the steps. This file turns each step into disk
-//! work, a superblock write or a change in memory, and finishes it before the next. A step that
-//! fails is retried, because there is no way back once the old segments are being removed.
+//! The state transfer crate defines the order of the steps (`InstallStep`). This file turns each
+//! step into disk work, a superblock write or a change in memory, and finishes it before the next.
+//! A step that fails is retried, because there is no way back once the old segments are being
+//! removed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -47,11 +48,12 @@ pub(crate) struct Install {
     gap_runs: GapRuns,
     /// The starts of the local segments that stay in place.
     kept: BTreeSet<u64>,
-    /// The staged bytes that are yet to be appended to those segments, in order.
+    /// The staged ends of segments that are yet to be appended to those local ones, in order.
     tails: VecDeque<TailCopy>,
     /// Whether a pulled segment contradicts the replica's own batches.
     differs: bool,
-    /// The ids of the last batches of the new state, as far back as they are known without a gap.
+    /// The base offsets and checksums of the last batches of the new state, as far back as they are
+    /// known without a gap.
     batch_ids: Vec<BatchId>,
     /// The purge generation of the files before the install.
     purged: u64,
@@ -291,6 +293,7 @@ impl Install {
                     removal::discard(paths.file(INSTALL_MARKER)),
                     paths.sync_dir(),
                 ];
+                // The replica has its whole state again.
                 part.replica.set_partial(false);
                 part.state.message_status.confirm();
                 let (end, generation) = (self.end(), self.generation(part));
@@ -313,6 +316,7 @@ impl Install {
             InstallStep::RemoveSegments => {
                 let before = part.manifest.clone();
                 let reset = part.reset_manifest(|start| self.kept.contains(&start));
+                // After a failed sync, the kept segments still have to be written again.
                 part.manifest.needs_rewrite = before.needs_rewrite;
                 let prefix = self.kept_prefix(part);
                 let removal = self.removal(prefix, part, cx);
@@ -367,6 +371,7 @@ impl Install {
                 commit_max,
                 prepare_checksum,
             } => {
+                // The replica is no longer detached, and moves its commit points to the new state.
                 part.replica.attach();
                 // If the op's prepare came with the state, it enters the log at the end, so that
                 // the replica can name it in a view change. Until then the replica is one op below.
@@ -377,6 +382,7 @@ impl Install {
                     _ => (commit_op, prepare_checksum),
                 };
                 let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+                // Tells the replica that its state includes every op up to `op`.
                 part.replica
                     .install_floor(op, checksum, commit_max, state, out);
                 return Some(InstallEvent::Advanced);

@@ -2,8 +2,8 @@
 //! replica has diverged, and its messages must be quarantined instead of deleted.
 //!
 //! A log is a hash chain, so a state that has the replica's last batch also has all earlier ones,
-//! wherever its segments begin. A batch of a fork may have the same offsets, but has a different
-//! timestamp.
+//! wherever its segments begin. A batch of a diverged log may have the same offsets, but has a
+//! different timestamp.
 
 use biplane_state_transfer::WalkedBatch;
 

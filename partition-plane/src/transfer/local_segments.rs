@@ -27,6 +27,7 @@ pub(super) enum Source<'a> {
 }
 
 impl Source<'_> {
+    /// Returns the summary of the segment that the check of the whole state needs.
     pub(super) fn walked(&self) -> WalkedSegment {
         let segment = match self {
             Self::Own(segment) => segment,
@@ -72,6 +73,7 @@ pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
             ..own.summary()
         },
         sum,
+        // The pulled bytes will follow the local ones, which this prefix identifies.
         relation: Relation::Continues(Prefix {
             size: own.size,
             sum,
@@ -83,6 +85,7 @@ pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
 /// Schedules a read of each local segment that may match the offer, but has no sum yet. Returns
 /// whether the offer has to wait for such a read.
 pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
+    // The verifier reads the `unchecked` segments, and computes their sums.
     if !part.faults.unchecked.is_empty() {
         return true;
     }
@@ -139,6 +142,7 @@ pub(super) fn rewrite_manifest(
     manifest.synced = synced.clone();
     manifest.synced_sum = sum;
     manifest.indexed_below = before.indexed_below.min(synced.start);
+    // The manifest's end file says how far the segments are written and synced.
     let end = EndRecord {
         sequence: manifest.sequence,
         page_cache_id: cx.options.page_cache_id,

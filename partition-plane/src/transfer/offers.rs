@@ -146,7 +146,8 @@ impl Offers {
         self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.peers.delays.catch_up)
     }
 
-    /// Sends a peer an offer, or a refusal if `gate` says so.
+    /// Sends a peer an offer, or a refusal if the replica's state, which `gate` describes, allows
+    /// none.
     pub(crate) fn answer(
         &mut self,
         (from, request): (ReplicaId, &RequestStateTransferHeader),
@@ -215,6 +216,7 @@ impl Offers {
                     ..
                 } => {
                     let path = part.paths.log(frontier);
+                    // The lane says what the read is for. Reads for digests must stay in order.
                     let queue = match lane {
                         Lane::Digests => part.queues.reads(0),
                         Lane::Chunks => part.queues.reads(token),
@@ -274,8 +276,8 @@ impl Offers {
 
     /// Verifies the bytes of a read, to keep damage out of digests and chunks. One walk sees all of
     /// a segment that is pulled whole, and the read that contains the end of a bad batch is not
-    /// served. A pull of only the tail is not verified here: a peer that finds a bad batch in it
-    /// pulls the whole segment.
+    /// served. A pull of only the end of a segment is not verified here: a peer that finds a bad
+    /// batch in it pulls the whole segment.
     fn verify<'a>(
         &mut self,
         read: &Read,
@@ -319,6 +321,7 @@ impl Offers {
         let is_whole = |check: Check| check.walk.finish().is_ok();
         let is_intact = is_intact && check.take_if(|_| end == size).is_none_or(is_whole);
         if !is_intact || bytes.len() as u64 != end - start {
+            // Have the whole segment verified.
             part.faults.unchecked.insert(read.segment);
             return Err(ReadError::Changed);
         }
@@ -420,6 +423,7 @@ fn offer(
         user_id: it.user_id,
         committed_window: it.window,
     });
+    // After a restart, the prepare of a roll marker has to be rebuilt from its header.
     let prepare = part
         .replica
         .log()

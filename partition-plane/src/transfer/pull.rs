@@ -39,6 +39,7 @@ pub(crate) enum Pull<'a> {
     /// Stop pulling. An install that has begun still runs to its end.
     Cancel,
     Tick,
+    /// A peer has answered the request with an offer or a refusal.
     Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
     Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
     /// A disk request of the spool has completed.
@@ -86,6 +87,7 @@ pub(crate) enum OfferRefusal {
     Invalid(PartitionRefusal),
     #[error("a segment that was to be kept is gone")]
     SegmentGone,
+    /// The replica has diverged: its log has batches that the group's log lacks.
     #[error("the local prepare log is of a fork")]
     Forked,
 }
@@ -125,6 +127,7 @@ impl Transfer {
 
     /// Adopts the segments that the last process has staged, so that a transfer can continue them.
     pub(crate) fn resume(mut self, found: &mut Recovered) -> Self {
+        // The progress log records how much of each staged segment is verified and synced.
         let progress_log = std::mem::take(&mut found.progress_log);
         self.spool = Spool::recovered(std::mem::take(&mut found.staged), progress_log);
         self
@@ -228,6 +231,7 @@ impl Transfer {
             absent: cx.peers.absent(),
         };
         let mut ignored = None;
+        // The puller's timeouts allow for the delay of the link to the primary.
         self.puller
             .heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match command {
@@ -244,6 +248,7 @@ impl Transfer {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
                     self.spool.announce_digests(&mut self.puller, part);
+                    // An eager peer serves several segments at once.
                     let is_eager = cx.peers.eager.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
@@ -257,6 +262,7 @@ impl Transfer {
                     self.puller.pull_whole(&entry, out)
                 }
                 Err(SpoolError::PrefixMismatch(entry) | SpoolError::NoSegment(entry)) => {
+                    // The artifact was reported as complete, and has turned out to be wrong.
                     self.puller.disprove(&entry, out)
                 }
                 Err(SpoolError::Disk) => self.puller.reject(None, out),
@@ -365,6 +371,7 @@ impl Transfer {
             Ok(_) => self.spool.hand_over(offer, part, cx),
             Err(OfferRefusal::Forked) => {
                 self.spool.clear(part, cx);
+                // The plane quarantines the folder and opens the group again.
                 cx.findings.ask_reset(part.id(), Divergence::OtherState);
             }
             Err(_) => {}
@@ -485,6 +492,7 @@ fn known_committed(replica: &vsr::Replica) -> Op {
 fn lowest_offer(replica: &vsr::Replica) -> Op {
     let (log, mut lowest) = (replica.log(), known_committed(replica));
     let mut above = log.header(lowest.next());
+    // An unsure entry is unreadable or not verified yet.
     while lowest > replica.commit_min()
         && !log.is_unsure(lowest)
         && let Some(header) = log.header(lowest)

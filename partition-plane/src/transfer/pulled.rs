@@ -24,7 +24,7 @@ pub(super) type Chunks = Vec<Typed<StateChunkHeader>>;
 #[derive(Debug)]
 pub(super) struct Pulled {
     pub(super) staged: StagedSegment,
-    /// The ids of its last batches, as far as they are still kept.
+    /// The base offsets and checksums of its last batches, as far as they are still kept.
     pub(super) batch_ids: Vec<BatchId>,
     /// The number of its latest pull. Disk requests of earlier pulls may still be in progress.
     pub(super) number: u64,
@@ -136,6 +136,8 @@ impl Pulled {
         let own = part.segments.get(self.staged.segment.start);
         self.work.is_none()
             && match self.staged.relation {
+                // The staged bytes are the end of the local segment, whose first bytes are
+                // `prefix`.
                 Relation::Continues(prefix) => own.is_some_and(|own| {
                     own.size == prefix.size && part.segments.sums.of(own) == Some(prefix.sum)
                 }),
@@ -143,14 +145,15 @@ impl Pulled {
             }
     }
 
-    /// Whether the segment shows that the replica has messages of a fork. Gap batches prove
-    /// nothing, because they replace damage on individual replicas.
+    /// Whether the segment shows that the replica has diverged. Gap batches prove nothing, because
+    /// they replace damage on individual replicas.
     pub(super) fn contradicts(&self, part: &Partition) -> bool {
         let gap_runs = &self.staged.gap_runs;
         let has_other_prefix = match (
             self.staged.relation,
             part.segments.get(self.staged.segment.start),
         ) {
+            // An earlier pull of only the end did not match the local bytes.
             (Relation::Contradicts(prefix), Some(own)) => {
                 part.segments.sums.of(own) == Some(prefix.sum)
                     && part.segments.gap_runs.of(own).is_empty()

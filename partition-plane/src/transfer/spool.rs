@@ -6,8 +6,9 @@
 //! writes are faster. The files are synced along the way, so that the final sync, which everything
 //! waits for, has little left to do.
 //!
-//! Verified bytes survive a failed attempt and a restart. Any later offer that identifies its
-//! segments by sums continues them.
+//! Verified bytes survive a failed attempt and a restart: the *progress log* records them. Any
+//! later offer that identifies its segments by sums continues them. If only the end of a local
+//! segment is missing, its local bytes are the *prefix*, and the pulled bytes the *tail*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -214,8 +215,7 @@ impl Spool {
     /// Tells the puller which segments it need not pull, for an offer that uses digests.
     pub(super) fn announce_digests(&mut self, puller: &mut Puller, part: &Partition) {
         for entry in &self.known_digests {
-            // Withdraw the previous entries. No offer lists them yet, so the outputs need no
-            // action.
+            // `disprove` withdraws an entry. No offer lists it yet, so the outputs need no action.
             puller.disprove(entry, &mut Vec::new());
         }
         self.refresh_prefix(part);
@@ -239,6 +239,7 @@ impl Spool {
             .chain(staged.map(|pulled| &pulled.staged.segment))
             .filter_map(entry)
             .collect();
+        // `hold` reports the artifacts that are here already, and `hold_prefix` the prefix.
         puller.hold(self.known_digests.iter().copied());
     }
 
@@ -344,6 +345,7 @@ impl Spool {
         Some(())
     }
 
+    /// Removes a segment's records from the progress log, before its staged bytes change.
     fn retract(&mut self, start: u64, part: &Partition, cx: &mut Context) {
         if let Some(retraction) = self.progress_log.retract(start, &part.paths) {
             self.submit(retraction, Purpose::ProgressLog, part, cx);
@@ -358,7 +360,7 @@ impl Spool {
         if offset > 0 {
             return own.filter(|own| own.segment.size == offset).cloned();
         }
-        // A mismatch does not prove a fork yet: the peer's copy of the tail may have been damaged.
+        // A mismatch does not prove a divergence yet: the peer's tail may have been damaged.
         let contradicted = own.filter(|_| self.mismatch == Some(entry.frontier));
         Some(StagedSegment {
             segment: Segment::empty(entry.frontier),
@@ -468,8 +470,8 @@ impl Spool {
             Step::SyncAhead(staged) if self.pulled(start).on_synced() => {
                 self.save(staged, part, cx)
             }
-            // Record no progress, so that after a restart these bytes are pulled again and the fork
-            // is detected again.
+            // Record no progress, so that after a restart these bytes are pulled again and the
+            // divergence is detected again.
             Step::Saved(_) if self.pulled(start).displaced.is_some() => {}
             Step::Saved(staged) => {
                 let append =

@@ -29,10 +29,12 @@ impl Clients {
         if offsets.committed(key) >= Some(offset) {
             return Ok(());
         }
+        // A partition limits the number of consumer offsets that it stores.
         if !offsets.has_room(key) {
             return Err(status::TOO_MANY_OFFSETS);
         }
         if vsr::mutated!(OffsetRaisedBeforeRefusal) {
+            // `raise_eager` lets polls see an offset before its op commits.
             part.state.offsets.raise_eager(key, offset);
             // The real refusals below are too rare for the simulator to hit, so add one.
             if part.replica.status().requests_queued > 0 {
@@ -47,6 +49,7 @@ impl Clients {
             if let Some(next) = self.auto_commits.get_mut(&key) {
                 *next = Some(offset).max(*next);
             } else {
+                // An own request, with `OWN_TOKEN`, has no client and gets no reply.
                 let request = own_request::frame(part.id(), 1, key, Some(offset));
                 part.propose(OWN_TOKEN, request, cx)?;
                 self.auto_commits.insert(key, None);

@@ -6,6 +6,7 @@ use crate::config::cipher::Cipher;
 use crate::log::testing::{apply_next, batch_request, partition};
 use crate::node::disk::write_backlog::DiskPace;
 
+/// Returns admission inputs that let any write pass, or refuse all if `accepts` is false.
 fn gate(accepts: bool) -> Gate {
     Gate {
         refusal: (!accepts).then_some(status::NOT_ACCEPTED),
@@ -35,6 +36,7 @@ fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
         let mut clients = Clients::default();
         clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
         let (header, applied) = apply_next(&mut part, &mut cx);
+        // The write backlog is over its limit.
         cx.disk.pace = DiskPace::Behind;
         clients.on_applied(&header, &applied, &part, &mut cx);
         clients.confirmations.on_flushed(1, &mut cx);
@@ -102,6 +104,7 @@ fn a_close_confirms_nothing_that_is_not_written() {
 
 /// A cipher that fails every operation.
 struct Broken {
+    /// Whether the node's key is known to be the right one.
     is_trusted: bool,
 }
 

@@ -1,5 +1,11 @@
 //! Tests that each malformed or unacceptable request gets the status that the specification gives
-//! it (chapter 06 sections 4.2 and 4.3), and that a send is converted without a copy.
+//! it (chapter 06 sections 4.2 and 4.3), and that a send is converted without a copy: `convert`
+//! cuts the routing metadata off the front of the batch.
+//!
+//! The statuses are 3 `INVALID_COMMAND`, 57 `NOT_COMMITTED`, 58 `NOT_ACCEPTED`, 3021
+//! `OFFSET_NOT_FOUND`, 3024 `TOO_MANY_OFFSETS`, 4027 `INVALID_MESSAGE_CHECKSUM`, 4036
+//! `INVALID_MESSAGES_SIZE`, 4039 `INVALID_BATCH_CHECKSUM` and 4100 `INVALID_OFFSET`. `T` is a fixed
+//! timestamp.
 
 use biplane_wire::ClientId;
 
@@ -8,6 +14,7 @@ use crate::format::offset_request;
 use crate::format::testing::{PARTITION, T, producer_batch};
 use crate::log::testing::request;
 
+/// The routing metadata of a send: stream 1, topic 2, partition 3, and two messages.
 const METADATA: [u8; 26] = [
     22, 0, 0, 0, 1, 4, 1, 0, 0, 0, 1, 4, 2, 0, 0, 0, 2, 4, 3, 0, 0, 0, 2, 0, 0, 0,
 ];

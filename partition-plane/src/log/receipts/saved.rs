@@ -6,13 +6,14 @@
 //! stop. The numbers below are field sizes in bytes.
 //!
 //! ```text
-//! sessions 4 | producers 4 | rows | XXH3 8, seeded with the messages' identity
+//! sessions 4 | producers 4 | rows | XXH3 8, seeded with the hash of the state
 //! session:  client 16 | request 8 | op 8 | base offset 8
 //! producer: packed 16 | user 4 | first content 20 | last content 20 | op 8 | base offset 8
 //! content:  count 4, 0 for none | id of the first message 16
 //! ```
 //!
-//! An appendix follows, which releases up to 0.4.0 neither write nor read:
+//! `packed` is the producer's id, epoch and sequence number. An appendix follows, which releases up
+//! to 0.4.0 neither write nor read:
 //!
 //! ```text
 //! for each producer: batches 1 | those batches; then XXH3 8 of the whole file, with the same seed

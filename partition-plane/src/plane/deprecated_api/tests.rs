@@ -59,8 +59,10 @@ fn deprecated_wrappers_keep_their_effects() {
     };
     let mut plane = PartitionPlane::with_options(config(3), options);
     assert_eq!(plane.cx.options.scrub_interval_ticks, 77);
+    // Partitions created up to this revision may have run here before a loss of data.
     plane.set_refilled_revision(9);
     assert_eq!(plane.amnesia.refilled_revision, 9);
+    // Retention uses drop markers. "Prompt" retention seals segments before they are full.
     plane.set_logs_retention(true);
     for is_on in [true, false] {
         plane.set_prompt_retention(first, is_on);
@@ -78,6 +80,7 @@ fn deprecated_wrappers_keep_their_effects() {
         plane.set_lacks_inodes(is_on);
         assert_eq!(plane.cx.disk.lacks_inodes, is_on);
     }
+    // The pace says whether the disk keeps up with the writes.
     plane.set_disk_pace(DiskPace::Stalled);
     assert_eq!(plane.cx.disk.pace, DiskPace::Stalled);
     plane.set_retention_clock(5);
@@ -87,18 +90,22 @@ fn deprecated_wrappers_keep_their_effects() {
     assert!(plane.set_read_index(3, 2));
 
     let peers = plane.identity().peers();
+    // These peers are disconnected, but may have a link to another node.
     plane.set_linked_elsewhere(peers);
     assert_eq!(plane.cx.peers.linked_elsewhere, peers);
+    // These peers send coalesced heartbeats.
     plane.set_vouching(peers, 0);
     assert_eq!(plane.cx.peers.coalescing_heartbeats, peers);
     let mut delays = Delays::default();
     delays.live = 7;
+    // The delays that the host has measured on the links.
     plane.heed_delays(&delays);
     assert_eq!(plane.cx.peers.delays, delays);
     plane.limit_pipelines(4);
     assert_eq!(plane.cx.peers.depth_max, 4);
 
-    // These two parts show their private fields only through `Debug`.
+    // `Leave(None)` hands all primaries to any peer. The handovers and the scrub show their private
+    // fields only through `Debug`.
     plane.set_lead(Lead::Leave(None));
     plane.set_spread_hosts(peers);
     plane.share_scrub(6);
