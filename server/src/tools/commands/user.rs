@@ -282,7 +282,7 @@ fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome
 fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let name = &args.name;
-    let present = if reset {
+    let present = if *reset {
         None
     } else {
         Some(read_password(
