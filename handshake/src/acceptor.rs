@@ -106,14 +106,14 @@ impl Acceptor {
                 });
             }
         };
-        match self.judge_hello(&hello) {
+        match self.verify_hello(&hello) {
             Ok(peer) => self.welcome(peer, &hello),
             Err(reason) => HelloOutcome::Reject(self.reject(reason, &hello)),
         }
     }
 
     /// Checks 2 to 6 of the acceptor's table, in order.
-    fn judge_hello(&self, hello: &Received<'_>) -> Result<ReplicaId, RejectReason> {
+    fn verify_hello(&self, hello: &Received<'_>) -> Result<ReplicaId, RejectReason> {
         let Identity {
             cluster,
             replica,

@@ -169,7 +169,7 @@ pub struct GroupCommit {
     /// The last epoch whose files are synced, the last one of which the batch under way says so,
     /// and the last one of which a durable batch does.
     flushed: u64,
-    noted: u64,
+    retired_in_flight: u64,
     retired: u64,
     /// Old redo files, still to be removed, after a replay. The older epoch first.
     replayed: Vec<DiskPath>,
@@ -235,7 +235,7 @@ impl GroupCommit {
             unflushed: Vec::new(),
             retry_at: 0,
             flushed: 0,
-            noted: 0,
+            retired_in_flight: 0,
             retired: 0,
             replayed,
             lines: BTreeMap::new(),
@@ -331,7 +331,7 @@ impl GroupCommit {
     }
 
     /// Whether `op` must wait until no epoch holds writes of the files it touches.
-    fn is_barred(&self, op: &DiskOp) -> bool {
+    fn is_blocked(&self, op: &DiskOp) -> bool {
         // What a replay has read may never have been synced where it was read.
         let is_replayed = self.files == Files::Removing
             && matches!(op, DiskOp::Sync { path } if self.retiring.contains_key(path));
@@ -341,27 +341,27 @@ impl GroupCommit {
             || self.queued.iter().any(|queued| conflicts(op, &queued.op))
     }
 
-    fn touched(&self, op: &DiskOp, held: &BTreeMap<DiskPath, Writes>) -> bool {
-        if held.is_empty() {
+    fn touched(&self, op: &DiskOp, pending: &BTreeMap<DiskPath, Writes>) -> bool {
+        if pending.is_empty() {
             return false;
         }
         match op {
             DiskOp::CreateDirs { .. } | DiskOp::SyncDir { .. } | DiskOp::Sync { .. } => false,
             DiskOp::Write {
                 path, offset, data, ..
-            } => held.get(path).is_some_and(|writes| {
+            } => pending.get(path).is_some_and(|writes| {
                 let end = offset + Chunk::total(data);
                 let mut ranges = writes.iter();
                 ranges.any(|(at, data)| *at < end && *offset < at + Chunk::total(data))
             }),
             DiskOp::Read { path, .. }
             | DiskOp::Truncate { path, .. }
-            | DiskOp::Replace { path, .. } => held.contains_key(path),
-            DiskOp::Rename { from, to } => held
+            | DiskOp::Replace { path, .. } => pending.contains_key(path),
+            DiskOp::Rename { from, to } => pending
                 .keys()
                 .any(|path| path.is_within(from) || path.is_within(to)),
             DiskOp::Remove { path } | DiskOp::RemoveTree { path } => {
-                held.keys().any(|held| held.is_within(path))
+                pending.keys().any(|pending| pending.is_within(path))
             }
         }
     }

@@ -147,7 +147,7 @@ pub(crate) struct Layout {
     /// Length of the file once its torn tail is cut.
     pub(crate) file_len: u64,
     /// By op, for every entry.
-    pub(crate) places: BTreeMap<u64, Place>,
+    pub(crate) places: BTreeMap<u64, FileRange>,
     /// Records that the entries do not name: superseded or below the floor.
     pub(crate) dead: Vec<Dead>,
     /// Stretches whose ops only this scan can conclude: the file is rewritten with markers.
@@ -158,12 +158,12 @@ pub(crate) struct Layout {
 
 /// A stretch of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct FileRange {
     pub(crate) offset: u64,
     pub(crate) len: u64,
 }
 
-impl Place {
+impl FileRange {
     /// Not in the file.
     pub(crate) const NOWHERE: Self = Self { offset: 0, len: 0 };
 
@@ -175,7 +175,7 @@ impl Place {
 /// A stretch of unknown content.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Garbage {
-    pub(crate) place: Place,
+    pub(crate) place: FileRange,
     /// How many records above the highest readable one it may have contained. Zero where all that
     /// is unknown is which of the lower ones it was.
     pub(crate) records: u64,
@@ -185,7 +185,7 @@ pub(crate) struct Garbage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Dead {
     pub(crate) op: u64,
-    pub(crate) place: Place,
+    pub(crate) place: FileRange,
 }
 
 impl Recovered {
@@ -332,7 +332,7 @@ fn cut_torn_tail(
 
 /// The newest record of one op while the findings are gone through.
 struct Latest {
-    place: Place,
+    place: FileRange,
     checksum: Checksum,
     message: Option<Message>,
     doubtful: bool,
@@ -361,14 +361,14 @@ fn classify(found: Vec<Found>, floor: Op) -> Result<Recovered, Op> {
     {
         return Err(Op(*op));
     }
-    classifier.doubt_broken_chains();
+    classifier.mark_broken_chains_damaged();
     let attributed = classifier.attribute_garbage(floor.0);
     Ok(classifier.finish(floor, attributed))
 }
 
 impl Classifier {
     fn take(&mut self, found: Found) {
-        let place = Place {
+        let place = FileRange {
             offset: found.offset,
             len: found.len,
         };
@@ -442,7 +442,7 @@ impl Classifier {
 
     /// A record found by searching that does not fit its neighbours may be the content of a
     /// damaged body: its op counts as damaged.
-    fn doubt_broken_chains(&mut self) {
+    fn mark_broken_chains_damaged(&mut self) {
         let mut doubted = Vec::new();
         for op in breaks(&self.latest) {
             let pair = [op.saturating_sub(1), op];
@@ -462,7 +462,7 @@ impl Classifier {
     /// Records stand in the order they were appended, and repairs fill holes late, so the
     /// neighbours of a stretch prove nothing about it. It may have contained any op that is not
     /// there, and one above all that are.
-    fn attribute_garbage(&self, floor: u64) -> BTreeMap<u64, Place> {
+    fn attribute_garbage(&self, floor: u64) -> BTreeMap<u64, FileRange> {
         let mut attributed = BTreeMap::new();
         let head = self
             .latest
@@ -483,7 +483,7 @@ impl Classifier {
         attributed
     }
 
-    fn finish(mut self, floor: Op, attributed: BTreeMap<u64, Place>) -> Recovered {
+    fn finish(mut self, floor: Op, attributed: BTreeMap<u64, FileRange>) -> Recovered {
         let mut layout = Layout {
             garbage: std::mem::take(&mut self.garbage),
             ..Layout::default()

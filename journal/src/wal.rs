@@ -92,7 +92,7 @@ pub struct WalError(#[from] pub DiskError);
 
 /// A request that found the disk full.
 #[derive(Clone, Debug)]
-struct NoRoom {
+struct SpaceWait {
     /// How the last attempt failed.
     error: DiskError,
     /// Ticks until the next one; 0 while it is under way.
@@ -115,7 +115,7 @@ pub struct Wal {
     /// The work that recovery left is done.
     is_open: bool,
     /// Set while the request in flight is waiting for free space.
-    no_room: Option<NoRoom>,
+    space_wait: Option<SpaceWait>,
     /// Ops up to here are drained.
     floor: u64,
     /// Bytes of appends that are not in the file yet.
@@ -143,7 +143,7 @@ impl Wal {
             file: File::from_layout(&recovered.layout),
             jobs: Job::at_open(recovered),
             in_flight: None,
-            no_room: None,
+            space_wait: None,
             floor: recovered.floor.0.saturating_sub(1),
             pending_bytes: 0,
             token: 0,
@@ -371,10 +371,10 @@ impl Wal {
             .in_flight
             .take()
             .expect("a completion answers a request in flight");
-        self.no_room = None;
+        self.space_wait = None;
         if let Some(error) = self.pair_error.take().or(completion.result.err()) {
             if error.kind == DiskErrorKind::NoSpace {
-                self.wait_for_room(done, error);
+                self.wait_for_space(done, error);
                 return Ok(());
             }
             self.halted = true;

@@ -13,13 +13,13 @@ mod text;
 use std::collections::BTreeMap;
 
 pub use setting::{Compression, Durability, Setting};
-pub(crate) use stored::{HeaderSettings, PROMPT_RETENTION, check_readable};
 pub use stored::{OptionsMap, StoredOption, TopicSettings};
+pub(crate) use stored::{PROMPT_RETENTION_KEY, TopicFieldOptions, check_value_widths};
 
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
 use setting::DEFAULTS;
-use stored::{FIXED, GATHERED, PRIMARIES, RESIZE_POLICY, SPREAD};
+use stored::{FIXED, GATHERED, PRIMARIES_KEY, RESIZE_POLICY_KEY, SPREAD};
 
 /// The largest segment size in bytes, which is also the default.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
@@ -63,8 +63,8 @@ pub(crate) fn check_create(
         // node leads all partitions of the topic (`gathered`) or the nodes share them (`spread`),
         // and `partition_resize_policy`, whose value `fixed` forbids changing the partition count.
         match (key, value.as_str()) {
-            (PRIMARIES, Some(GATHERED | SPREAD)) | (RESIZE_POLICY, Some(FIXED)) => {}
-            (PRIMARIES, _) => return Err(ErrorCode::InvalidOptionValue),
+            (PRIMARIES_KEY, Some(GATHERED | SPREAD)) | (RESIZE_POLICY_KEY, Some(FIXED)) => {}
+            (PRIMARIES_KEY, _) => return Err(ErrorCode::InvalidOptionValue),
             _ => {
                 let setting = parse_known(key, &value)?;
                 settings.insert(setting.key(), setting);
@@ -150,7 +150,7 @@ pub(crate) fn canonical_blocks(
             _ => default.encode(&mut derived),
         }
     }
-    for key in [RESIZE_POLICY, PRIMARIES] {
+    for key in [RESIZE_POLICY_KEY, PRIMARIES_KEY] {
         if let Some(value) = sent.get(key) {
             explicit.option(key, value.kind, value.data);
         }

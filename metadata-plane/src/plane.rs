@@ -59,7 +59,7 @@ pub use status::Status;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
 use crate::state::topology::TopologyChange;
-use confirmation::Confirmation;
+use confirmation::RecentStateNotifier;
 use credential_ages::CredentialAges;
 use first_boot::FirstBootMembers;
 use freshness::ReadIndexRounds;
@@ -81,17 +81,17 @@ pub struct MetadataPlane {
     machine: StateMachine,
     storage: Storage,
     /// Fetches missing prepares from peers (journal repair).
-    requester: Requester,
+    repair_requester: Requester,
     repair_budget: Budget,
     /// Fetches a snapshot from a peer (state transfer).
-    puller: Puller,
+    transfer_puller: Puller,
     /// Why the last repair or state transfer failed, if it did.
     last_catch_up_error: Option<String>,
     pull_budget: PullBudget,
     /// The chunks that the running state transfer has downloaded.
     spool: MemorySpool,
     /// Serves state transfers to peers.
-    provider: Provider,
+    transfer_provider: Provider,
     /// A downloaded snapshot that is being installed.
     install: Option<Install>,
     forwarding: Forwarding,
@@ -101,7 +101,7 @@ pub struct MetadataPlane {
     /// Permissions for deleted streams and topics, which the primary must remove.
     stale_grants: StaleGrants,
     /// When this replica applied the creation of each user and access token, in ticks.
-    ages: CredentialAges,
+    credential_ages: CredentialAges,
     removed_tokens: credentials::RemovedTokens,
     /// A counter that rises whenever a user may have been deactivated, or may have lost an access
     /// token.
@@ -110,13 +110,13 @@ pub struct MetadataPlane {
     is_silent: bool,
     pending_logouts: PendingLogouts,
     /// Decides when `Output::Confirmed` tells the host that the state is recent.
-    confirmation: Confirmation,
+    recent_state_notifier: RecentStateNotifier,
     /// Separates the ops that were committed while this node was up from older ones.
     new_op_bound: NewOpBound,
     liveness: PeerLiveness,
     /// The peers that have become members. At a first boot the primary waits for enough of them.
     first_boot_members: FirstBootMembers,
-    rounds: ReadIndexRounds,
+    read_index_rounds: ReadIndexRounds,
     /// Tracks whether the replica stays behind the commit point, for readiness.
     lag: vsr::Lag,
     /// The highest op that was applied when the plane was opened.
@@ -127,7 +127,7 @@ pub struct MetadataPlane {
     conflict: Option<String>,
     /// The last op of the log found at boot that may delete partitions, and is not known to be
     /// committed. No partition may open until it is applied or truncated.
-    pending_removal_op: Option<Op>,
+    unresolved_deletion_op: Option<Op>,
     /// Owner and name of the expired access tokens that wait for deletion. The next one is last.
     expired_tokens: Vec<(u32, String)>,
     /// The highest op that a checkpoint or a state transfer has removed from the log.
@@ -176,7 +176,7 @@ impl MetadataPlane {
                 self.on_logout(token, client, session, request, out);
             }
             Input::CompleteRevocation(key) => self.propose_revocation(key),
-            Input::PartitionView(view) => self.machine.numbers.views.note_reached(view),
+            Input::PartitionView(view) => self.machine.partition_numbers.views.note_reached(view),
         }
         // After a history conflict the plane must not change its files, so no part may run.
         if self.conflict.is_none() {
@@ -283,7 +283,8 @@ impl MetadataPlane {
                 // Use the commit point only if the core accepted the frame as a new heartbeat.
                 if self.replica.heartbeat() != before {
                     let pause = u64::from(self.replica.config().timers.commit / 2);
-                    self.confirmation.heard(commit, self.ticks, pause);
+                    self.recent_state_notifier
+                        .heard_commit(commit, self.ticks, pause);
                     self.new_op_bound.on_primary_commit(commit);
                 }
             }
@@ -305,7 +306,7 @@ impl MetadataPlane {
         self.forwarding.set_connected(replica, connected);
         self.liveness.set_connected(replica, connected, self.ticks);
         if !connected {
-            self.requester.on_peer_lost(replica);
+            self.repair_requester.on_peer_lost(replica);
             self.fail_forwards_to(replica, out);
         }
     }
@@ -334,13 +335,15 @@ impl MetadataPlane {
         let limit = self.storage.op_limit();
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
         self.machine.caught_up = self.replica.is_caught_up_primary()
-            && self.first_boot_members.allows_ops(&self.replica);
+            && self
+                .first_boot_members
+                .has_enough_members_to_append(&self.replica);
         self.machine.op_limit = limit;
-        self.machine.is_log_open = self.storage.is_log_open();
+        self.machine.is_boot_log_synced = self.storage.is_boot_log_synced();
         self.machine.has_log_capacity = self.replica.op_head().0.saturating_add(pipeline)
             <= limit.0
             && self.storage.disk_full_error().is_none();
-        self.machine.registers = self.registers_in_flight();
+        self.machine.registers_in_flight = self.registers_in_flight();
     }
 
     /// Runs all parts, and passes their outputs to each other, until none can make progress.
@@ -374,7 +377,7 @@ impl MetadataPlane {
         self.announce_settled_topology(out);
         self.advance_rounds(out);
         self.lag.observe(&self.replica, self.ticks);
-        if self.confirmation.is_due(self.replica.commit_min()) {
+        if self.recent_state_notifier.is_due(self.replica.commit_min()) {
             out.push(Output::Confirmed);
         }
     }
@@ -433,7 +436,7 @@ impl MetadataPlane {
             StorageEvent::Core(input) => self.step_core(input),
             StorageEvent::SnapshotWritten { op } => self.on_snapshot_written(op, out),
             StorageEvent::Checkpointed { op } => self.on_checkpointed(op, out),
-            StorageEvent::Mark(state) => self.on_mark(state),
+            StorageEvent::RecoveryMarkChanged(state) => self.on_recovery_mark(state),
             StorageEvent::Failed(error) => self.halt(HaltReason::Journal(error), out),
         }
     }
@@ -468,7 +471,8 @@ impl MetadataPlane {
             if committed.code == 0 {
                 let (body, state) = (prepare.body(), &self.machine.state);
                 self.stale_grants.after_apply(&header, body, state);
-                self.ages.record_creation(&header, body, state, self.ticks);
+                self.credential_ages
+                    .record_creation(&header, body, state, self.ticks);
                 self.user_updates += u64::from(matches!(
                     header.operation(),
                     Operation::UpdateUser | Operation::DeletePersonalAccessToken
@@ -477,7 +481,8 @@ impl MetadataPlane {
             // The client table has cached the reply by now, so a retry gets the same bytes.
             let number = self.replica.applied(header.op());
             if self.replica.is_primary() {
-                self.confirmation.on_quorum_ack(header.op(), self.ticks);
+                self.recent_state_notifier
+                    .on_quorum_ack(header.op(), self.ticks);
             }
             // A partition from an older op may already have messages, so it is announced as
             // `PartitionLearnt` and not as `PartitionCreated`.

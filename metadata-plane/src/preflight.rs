@@ -205,7 +205,7 @@ fn rewrite_with<'a>(
         }
         (Operation::LeaveConsumerGroup, Supplied::Nothing) => rewrite::leave(caller, body)?,
         (operation, Supplied::Nothing) => {
-            check_static(state, operation, body, roll_bytes)?;
+            check_unchanged_body(state, operation, body, roll_bytes)?;
             return Ok(Cow::Borrowed(body));
         }
         // The host supplied a value that this operation does not need.
@@ -215,7 +215,7 @@ fn rewrite_with<'a>(
 }
 
 /// Checks an operation whose body is submitted unchanged.
-fn check_static(
+fn check_unchanged_body(
     state: &MetadataState,
     operation: Operation,
     body: &[u8],

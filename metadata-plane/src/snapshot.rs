@@ -108,7 +108,7 @@ pub fn encode_snapshot(
 pub fn decode_snapshot(payload: &[u8]) -> Result<Snapshot, SnapshotError> {
     let encoding = |error: rmp_serde::decode::Error| SnapshotError::Encoding(error.to_string());
     // Check the version first, so that an unknown format is not reported as a decoding error.
-    let First(version) = rmp_serde::from_slice(payload).map_err(encoding)?;
+    let LeadingVersion(version) = rmp_serde::from_slice(payload).map_err(encoding)?;
     if !(u64::from(VERSION_MIN)..=u64::from(VERSION)).contains(&version) {
         return Err(SnapshotError::Version(version));
     }
@@ -131,28 +131,28 @@ pub fn decode_snapshot(payload: &[u8]) -> Result<Snapshot, SnapshotError> {
 }
 
 /// The first element of the outermost array, which is the version in every format.
-struct First(u64);
+struct LeadingVersion(u64);
 
-struct FirstVisitor;
+struct LeadingVersionVisitor;
 
-impl<'de> Visitor<'de> for FirstVisitor {
-    type Value = First;
+impl<'de> Visitor<'de> for LeadingVersionVisitor {
+    type Value = LeadingVersion;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("an array that starts with a version")
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<First, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<LeadingVersion, A::Error> {
         let first = seq.next_element::<u64>()?;
         while seq.next_element::<IgnoredAny>()?.is_some() {}
         first
-            .map(First)
+            .map(LeadingVersion)
             .ok_or_else(|| serde::de::Error::invalid_length(0, &self))
     }
 }
 
-impl<'de> Deserialize<'de> for First {
+impl<'de> Deserialize<'de> for LeadingVersion {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(FirstVisitor)
+        deserializer.deserialize_seq(LeadingVersionVisitor)
     }
 }

@@ -62,19 +62,19 @@ use biplane_vsr::{self as vsr, TransferNotice};
 use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed};
 
 pub use self::memory::{Kept, MemoryUse, PollSource};
-use self::recency::Contact;
-use self::waking::Clock;
+use self::recency::Freshness;
+use self::waking::WakeState;
 pub use self::writes::QueueUse;
-use crate::clients::polls::{Polled, Polls};
+use crate::clients::polls::{FinishedPoll, Polls};
 use crate::clients::requests::Clients;
 use crate::clients::write_queues::WriteQueues;
 use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, OWN_TOKEN};
+use crate::format::own_request::{self, AUTO_COMMIT_CLIENT, SERVER_REQUEST_TOKEN};
 use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
-use crate::log::commit::NextStep;
+use crate::log::commit::CommitAction;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::io::{Output, PollQuery, RoleChange};
@@ -82,14 +82,14 @@ use crate::node::problems::reasons::Halt;
 use crate::node::requests::preconditions::Terms;
 use crate::purge::Purge;
 use crate::repair::{self, Repair, RepairStep};
-use crate::restart::divergence::{self, ForkDetector};
+use crate::restart::divergence::{self, DivergenceDetector};
 use crate::restart::membership::Membership;
-use crate::restart::older_primary::OlderPrimaryProbe;
+use crate::restart::older_primary::OlderPrimaryQuery;
 use crate::segment_repair::SegmentRepair;
 use crate::storage::torn_folders::TornFolders;
 use crate::storage::{Storage, flush};
 use crate::transfer::offers::Offers;
-use crate::transfer::pull::{Pull, Transfer};
+use crate::transfer::pull::{PullCommand, Transfer};
 
 /// A running group. A new state machine must also be listed in [`Group::next_task_tick`].
 pub(crate) struct Group {
@@ -106,9 +106,9 @@ pub(crate) struct Group {
     /// The serving side of state transfer.
     offers: Offers,
     /// The checks for following a primary that runs an older release or Apache Iggy.
-    older: OlderPrimaryProbe,
+    older_primary: OlderPrimaryQuery,
     /// The committed ops that the next view must contain, to detect divergence.
-    inheritance: ForkDetector,
+    fork_detector: DivergenceDetector,
     /// Whether this replica is a member or amnesic, as the registry records it.
     membership: Membership,
     /// Journal repair.
@@ -119,9 +119,9 @@ pub(crate) struct Group {
     pending_offer: Option<Box<(ReplicaId, Typed<StateTransferTargetHeader>)>>,
     /// Segments that were quarantined after a torn write, until they can be removed.
     torn_folders: TornFolders,
-    clock: Clock,
+    wake_state: WakeState,
     /// What this replica knows of its lag, for read barriers.
-    contact: Contact,
+    freshness: Freshness,
 }
 
 impl Group {
@@ -141,15 +141,15 @@ impl Group {
     /// Starts a poll. It is answered at once unless it needs the disk.
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
         self.record_out_of_range_poll(&query, terms, cx);
-        let is_elsewhere = query.primary_only && !self.part.replica.is_primary();
+        let needs_other_node = query.primary_only && !self.part.replica.is_primary();
         // A poll with `Strategy::Next` starts after the consumer's stored offset.
         let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
         if let Err(status) = self.check_preconditions(terms, cx) {
             let reply = PollReply::refused(status);
             cx.out.push(Output::PollReply { token, reply });
-        } else if is_elsewhere || lacks_offset || self.is_unreliable() {
+        } else if needs_other_node || lacks_offset || self.has_unreliable_data() {
             cx.refuse_poll(token);
-        } else if self.purge.is_wanted() {
+        } else if self.purge.has_unapplied() {
             // A purge is committed in metadata, so the messages that are still here are hidden.
             let reply = PollReply::empty(self.part.key.partition, 0);
             cx.out.push(Output::PollReply { token, reply });
@@ -159,12 +159,15 @@ impl Group {
         }
     }
 
-    fn answer_poll(&mut self, mut polled: Polled, cx: &mut Context) {
-        if let Some(rebuilt) = polled.take_possible_duplicate() {
+    fn answer_poll(&mut self, mut polled: FinishedPoll, cx: &mut Context) {
+        if let Some(possible_duplicate) = polled.take_possible_duplicate() {
             let stored = self.polls.finish(polled, self.part.key, cx);
-            return self
-                .clients
-                .answer_possible_duplicate(&rebuilt, &stored, &self.part, cx);
+            return self.clients.answer_possible_duplicate(
+                &possible_duplicate,
+                &stored,
+                &self.part,
+                cx,
+            );
         }
         let Some(polled) = polled.unless_stale(&self.part, cx) else {
             return;
@@ -179,11 +182,11 @@ impl Group {
     /// acts.
     pub(crate) fn forget_offset(&mut self, key: ConsumerKey, cx: &mut Context) {
         let part = &mut self.part;
-        let is_stored = part.state.offsets.has(key);
+        let is_stored = part.state.offsets.is_stored(key);
         if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
             // An own request, with `OWN_TOKEN`, has no client and gets no reply.
             let request = own_request::frame(part.id(), 1, key, None);
-            let _ = part.propose(OWN_TOKEN, request, cx);
+            let _ = part.propose(SERVER_REQUEST_TOKEN, request, cx);
             self.settle(cx);
         }
     }
@@ -214,15 +217,15 @@ impl Group {
     }
 
     /// Handles a frame from the peer `from`.
-    pub(crate) fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
+    pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &self.storage);
         match frame {
             _ if SegmentRepair::owns(&frame) => self.on_segment_repair_frame(from, &frame, cx),
             ReplicaFrame::Commit(ref heartbeat) => {
-                self.contact.on_heartbeat(heartbeat.header().commit());
+                self.freshness.on_heartbeat(heartbeat.header().commit());
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
                 // Most heartbeats change nothing, and an idle group must not pay for `settle`.
-                if stays_idle || cx.scratch.vsr.is_empty() && self.is_quiet(cx) {
+                if stays_idle || cx.scratch.vsr.is_empty() && self.are_tasks_idle(cx) {
                     return;
                 }
             }
@@ -240,7 +243,7 @@ impl Group {
             }
             ReplicaFrame::StartViewChange(_) | ReplicaFrame::DoViewChange(_) => {
                 // "Current" peers are those that are known not to be older peers.
-                part.replica.set_current_peers(cx.peers.current());
+                part.replica.set_current_peers(cx.peers.current_release());
                 part.step(vsr::Input::Frame(frame), cx);
             }
             ReplicaFrame::StartView(_) => self.on_start_view(frame, cx),
@@ -250,11 +253,11 @@ impl Group {
             }
             ReplicaFrame::RepairPrepare(it) => {
                 let fits = storage.log.fits(it.header(), part, cx);
-                let (prepare, beside) = (
+                let (prepare, other_tasks) = (
                     (from, it.into_message(), fits),
                     (&self.purge, &self.transfer),
                 );
-                let found = self.repair.on_prepare(prepare, part, beside, cx);
+                let found = self.repair.on_prepare(prepare, part, other_tasks, cx);
                 self.on_divergence(found, cx);
             }
             ReplicaFrame::RepairDone(it) => {
@@ -273,8 +276,8 @@ impl Group {
             ReplicaFrame::RequestStateChunk(it) => {
                 self.offers.serve_chunk(from, it.header(), part, cx)
             }
-            ReplicaFrame::StateTransferTarget(it) => self.on_target(from, &it, cx),
-            ReplicaFrame::StateChunk(it) => self.pull(Pull::Chunk(from, &it), cx),
+            ReplicaFrame::StateTransferTarget(it) => self.on_transfer_target(from, &it, cx),
+            ReplicaFrame::StateChunk(it) => self.step_transfer(PullCommand::Chunk(from, &it), cx),
             ReplicaFrame::RoutedRequest(_)
             | ReplicaFrame::ForwardRegister(_)
             | ReplicaFrame::ForwardRegisterResult(_)
@@ -324,15 +327,15 @@ impl Group {
 
     /// Starts the writes that are due, and then the syncs, which cover only what is written.
     fn write_files(&mut self, cx: &mut Context) {
-        let is_awaited = self.clients.confirmations.awaits_flush();
-        if self.storage.flusher.is_due(&self.part, is_awaited, cx) && !self.is_moving_files() {
+        let is_awaited = self.clients.pending_replies.awaits_flush();
+        if self.storage.flusher.is_due(&self.part, is_awaited, cx) && !self.are_files_locked() {
             self.storage.start_flush(&mut self.part, cx);
         }
-        if self.clients.confirmations.awaits_store() {
+        if self.clients.pending_replies.awaits_offset_file() {
             self.write_offsets(cx);
         }
-        self.release_offers(cx);
-        let is_locked = self.is_moving_files() || self.purge.is_reached();
+        self.answer_waiting_peers(cx);
+        let is_locked = self.are_files_locked() || self.purge.has_reached_marker();
         self.storage.make_durable(&mut self.part, is_locked, cx);
     }
 
@@ -349,10 +352,10 @@ impl Group {
     fn report_status(&mut self, cx: &mut Context) {
         let is_refilled = self.membership.is_amnesic() && self.is_refilled();
         self.membership
-            .maintain((is_refilled, self.purge.is_due()), &self.part, cx);
+            .update_row((is_refilled, self.purge.is_due()), &self.part, cx);
         // If a superblock write has become unnecessary, the replica has produced more outputs.
         self.handle_outputs(cx);
-        self.clients.follow_disk(&self.part, cx);
+        self.clients.release_withheld_replies(&self.part, cx);
         if cx.disk.is_full && self.storage.flusher.failures() > 0 {
             self.clients.on_flush_without_space(&self.part, cx);
         }
@@ -409,9 +412,11 @@ impl Group {
             } => self.clients.on_denied((token, &request), code, part, cx),
             vsr::Output::Canceled { token, .. } => self.clients.on_canceled(token, part, cx),
             vsr::Output::Transfer(TransferNotice::Begin { from }) => {
-                self.pull(Pull::Start(from), cx)
+                self.step_transfer(PullCommand::Start(from), cx)
             }
-            vsr::Output::Transfer(TransferNotice::Abandoned) => self.pull(Pull::Cancel, cx),
+            vsr::Output::Transfer(TransferNotice::Abandoned) => {
+                self.step_transfer(PullCommand::Cancel, cx)
+            }
             vsr::Output::Role(role) => self.on_role(role, cx),
             vsr::Output::Halt(reason) => cx.halt(part.id(), Halt::Replica(reason)),
         }
@@ -431,20 +436,20 @@ impl Group {
         while let Some(prepare) = self.part.replica.next_committed().cloned() {
             let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
             let is_unreserved =
-                |it: BatchHeader| it.meta().next_offset() > self.membership.reserved();
+                |it: BatchHeader| it.meta().next_offset() > self.membership.reserved_until();
             // A single node must first record its offset reservation durably. Otherwise a crash
             // could make it assign these offsets again.
             if !cx.is_replicated() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
                 return;
             }
             match part.check_committed(&prepare, cx) {
-                NextStep::Apply => {}
-                NextStep::Wait => return,
-                NextStep::Purge(generation) => {
+                CommitAction::Apply => {}
+                CommitAction::Wait => return,
+                CommitAction::Purge(generation) => {
                     return self.purge.reach_marker(header.op(), generation);
                 }
-                NextStep::OffsetsRestart => return self.purge.reach_batch(header.op()),
-                NextStep::Diverged(reason) => return self.on_divergence(Some(reason), cx),
+                CommitAction::OffsetsRestart => return self.purge.reach_batch(header.op()),
+                CommitAction::Diverged(reason) => return self.on_divergence(Some(reason), cx),
             }
             let is_deferred = self.defer_flush(&prepare, cx);
             let part = &mut self.part;
@@ -475,9 +480,9 @@ impl Group {
         }
         self.repair.set_normal_since(is_normal.then_some(cx.now));
         // The next op to apply may have changed, so the purge must find its marker again.
-        self.purge.forget_reached();
-        self.older.on_role();
-        self.inheritance.on_role(&self.part);
+        self.purge.forget_marker();
+        self.older_primary.on_role_change();
+        self.fork_detector.on_role_change(&self.part);
         self.on_elected(cx);
         self.publish_role(cx);
     }
@@ -490,7 +495,7 @@ impl Group {
             .set_cut_off(cx.is_cut_off, &mut part.state, out);
         self.clients.on_role_change(is_primary, part);
         if !is_primary {
-            cx.provider.withdraw(group);
+            cx.transfer_provider.withdraw(group);
         }
         // Forget any batch that was refused for its offsets under the previous primary.
         self.repair.forget_refusal(part);
@@ -504,7 +509,7 @@ impl Group {
     }
 
     /// Handles a connection to a peer that came up or went down.
-    pub(crate) fn peer(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
+    pub(crate) fn on_link_change(&mut self, replica: ReplicaId, connected: bool, cx: &mut Context) {
         if connected {
             self.storage.retention.on_peer_connected();
         } else {
@@ -558,7 +563,7 @@ impl Group {
     /// deleted.
     pub(crate) fn update(&mut self, spec: GroupSpec, cx: &mut Context) {
         self.purge
-            .want(spec.purge_generation, &mut self.part, cx.now);
+            .on_committed(spec.purge_generation, &mut self.part, cx.now);
         self.part
             .segments
             .set_segment_size(spec.options.segment_size);
@@ -568,14 +573,18 @@ impl Group {
 
     /// Closes the group: releases its memory, and answers every client that waits.
     pub(crate) fn close(&mut self, cx: &mut Context) {
-        cx.provider.forget(self.part.id());
+        cx.transfer_provider.forget(self.part.id());
         self.part.evict_all(cx);
         self.storage.clear_backlog(cx);
         self.storage.deferred.end(&self.part, cx);
         self.storage.tail_records.close(&self.part, cx);
-        cx.loaded.remove(&self.part.id());
-        self.withdraw(|_| true, cx);
-        let queued = self.offers.queued().map(std::mem::take).unwrap_or_default();
+        cx.loaded_bytes.remove(&self.part.id());
+        self.refuse_queued_writes(|_| true, cx);
+        let queued = self
+            .offers
+            .waiting_for_flush()
+            .map(std::mem::take)
+            .unwrap_or_default();
         self.clients.close(queued.requests, &self.part, cx);
         self.polls.abandon(&self.part, cx);
     }

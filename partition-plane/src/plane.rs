@@ -50,9 +50,9 @@ use self::load::Load;
 use self::parking::{Kind, Parked, Parking, Request};
 use self::read_barriers::ReadBarriers;
 use self::recovery_job::PendingCommand;
-use self::refused_groups::Rereads;
+use self::refused_groups::RereadPolicy;
 use self::scrub::Scrub;
-use self::shared_files::Amnesia;
+use self::shared_files::LossDetector;
 use self::slots::Slot;
 use self::sweep::Sweep;
 use self::transfer_serving::HashScan;
@@ -69,7 +69,7 @@ use crate::node::disk::io_sequence::IoSequence;
 use crate::node::disk::queues::Queues;
 use crate::node::io::{Input, OffsetReply, Output, Outputs};
 use crate::node::requests::preconditions::Terms;
-use crate::node::shared_files::tail_log::Tail;
+use crate::node::shared_files::tail_log::TailLog;
 
 /// The partition plane of one node. [A host](crate#what-a-host-must-do) needs only these methods:
 ///
@@ -87,9 +87,9 @@ pub struct PartitionPlane {
     cx: Context,
     slots: BTreeMap<GroupId, Slot>,
     /// The group that owns each set of disk queues.
-    owners: BTreeMap<Queues, GroupId>,
+    queue_owners: BTreeMap<Queues, GroupId>,
     /// The number of unanswered disk requests for each set of queues.
-    outstanding: BTreeMap<Queues, usize>,
+    open_disk_requests: BTreeMap<Queues, usize>,
     next_slot: u64,
     /// The groups by the tick on which each must be called next, so that an idle group costs only
     /// its heartbeats. An entry is ignored if the group has been scheduled for another tick since.
@@ -101,8 +101,8 @@ pub struct PartitionPlane {
     active: BTreeSet<GroupId>,
     /// Groups whose folders a recovery job has yet to read. The next field has those that no job
     /// has taken yet.
-    reading: BTreeSet<GroupId>,
-    unread: VecDeque<GroupSpec>,
+    reading_folders: BTreeSet<GroupId>,
+    awaiting_job: VecDeque<GroupSpec>,
     /// A search for orphaned folders, which the next recovery job runs.
     sweep: Option<Sweep>,
     /// Removes the folders of deleted partitions that a sweep has found.
@@ -111,19 +111,19 @@ pub struct PartitionPlane {
     opening_or_closing: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
     /// Groups that stay closed, because their files cannot be used.
-    refused: BTreeSet<GroupId>,
+    refused_groups: BTreeSet<GroupId>,
     /// Refused groups whose folders a recovery job is reading again. They may have been deleted
     /// since.
     rereading: BTreeSet<GroupId>,
-    rereads: Rereads,
+    reread_policy: RereadPolicy,
     /// Groups that were closed here. Frames of the closed incarnation may still arrive, and they
     /// look like those of a new one.
-    retired: BTreeSet<GroupId>,
+    closed_groups: BTreeSet<GroupId>,
     parking: Parking,
     /// Commands for groups that wait for a recovery job.
     pending_commands: BTreeMap<GroupId, Vec<PendingCommand>>,
     /// Finds the replicas that may have lost data.
-    amnesia: Amnesia,
+    loss_detector: LossDetector,
     /// Moves the primary role of groups to other nodes.
     handovers: Handovers,
     /// Hashes segments in advance for state transfers, unless `load` shows that clients keep the
@@ -139,30 +139,30 @@ pub struct PartitionPlane {
 }
 
 impl PartitionPlane {
-    fn without_rules(config: Config, options: RecoveryOptions) -> Self {
+    fn with_safety_rules_off(config: Config, options: RecoveryOptions) -> Self {
         Self {
             cx: Context::new(config, options),
             slots: BTreeMap::new(),
-            owners: BTreeMap::new(),
-            outstanding: BTreeMap::new(),
+            queue_owners: BTreeMap::new(),
+            open_disk_requests: BTreeMap::new(),
             next_slot: 0,
             schedule: vsr::WakeWheel::default(),
             #[cfg(test)]
             group_ticks: 0,
             active: BTreeSet::new(),
-            reading: BTreeSet::new(),
-            unread: VecDeque::new(),
+            reading_folders: BTreeSet::new(),
+            awaiting_job: VecDeque::new(),
             sweep: None,
             resumed_removal: None,
             opening_or_closing: BTreeSet::new(),
             closing: BTreeSet::new(),
-            refused: BTreeSet::new(),
+            refused_groups: BTreeSet::new(),
             rereading: BTreeSet::new(),
-            rereads: Rereads::Never,
-            retired: BTreeSet::new(),
+            reread_policy: RereadPolicy::Never,
+            closed_groups: BTreeSet::new(),
             parking: Parking::default(),
             pending_commands: BTreeMap::new(),
-            amnesia: Amnesia::default(),
+            loss_detector: LossDetector::default(),
             handovers: Handovers::default(),
             hash_scan: HashScan::default(),
             load: Load::default(),
@@ -199,16 +199,16 @@ impl PartitionPlane {
     pub fn serve(&mut self, input: Input, terms: Terms, out: &mut Outputs) {
         let of = |token, kind| Request { token, kind, terms };
         self.load.record(&input);
-        self.act(out, |plane| match input {
+        self.with_outputs(out, |plane| match input {
             Input::Tick { wall_micros } => plane.tick_without_conditions(wall_micros),
             Input::Frame { from, frame } => {
                 if let Some(coordinator) = &mut plane.coordinator {
                     coordinator.on_frame(from, &frame, &mut plane.cx);
                 }
-                plane.frame(from, frame);
+                plane.on_frame(from, frame);
             }
-            Input::Disk(done) => plane.disk(done),
-            Input::Peer { replica, connected } => plane.peer(replica, connected),
+            Input::Disk(done) => plane.on_disk(done),
+            Input::Peer { replica, connected } => plane.on_link_change(replica, connected),
             Input::OpenGroup { spec, recovered } => plane.open(spec, *recovered),
             Input::CloseGroup { group } => plane.close(group, None),
             Input::UpdateGroup(spec) => plane.update_spec(spec),
@@ -226,10 +226,10 @@ impl PartitionPlane {
                 plane.request(group, of(token, Kind::GetOffset(key)))
             }
             Input::ForgetOffset { group, key } => {
-                plane.command(group, PendingCommand::ForgetOffset(key))
+                plane.run_or_keep_command(group, PendingCommand::ForgetOffset(key))
             }
             // The host's metadata is current, so frames of much higher views may pass again.
-            Input::TopologyConfirmed => plane.cx.incarnations.confirm(),
+            Input::TopologyConfirmed => plane.cx.incarnation_guard.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
                     // Refuse parked requests now, or they would be applied after the last sync.
@@ -237,9 +237,9 @@ impl PartitionPlane {
                         for parked in plane.parking.take(group) {
                             parked.refuse(&mut plane.cx.out);
                         }
-                        plane.cx.is_closed = true;
+                        plane.cx.is_closed_to_writes = true;
                     }
-                    plane.command(group, PendingCommand::Flush);
+                    plane.run_or_keep_command(group, PendingCommand::Flush);
                 }
             }
         });
@@ -247,7 +247,7 @@ impl PartitionPlane {
 
     /// Runs `action` with `out` as the context's outputs. It then starts the writes of the shared
     /// files and advances the closing groups, which any action may have made necessary.
-    fn act(&mut self, out: &mut Outputs, action: impl FnOnce(&mut Self)) {
+    fn with_outputs(&mut self, out: &mut Outputs, action: impl FnOnce(&mut Self)) {
         std::mem::swap(out, &mut self.cx.out);
         let from = self.cx.out.len();
         action(self);
@@ -263,19 +263,19 @@ impl PartitionPlane {
     /// elections among the outputs from index `from` on. Returns the number of outputs.
     fn submit_requests(&mut self, from: usize) -> usize {
         let cx = &mut self.cx;
-        cx.files.submit_staged(cx.now, &mut cx.out);
+        cx.files.submit_requested(cx.now, &mut cx.out);
         for output in &cx.out[from..] {
             match output {
                 Output::Disk(request) => {
                     if let Some(queues) = Queues::owner(request.queue) {
-                        *self.outstanding.entry(queues).or_default() += 1;
+                        *self.open_disk_requests.entry(queues).or_default() += 1;
                     }
                 }
                 Output::Reply {
                     token,
                     status: status::NOT_ACCEPTED,
                     ..
-                } => cx.refused.record(*token),
+                } => cx.refused_writes.record(*token),
                 Output::Role(role) if role.primary == cx.identity.replica => {
                     self.handovers.on_elected(role.group, role.primary);
                 }
@@ -288,7 +288,7 @@ impl PartitionPlane {
     /// Calls a running group. It advances the group's clock before, and schedules its next tick
     /// afterwards, so every input except a tick must go through here. Returns `None` if the group
     /// does not run.
-    fn visit<T>(
+    fn call_group<T>(
         &mut self,
         id: GroupId,
         action: impl FnOnce(&mut Group, &mut Context) -> T,
@@ -296,7 +296,7 @@ impl PartitionPlane {
         let Some(Slot::Running(group)) = self.slots.get_mut(&id) else {
             return None;
         };
-        group.make_up_ticks(&mut self.cx);
+        group.advance_missed_ticks(&mut self.cx);
         group.apply_node_conditions(&self.cx);
         let result = action(group, &mut self.cx);
         let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
@@ -313,8 +313,9 @@ impl PartitionPlane {
         } else {
             self.active.insert(id)
         };
-        self.review_watches(id);
-        self.read_barriers.review(id, &mut self.slots, &self.cx);
+        self.update_watches(id);
+        self.read_barriers
+            .end_finished(id, &mut self.slots, &self.cx);
     }
 
     fn running(&self, group: GroupId) -> Option<&Group> {
@@ -335,20 +336,20 @@ impl PartitionPlane {
                 return cx.out.push(Output::OffsetReply { token, reply });
             }
             (Some(Slot::Running(_)), &Kind::Poll(query)) => {
-                self.visit(id, |group, cx| group.poll(token, query, &terms, cx));
+                self.call_group(id, |group, cx| group.poll(token, query, &terms, cx));
                 return;
             }
             (Some(Slot::Running(group)), _) if !group.parks_requests() => {
                 if let Kind::Write(frame) = request.kind {
-                    self.visit(id, |group, cx| group.submit(token, frame, terms, cx));
+                    self.call_group(id, |group, cx| group.submit(token, frame, terms, cx));
                 }
                 return;
             }
             (Some(Slot::Refused(_)), _) => return request.refuse(&mut cx.out),
             (_, Kind::Write(_)) => {
                 // A parked write is refused after `park_passes` whole periods of `reconcile_ticks`.
-                let pass = cx.limits.reconcile_ticks.max(1);
-                opened_by.max((cx.now / pass + 1 + u64::from(cx.limits.park_passes)) * pass)
+                let period = cx.limits.reconcile_ticks.max(1);
+                opened_by.max((cx.now / period + 1 + u64::from(cx.limits.park_passes)) * period)
             }
             _ if terms.open_ticks > 0 => opened_by,
             // The folder may have messages, so the poll waits for the group to open.
@@ -375,11 +376,11 @@ impl PartitionPlane {
             parked.refuse(&mut cx.out);
         }
         // A dormant group creates its files now, and then releases what is parked.
-        self.visit(id, Group::create_files);
+        self.call_group(id, Group::create_files);
     }
 
     /// Routes a peer's frame to its group, parks it until the group can handle it, or drops it.
-    fn frame(&mut self, from: ReplicaId, frame: ReplicaFrame) {
+    fn on_frame(&mut self, from: ReplicaId, frame: ReplicaFrame) {
         let Some(group) = frame.route().filter(|group| group.unpack().is_some()) else {
             return;
         };
@@ -391,7 +392,7 @@ impl PartitionPlane {
             return;
         }
         if let ReplicaFrame::StateTransferTarget(it) = &frame
-            && self.take_handover_answer(group, it.header())
+            && self.on_handover_answer(group, it.header())
         {
             return;
         }
@@ -406,7 +407,7 @@ impl PartitionPlane {
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
                 // The guard drops frames whose view suggests another incarnation of the partition.
-                let (guard, own) = (&mut self.cx.incarnations, replica.view());
+                let (guard, own) = (&mut self.cx.incarnation_guard, replica.view());
                 let admits = match &frame {
                     // The replica takes its view from this answer, so that view is checked like the
                     // view of a `DoViewChange`.
@@ -416,13 +417,13 @@ impl PartitionPlane {
                     _ => guard.admits(group, (spec.created_view, own), &frame),
                 };
                 if admits && !running.parks_frame(&frame) {
-                    self.visit(group, |group, cx| group.frame(from, frame, cx));
+                    self.call_group(group, |group, cx| group.on_frame(from, frame, cx));
                     return;
                 }
                 admits
             }
             Some(Slot::Refused(_)) => return self.on_refused_frame(from, &frame),
-            _ if self.retired.contains(&group) => false,
+            _ if self.closed_groups.contains(&group) => false,
             Some(Slot::Reading(reading)) => reading.parks(&frame),
             _ => matches!(frame, ReplicaFrame::Prepare(_)),
         };
@@ -430,7 +431,7 @@ impl PartitionPlane {
             // A frame that does not fit is dropped. The peer resends it, or repair fetches it.
             let parked = Parked::Frame { from, frame };
             let _ = self.parking.park(group, parked, &self.cx.limits);
-            self.visit(group, Group::create_files);
+            self.call_group(group, Group::create_files);
         }
     }
 
@@ -441,36 +442,37 @@ impl PartitionPlane {
             self.cx.record_loaded(group, parked.footprint());
             match parked {
                 Parked::Request(request, _) => self.request(group, *request),
-                Parked::Frame { from, frame } => self.frame(from, frame),
+                Parked::Frame { from, frame } => self.on_frame(from, frame),
             }
         }
     }
 
-    fn disk(&mut self, done: DiskCompletion) {
+    fn on_disk(&mut self, done: DiskCompletion) {
         let Some(queues) = Queues::owner(done.queue) else {
             return;
         };
         if let Some(coordinator) = &mut self.coordinator {
             coordinator.on_disk_progress(self.cx.now);
         }
-        if let Some(count) = self.outstanding.get_mut(&queues) {
+        if let Some(count) = self.open_disk_requests.get_mut(&queues) {
             *count -= 1;
             if *count == 0 {
-                self.outstanding.remove(&queues);
+                self.open_disk_requests.remove(&queues);
             }
         }
-        if Tail::owns(done.queue) {
-            return self.step_tail(|tail, context, backlog| tail.complete(&done, context, backlog));
+        if TailLog::owns(done.queue) {
+            return self
+                .step_tail_log(|tail, context, backlog| tail.complete(&done, context, backlog));
         }
         if queues == Queues::SHARED {
             return self.on_shared_file(&done);
         }
-        let Some(group) = self.owners.get(&queues).copied() else {
+        let Some(group) = self.queue_owners.get(&queues).copied() else {
             return self.on_resumed_removal(&done);
         };
         let is_own = |running: &Group| running.part().queues == queues;
         if self.running(group).is_some_and(is_own) {
-            self.visit(group, |group, cx| group.on_disk(done, cx));
+            self.call_group(group, |group, cx| group.on_disk(done, cx));
         } else {
             self.on_slot_disk(group, queues, &done);
         }
@@ -481,9 +483,9 @@ impl PartitionPlane {
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
         self.cx.tick_micros = self.cx.stamp_micros();
         self.cx.budgets.begin_tick();
-        self.take_resets();
+        self.reopen_diverged_groups();
         // Starts or retries the writes of the shared files.
-        self.cx.files.pump(now, &mut self.cx.out);
+        self.cx.files.advance_writes(now, &mut self.cx.out);
         for group in self.cx.budgets.elections.next_queued(now) {
             self.tick_group(group);
         }
@@ -492,7 +494,7 @@ impl PartitionPlane {
         }
         // This comes after the groups' ticks: a group must have had this tick before it is visited
         // for a read.
-        self.tick_serving();
+        self.tick_transfer_provider();
         self.tick_handovers();
         self.cx.findings.bound_losses(self.slots.len());
         self.tick_scrub();
@@ -504,7 +506,7 @@ impl PartitionPlane {
         if let Some(removal) = &mut self.resumed_removal {
             removal.tick(&mut self.cx);
         }
-        self.tick_tail();
+        self.tick_tail_log();
         self.parking.tick(now, &mut self.cx.out);
         self.read_barriers.tick(&mut self.slots, &mut self.cx);
     }
@@ -512,7 +514,7 @@ impl PartitionPlane {
     /// Ticks a group if it is in the election queue, or is still scheduled for this tick.
     fn tick_group(&mut self, id: GroupId) {
         if let Some(Slot::Running(group)) = self.slots.get_mut(&id)
-            && (group.is_queued() || group.scheduled_at() == self.cx.now)
+            && (group.is_in_election_queue() || group.scheduled_at() == self.cx.now)
         {
             #[cfg(test)]
             {
@@ -524,7 +526,7 @@ impl PartitionPlane {
         }
     }
 
-    fn peer(&mut self, replica: ReplicaId, connected: bool) {
+    fn on_link_change(&mut self, replica: ReplicaId, connected: bool) {
         if connected {
             self.cx.read_index.on_peer_connected();
         } else {
@@ -536,21 +538,23 @@ impl PartitionPlane {
         self.cx.peers.on_link_change(replica, connected);
         self.hash_scan.on_peer(connected, self.cx.now);
         for group in self.groups().collect::<Vec<_>>() {
-            self.visit(group, |group, cx| group.peer(replica, connected, cx));
+            self.call_group(group, |group, cx| {
+                group.on_link_change(replica, connected, cx)
+            });
         }
     }
 
     /// Reports that a quorum has lost its links to `peer`. The groups that it leads then start an
     /// election without waiting for the heartbeat timeout. The host calls this once for each loss.
     pub fn note_gone(&mut self, peer: ReplicaId, out: &mut Outputs) {
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             for group in plane.groups().collect::<Vec<_>>() {
-                plane.visit(group, |group, _| group.on_peer_gone(peer));
+                plane.call_group(group, |group, _| group.on_peer_gone(peer));
             }
         });
     }
 
-    pub(super) fn mark_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
+    pub(super) fn record_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
         self.cx.disk.set_preallocating(group, is_preallocating);
     }
 

@@ -17,12 +17,12 @@ use biplane_vsr as vsr;
 use biplane_wire::Op;
 
 use crate::format::marker::Marker;
-use crate::format::own_request::OWN_TOKEN;
+use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::Segments;
 use crate::log::acks::WithholdReason;
-use crate::log::message_status::Replay;
+use crate::log::message_status::SegmentOverlap;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::{Context, while_busy};
@@ -36,7 +36,7 @@ pub(crate) struct Purge {
     /// The purge generation of the files.
     applied: u64,
     /// The purge generation that metadata has committed.
-    wanted: u64,
+    committed: u64,
     /// Whether only the file `purge.gen`, which has no checksum, says that `applied` is above
     /// `committed`. Either this node's metadata is behind, or that file is damaged and would hide
     /// the next purges.
@@ -47,12 +47,12 @@ pub(crate) struct Purge {
     /// The tick since which a backup has been waiting for the marker.
     since: u64,
     /// The purge whose marker is next to be applied. An earlier purge may still be running.
-    reached: Option<Target>,
+    reached_marker: Option<PurgeTarget>,
 }
 
 /// The op and the generation of one purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Target {
+pub(crate) struct PurgeTarget {
     /// The state after this op is empty.
     op: Op,
     generation: u64,
@@ -63,20 +63,20 @@ enum Stage {
     #[default]
     Idle,
     /// The superblock is being written with the offset frontier 0.
-    Frontier(Target),
+    ResettingFrontier(PurgeTarget),
     /// Waiting until the prepare log has dropped a replaced record at the purge's op.
-    Log(Target),
+    AwaitingLog(PurgeTarget),
     /// The old files are being removed, and the empty segment created.
-    Files(Target, IoSequence),
+    ReplacingFiles(PurgeTarget, IoSequence),
     /// No purge runs: the files are given the generation of the metadata, which is lower.
-    Lowering(IoSequence),
+    LoweringGeneration(IoSequence),
 }
 
 /// What the group has to do for its purge.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PurgeEvent {
     /// Cancel any state transfer and call [`Purge::begin`], unless files are being written.
-    Due(Target),
+    Due(PurgeTarget),
     /// The partition is now empty in memory. Tell the other state machines, then call
     /// [`Purge::retry`].
     Emptied,
@@ -95,13 +95,13 @@ impl Purge {
             is_unverified,
             ..Self::default()
         };
-        purge.want(part.spec.purge_generation, part, now);
+        purge.on_committed(part.spec.purge_generation, part, now);
         purge
     }
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_due() || self.applied > self.wanted)
+        while_busy(self.is_due() || self.applied > self.committed)
     }
 
     /// Returns the purge generation of the files.
@@ -110,33 +110,35 @@ impl Purge {
     }
 
     /// Whether a committed purge is not applied yet.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.wanted > self.applied
+    pub(crate) fn has_unapplied(&self) -> bool {
+        self.committed > self.applied
     }
 
     /// Whether the log has yet to commit the marker of the last purge.
     pub(crate) fn awaits_marker(&self) -> bool {
         let running = match self.stage {
-            Stage::Idle | Stage::Lowering(_) => None,
-            Stage::Frontier(target) | Stage::Log(target) | Stage::Files(target, _) => Some(target),
+            Stage::Idle | Stage::LoweringGeneration(_) => None,
+            Stage::ResettingFrontier(target)
+            | Stage::AwaitingLog(target)
+            | Stage::ReplacingFiles(target, _) => Some(target),
         };
-        let mut committed = self.reached.into_iter().chain(running);
-        self.is_wanted() && committed.all(|target| target.generation < self.wanted)
+        let mut committed = self.reached_marker.into_iter().chain(running);
+        self.has_unapplied() && committed.all(|target| target.generation < self.committed)
     }
 
     /// Whether a purge is committed and not applied, has reached its marker, or is running.
     pub(crate) fn is_due(&self) -> bool {
-        self.is_wanted() || self.is_reached()
+        self.has_unapplied() || self.has_reached_marker()
     }
 
     /// Whether the log has reached the marker of a purge that has not finished.
-    pub(crate) fn is_reached(&self) -> bool {
-        self.reached.is_some() || self.is_running()
+    pub(crate) fn has_reached_marker(&self) -> bool {
+        self.reached_marker.is_some() || self.is_running()
     }
 
     /// Whether messages that follow the marker are applied, but must wait for the new files.
     pub(crate) fn hides_messages(&self, part: &Partition) -> bool {
-        matches!(self.stage, Stage::Files(..)) && part.state.committed_next > 0
+        matches!(self.stage, Stage::ReplacingFiles(..)) && part.state.committed_next > 0
     }
 
     /// Whether a purge is changing the files.
@@ -151,46 +153,47 @@ impl Purge {
     }
 
     /// Records that metadata has committed a purge.
-    pub(crate) fn want(&mut self, generation: u64, part: &mut Partition, now: u64) {
-        if generation > self.wanted {
-            (self.wanted, self.since) = (generation, now);
+    pub(crate) fn on_committed(&mut self, generation: u64, part: &mut Partition, now: u64) {
+        if generation > self.committed {
+            (self.committed, self.since) = (generation, now);
             self.is_unverified &= self.applied > generation;
-            self.publish(part);
+            self.update_pending_flag(part);
         }
     }
 
     /// Tells the partition whether its messages are still to be purged. Memory is of the new
     /// generation as soon as it is emptied, before the files are.
-    fn publish(&self, part: &mut Partition) {
+    fn update_pending_flag(&self, part: &mut Partition) {
         let generation = match &self.stage {
-            Stage::Files(target, _) => target.generation,
+            Stage::ReplacingFiles(target, _) => target.generation,
             _ => self.applied,
         };
-        part.state.has_pending_purge = self.wanted > generation;
+        part.state.has_pending_purge = self.committed > generation;
     }
 
     /// Records that the next op to apply is a purge marker.
     pub(crate) fn reach_marker(&mut self, op: Op, generation: u64) {
-        self.reached = Some(Target { op, generation });
+        self.reached_marker = Some(PurgeTarget { op, generation });
     }
 
     /// Records that the next op to apply is a batch at offset 0 with no marker before it.
     pub(crate) fn reach_batch(&mut self, op: Op) {
-        self.reach_marker(Op(op.0 - 1), self.wanted);
+        self.reach_marker(Op(op.0 - 1), self.committed);
     }
 
     /// Forgets the reached marker, because the next op to apply may have changed. Applying the log
     /// will find it again.
-    pub(crate) fn forget_reached(&mut self) {
-        self.reached = None;
+    pub(crate) fn forget_marker(&mut self) {
+        self.reached_marker = None;
     }
 
     /// Records that a state transfer has installed a state of this generation.
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
         (self.is_unverified, self.confirming_round) = (false, None);
-        self.reached.take_if(|_| !vsr::mutated!(PurgeAfterInstall));
-        self.publish(part);
+        self.reached_marker
+            .take_if(|_| !vsr::mutated!(PurgeAfterInstall));
+        self.update_pending_flag(part);
     }
 
     /// Advances the purge by one tick. Only a partition that has files calls it.
@@ -201,14 +204,18 @@ impl Purge {
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
         match self.stage {
-            Stage::Log(target) => return self.empty(target, part, storage),
-            Stage::Frontier(_) | Stage::Files(..) | Stage::Lowering(_) => self.retry(cx),
-            Stage::Idle if self.reached.is_some() => return self.reached.map(PurgeEvent::Due),
-            Stage::Idle if self.applied > self.wanted => return self.check_generation(cx),
-            Stage::Idle if !self.is_wanted() => {}
+            Stage::AwaitingLog(target) => return self.empty(target, part, storage),
+            Stage::ResettingFrontier(_)
+            | Stage::ReplacingFiles(..)
+            | Stage::LoweringGeneration(_) => self.retry(cx),
+            Stage::Idle if self.reached_marker.is_some() => {
+                return self.reached_marker.map(PurgeEvent::Due);
+            }
+            Stage::Idle if self.applied > self.committed => return self.check_generation(cx),
+            Stage::Idle if !self.has_unapplied() => {}
             Stage::Idle if part.replica.is_primary() => self.propose_marker(part, cx),
             Stage::Idle if vsr::mutated!(PurgeAtOnce) => {
-                self.reach_marker(part.replica.commit_min(), self.wanted);
+                self.reach_marker(part.replica.commit_min(), self.committed);
             }
             Stage::Idle if !part.replica.is_normal() => self.since = cx.now,
             Stage::Idle if cx.now - self.since >= u64::from(cx.timers.heartbeat) => {
@@ -240,18 +247,20 @@ impl Purge {
     ) {
         let (group, found) = (part.id(), self.applied);
         tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
-        (self.applied, self.is_unverified, self.confirming_round) = (self.wanted, false, None);
+        (self.applied, self.is_unverified, self.confirming_round) = (self.committed, false, None);
         storage.checkpoints.set_generation(self.applied, part, cx);
         storage.syncer.schedule_now(cx);
-        let (op, revision) = (part.manifest.purged_at, part.spec.created_revision);
+        let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
         let steps = part.paths.record_purge(self.applied, op, revision);
-        self.stage = Stage::Lowering(IoSequence::new(part.queues, Vec::from(steps)));
+        self.stage = Stage::LoweringGeneration(IoSequence::new(part.queues, Vec::from(steps)));
         self.retry(cx);
     }
 
     /// Submits the disk work that is waiting.
     pub(crate) fn retry(&mut self, cx: &mut Context) {
-        if let Stage::Files(_, sequence) | Stage::Lowering(sequence) = &mut self.stage {
+        if let Stage::ReplacingFiles(_, sequence) | Stage::LoweringGeneration(sequence) =
+            &mut self.stage
+        {
             sequence.tick(cx);
         }
     }
@@ -262,11 +271,11 @@ impl Purge {
         let may_have_marker =
             !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
         if !may_have_marker && !part.state.unapplied.has_purge() {
-            let generation = self.wanted;
-            let marker = Marker::Purge { generation }.frame(part.id());
+            let generation = self.committed;
+            let marker = Marker::Purge { generation }.request_frame(part.id());
             // No client waits for the marker, so it has the token of the plane's own requests. If
             // it is rejected, a later tick proposes it again.
-            let _ = part.admit(OWN_TOKEN, marker, cx);
+            let _ = part.admit(SERVER_REQUEST_TOKEN, marker, cx);
         }
     }
 
@@ -274,13 +283,13 @@ impl Purge {
     /// that offsets restart at 0 even if a crash interrupts the later steps.
     pub(crate) fn begin(
         &mut self,
-        target: Target,
+        target: PurgeTarget,
         part: &mut Partition,
         storage: &mut Storage,
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
-        self.stage = Stage::Frontier(target);
-        part.state.acks.withhold(WithholdReason::Purge);
+        self.stage = Stage::ResettingFrontier(target);
+        part.state.withheld_acks.withhold(WithholdReason::Purge);
         storage.superblock.write(0, part, cx);
         let is_durable = storage.superblock.is_idle();
         is_durable.then(|| self.on_frontier(0, part, storage))?
@@ -294,7 +303,7 @@ impl Purge {
         storage: &mut Storage,
     ) -> Option<PurgeEvent> {
         match self.stage {
-            Stage::Frontier(target) if frontier == 0 => self.empty(target, part, storage),
+            Stage::ResettingFrontier(target) if frontier == 0 => self.empty(target, part, storage),
             _ => None,
         }
     }
@@ -302,18 +311,18 @@ impl Purge {
     /// Plans the disk work, and empties the partition in memory at once.
     fn empty(
         &mut self,
-        mut target: Target,
+        mut target: PurgeTarget,
         part: &mut Partition,
         storage: &mut Storage,
     ) -> Option<PurgeEvent> {
         if !storage.log.may_restart_at(target.op) {
-            self.stage = Stage::Log(target);
+            self.stage = Stage::AwaitingLog(target);
             return None;
         }
         if !std::mem::take(&mut self.is_unverified) {
             target.generation = target.generation.max(self.applied);
         }
-        let Target { op, generation } = target;
+        let PurgeTarget { op, generation } = target;
         // `segments.end` is emptied first. If startup finds it empty beside this `purge.floor`, it
         // knows that nothing was written after the purge.
         let mut steps = Vec::from(part.reset_manifest(|_| false));
@@ -321,7 +330,7 @@ impl Purge {
             part.paths
                 .begin_purge(generation, op, part.spec.created_revision),
         );
-        part.manifest.purged_at = op;
+        part.manifest.purge_floor = op;
         let keys = part.take_offset_files();
         let Partition {
             paths,
@@ -332,7 +341,7 @@ impl Purge {
         } = part;
         let files = segments
             .iter()
-            .flat_map(|segment| Reason::Purged.remove_segment(paths, segment.start));
+            .flat_map(|segment| RemovalReason::Purged.remove_segment(paths, segment.start));
         steps.extend(files.chain(paths.create_segment(0)));
         steps.extend(keys.iter().map(|key| removal::discard(paths.offset(*key))));
         steps.extend(paths.offset_folders().map(paths::sync_dir));
@@ -341,16 +350,16 @@ impl Purge {
         *segments = Segments::fresh(0, spec.options.segment_size);
         state.offsets.clear();
         // No later batch can repeat one that the segments already have.
-        state.replay = Replay::Over;
+        state.segment_overlap = SegmentOverlap::Ended;
         state.reset(0, op);
         state.receipts.forget_producers();
         // The prepares that stay in memory for journal repair contain purged messages, so polls and
         // flushes must not use them.
-        state.leave_to_disk(0);
+        state.clear_resident_offsets(0);
         part.stats = PartitionStats::default();
         // Without a prepare log, a checkpoint of the new generation precedes all other steps. It
         // tells startup that this purge has begun.
-        if part.state.is_in_memory() {
+        if part.state.has_memory_log() {
             let marker = part.replica.log().header(op).copied();
             steps.insert(
                 0,
@@ -359,9 +368,9 @@ impl Purge {
                     .restart_at(op, marker.as_ref(), generation, part),
             );
         }
-        self.stage = Stage::Files(target, IoSequence::new(part.queues, steps));
-        self.reached = None;
-        self.publish(part);
+        self.stage = Stage::ReplacingFiles(target, IoSequence::new(part.queues, steps));
+        self.reached_marker = None;
+        self.update_pending_flag(part);
         Some(PurgeEvent::Emptied)
     }
 
@@ -372,14 +381,14 @@ impl Purge {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        if let Stage::Files(target, sequence) = &mut self.stage
+        if let Stage::ReplacingFiles(target, sequence) = &mut self.stage
             && sequence.complete(done, "purge step", cx) == Progress::Done
         {
             tracing::info!(group = %part.id(), floor = %target.op, "purged");
             (self.applied, self.stage) = (target.generation, Stage::Idle);
             self.confirming_round = None;
-            part.state.acks.resume(WithholdReason::Purge);
-        } else if let Stage::Lowering(sequence) = &mut self.stage
+            part.state.withheld_acks.resume(WithholdReason::Purge);
+        } else if let Stage::LoweringGeneration(sequence) = &mut self.stage
             && sequence.complete(done, "purge record", cx) == Progress::Done
         {
             self.stage = Stage::Idle;

@@ -49,9 +49,9 @@ use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
 use crate::format::marker::Marker;
-use crate::format::owner::Owner;
-use crate::format::paths::{self, INSTALL_MARKER, Paths, sync_dir};
-use crate::format::removal::{self, Reason};
+use crate::format::owner::OwnerRecord;
+use crate::format::paths::{self, INSTALL_BEGUN_FILE, Paths, sync_dir};
+use crate::format::removal::{self, RemovalReason};
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// The maximum number of bytes that are read from a file with one small record.
@@ -63,14 +63,14 @@ pub fn recover(
     node: NodeIdentity,
     limits: &Limits,
     spec: &GroupSpec,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
 ) -> Recovered {
     recover_with(
         node,
         (limits, &RecoveryOptions::default()),
         spec,
         None,
-        view,
+        disk,
     )
 }
 
@@ -80,8 +80,8 @@ pub(crate) fn recover_with(
     node: NodeIdentity,
     (limits, options): (&Limits, &RecoveryOptions),
     spec: &GroupSpec,
-    owner: Option<Owner>,
-    view: &dyn DiskView,
+    owner: Option<OwnerRecord>,
+    disk: &dyn DiskView,
 ) -> Recovered {
     let Some(key) = spec.group.unpack() else {
         let reason = format!("{} is not a partition", spec.group);
@@ -91,10 +91,10 @@ pub(crate) fn recover_with(
         node,
         limits,
         options,
-        fenced: OnceCell::new(),
+        quarantine_folder: OnceCell::new(),
         spec,
         owner,
-        view,
+        disk,
         paths: Paths::new(key),
         key,
     };
@@ -110,25 +110,25 @@ struct Folder<'a> {
     spec: &'a GroupSpec,
     /// What the folder's `owner` file should say about the partition's creation and the cluster's
     /// history, if the host knows that.
-    owner: Option<Owner>,
+    owner: Option<OwnerRecord>,
     /// Read-only access to the disk.
-    view: &'a dyn DiskView,
+    disk: &'a dyn DiskView,
     paths: Paths,
     key: PartitionKey,
     options: &'a RecoveryOptions,
     /// The quarantine folder of this recovery, once it is needed.
-    fenced: OnceCell<DiskPath>,
+    quarantine_folder: OnceCell<DiskPath>,
 }
 
 impl Folder<'_> {
     fn recover(&self) -> Recovered {
-        let entries = match self.view.list(self.paths.dir()) {
+        let entries = match self.disk.list(self.paths.dir()) {
             Ok(entries) => entries,
             Err(error) => return self.unavailable(error.to_string()),
         };
         // The successor is an empty folder with the same views, which replaces a quarantined one.
-        let successor = self.paths.successor();
-        let has_successor = match self.view.list(&successor) {
+        let successor = self.paths.replacement_dir();
+        let has_successor = match self.disk.list(&successor) {
             Ok(entries) => !entries.is_empty(),
             Err(error) => return self.unavailable(error.to_string()),
         };
@@ -139,18 +139,18 @@ impl Folder<'_> {
             return Recovered::empty(RecoveryOutcome::Absent);
         }
         let mut found = Recovered::empty(RecoveryOutcome::Usable);
-        let loaded = load_superblock(self.view, self.paths.dir(), &self.node.journal());
+        let loaded = load_superblock(self.disk, self.paths.dir(), &self.node.journal());
         let is_damaged = loaded.is_err();
         found.superblock = match loaded.or_else(|error| self.salvage(error, &mut found)) {
             Ok(superblock) => superblock,
             Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
-        found.owner = match orphan_folders::read_owner(&self.paths, self.view) {
+        found.owner = match orphan_folders::read_owner(&self.paths, self.disk) {
             Ok(owner) => owner,
             Err(error) => return self.unavailable(error.to_string()),
         };
-        if let Some(stale) = self.of_another(&found) {
+        if let Some(stale) = self.stale_if_foreign(&found) {
             return stale;
         }
         // A damaged copy may have had a later view, so a replica with peers becomes amnesic.
@@ -181,7 +181,7 @@ impl Folder<'_> {
         }
         let mut copies = Vec::new();
         for name in SUPERBLOCKS {
-            let bytes = scan::read(self.view, &self.paths.file(name), 0, RECORD_BYTES_MAX)?;
+            let bytes = scan::read(self.disk, &self.paths.file(name), 0, RECORD_BYTES_MAX)?;
             match decode_superblock(&bytes) {
                 Ok((_, record)) if record.identity != self.node.journal() => return Err(error),
                 Ok(copy) => copies.push(copy),
@@ -213,14 +213,18 @@ impl Folder<'_> {
         });
         let record = without_data(record);
         for name in SUPERBLOCKS {
-            self.keep_copy(name, 0..RECORD_BYTES_MAX, found)?;
+            self.quarantine_copy(name, 0..RECORD_BYTES_MAX, found)?;
         }
-        self.quarantine(Reason::Damaged, [prepare_log::directory(self.spec)], found)?;
+        self.quarantine(
+            RemovalReason::Damaged,
+            [prepare_log::directory(self.spec)],
+            found,
+        )?;
         // After a crash between the two writes the copies do not match, and recovery salvages them
         // again.
         for sequence in [1, 2] {
             let write = paths::superblock_write(self.paths.dir(), &record, sequence);
-            found.repairs.push(write);
+            found.fixups.push(write);
         }
         (found.superblock.record, found.superblock.sequence) = (Some(record), 2);
         found.log = RecoveredLog::default();
@@ -231,18 +235,19 @@ impl Folder<'_> {
     /// successor, which has the views, was not renamed yet.
     fn finish_quarantine(&self, successor: DiskPath) -> Recovered {
         let identity = self.node.journal();
-        let superblock = match load_superblock(self.view, &successor, &identity) {
+        let superblock = match load_superblock(self.disk, &successor, &identity) {
             Ok(superblock) => superblock,
             Err(SuperblockError::Disk(error)) => return self.unavailable(error.to_string()),
             Err(error) => return self.refused(error.to_string()),
         };
         let mut found = Recovered::empty(RecoveryOutcome::Usable);
-        found
-            .repairs
-            .push(removal::put_in_place(successor, self.paths.dir().clone()));
-        found.repairs.push(sync_dir(self.paths.parent()));
-        let marked = orphan_folders::superblock_revision(superblock.record);
-        if marked.is_some_and(|revision| revision != self.spec.created_revision) {
+        found.fixups.push(removal::rename_temporary(
+            successor,
+            self.paths.dir().clone(),
+        ));
+        found.fixups.push(sync_dir(self.paths.parent()));
+        let recorded_revision = orphan_folders::superblock_revision(superblock.record);
+        if recorded_revision.is_some_and(|revision| revision != self.spec.created_revision) {
             found.outcome = RecoveryOutcome::Stale;
         } else {
             found.superblock = superblock;
@@ -254,26 +259,31 @@ impl Folder<'_> {
     /// log begins to count, an unfinished purge decides whether the segments stay, and the
     /// checkpoint may then truncate them.
     fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {
-        self.sweep_staging(found)?;
+        self.remove_temporary_files(found)?;
         // This file counts how often the node had replaced a lost folder of the partition.
-        let refills = scan::read(
-            self.view,
-            &self.paths.file(paths::REFILLS),
+        let replacements = scan::read(
+            self.disk,
+            &self.paths.file(paths::REPLACEMENT_COUNT_FILE),
             0,
             RECORD_BYTES_MAX,
         )?;
-        found.refills = refills.try_into().map_or(0, u64::from_le_bytes);
-        found.receipts = scan::read(self.view, &self.paths.file(paths::RECEIPTS), 0, u64::MAX)?;
-        found.is_partial = self.view.len(&self.paths.file(INSTALL_MARKER))?.is_some();
-        self.read_floor(found)?;
-        if self.has_log() && !found.is_amnesic {
+        found.folder_replacements = replacements.try_into().map_or(0, u64::from_le_bytes);
+        found.receipts = scan::read(self.disk, &self.paths.file(paths::RECEIPTS), 0, u64::MAX)?;
+        found.is_install_unfinished = self
+            .disk
+            .len(&self.paths.file(INSTALL_BEGUN_FILE))?
+            .is_some();
+        self.read_purge_floor(found)?;
+        if self.has_prepare_log() && !found.is_amnesic {
             self.read_log(found)?;
         }
-        let is_in_memory = self.node.replica_count > 1 && !self.has_log();
+        let is_in_memory = self.node.replica_count > 1 && !self.has_prepare_log();
         let checkpoints = is_in_memory.then(|| self.read_checkpoints()).transpose()?;
         let checkpoint = checkpoints.as_ref().and_then(|it| it.last());
         let mut gap_runs = None;
-        if self.recover_purge(checkpoint.filter(|_| !found.is_partial), found)? == Data::Stays {
+        if self.recover_purge(checkpoint.filter(|_| !found.is_install_unfinished), found)?
+            == Data::Kept
+        {
             let table = self.read_segments(found)?;
             self.read_offsets(&table, found)?;
             gap_runs = table.gap_runs;
@@ -283,7 +293,7 @@ impl Folder<'_> {
     }
 
     /// Whether the partition has a prepare log on disk.
-    fn has_log(&self) -> bool {
+    fn has_prepare_log(&self) -> bool {
         self.node.replica_count > 1 && self.spec.options.needs_prepare_log()
     }
 
@@ -296,10 +306,11 @@ impl Folder<'_> {
         // The log is created before the first flush, which precedes the first record in
         // `segments.end`. So such a record proves that the log existed.
         let end = self.paths.file(crate::format::segment_manifest::END_NAME);
-        let has_run = found.applied() > Op::ZERO || self.view.len(&end)? > Some(0);
+        let has_run = found.applied_op() > Op::ZERO || self.disk.len(&end)? > Some(0);
         let name = prepare_log::directory(self.spec);
-        let is_missing = self.view.len(&config.path)?.is_none();
-        let reason = match RecoveredLog::read(&config, self.options, self.view, found.applied()) {
+        let is_missing = self.disk.len(&config.path)?.is_none();
+        let reason = match RecoveredLog::read(&config, self.options, self.disk, found.applied_op())
+        {
             Ok(_) if is_missing && has_run => "it is missing".to_owned(),
             Ok(log) => {
                 found.log = log;
@@ -322,7 +333,7 @@ impl Folder<'_> {
     /// written again. A damaged record counts as present, because it is repaired before any later
     /// op is applied.
     fn written_again_from(&self, found: &Recovered) -> Option<u64> {
-        let prepares = found.log.prepares_above(found.applied());
+        let prepares = found.log.prepares_above(found.applied_op());
         let first = prepares
             .take_while(|prepare| Marker::purge_generation(prepare).is_none())
             .find_map(BatchHeader::of_prepare);
@@ -337,7 +348,7 @@ impl Folder<'_> {
             return self.refused(reason);
         }
         let outcome = RecoveryOutcome::Quarantine {
-            number: self.fence_number(),
+            number: self.quarantine_number(),
             reason,
         };
         Recovered {

@@ -18,7 +18,7 @@ use biplane_wire::{
 
 use crate::format::batch;
 use crate::log::partition::Partition;
-use crate::log::state::StampRefusal;
+use crate::log::state::OffsetMismatch;
 use crate::node::context::{Context, while_busy};
 use crate::node::problems::reasons::Divergence;
 use crate::purge::Purge;
@@ -26,7 +26,7 @@ use crate::restart::divergence;
 use crate::transfer::pull::Transfer;
 
 /// The number of ticks for which repair runs after a replica becomes Normal, even if it is idle.
-const OBSERVED_TICKS: u64 = 2;
+const ACTIVE_TICKS: u64 = 2;
 /// How long a backup rejects the primary's batches for their offsets before it escalates.
 const REFUSING_TICKS: u64 = ticks_from_millis(1_500);
 
@@ -65,7 +65,7 @@ pub(crate) enum Escalation {
     /// Fetch the whole state of this peer.
     Transfer(ReplicaId),
     /// Treat the replica as diverged from its group.
-    GiveUp(Divergence),
+    Diverged(Divergence),
 }
 
 impl Repair {
@@ -97,13 +97,13 @@ impl Repair {
     /// once. The group itself runs on every tick while its log lacks an op.
     pub(crate) fn wake(&self, part: &Partition, is_dormant: bool, now: u64) -> u64 {
         let replica = &part.replica;
-        let is_observed = match self.normal_since {
-            Some(since) => now <= since + OBSERVED_TICKS,
+        let is_active = match self.normal_since {
+            Some(since) => now <= since + ACTIVE_TICKS,
             None => !is_dormant && !replica.is_amnesic(),
         };
         // `refused_stamp` is set when a batch does not continue this replica's offsets.
-        let lacks_state = part.needs_state() || part.state.refused_stamp.is_some();
-        while_busy(is_observed || lacks_state || self.requester.has_session())
+        let lacks_state = part.needs_state_transfer() || part.state.offset_mismatch.is_some();
+        while_busy(is_active || lacks_state || self.requester.has_session())
     }
 
     pub(crate) fn requester(&self) -> &Requester {
@@ -119,7 +119,7 @@ impl Repair {
     }
 
     pub(crate) fn forget_refusal(&mut self, part: &mut Partition) {
-        (self.refusing_since, part.state.refused_stamp) = (None, None);
+        (self.refusing_since, part.state.offset_mismatch) = (None, None);
     }
 
     pub(crate) fn on_peer_lost(&mut self, peer: ReplicaId) {
@@ -196,7 +196,7 @@ impl Repair {
     /// could never acknowledge again by itself. If it lacks messages, it requests a state transfer.
     /// If it has messages that the primary does not know, it has diverged. Only an older primary or
     /// damage causes either case.
-    pub(crate) fn tick_refusals(
+    pub(crate) fn check_refused_batches(
         &mut self,
         part: &mut Partition,
         transfer: &Transfer,
@@ -204,9 +204,11 @@ impl Repair {
     ) -> Option<Escalation> {
         let state = &part.state;
         let is_current =
-            |it: &StampRefusal| [state.next_offset, state.committed_next].contains(&it.expected);
-        let is_stuck = part.replica.is_normal() && !transfer.is_busy();
-        let refused = state.refused_stamp.filter(|it| is_stuck && is_current(it));
+            |it: &OffsetMismatch| [state.next_offset, state.committed_next].contains(&it.expected);
+        let is_stuck = part.replica.is_normal() && !transfer.is_active();
+        let refused = state
+            .offset_mismatch
+            .filter(|it| is_stuck && is_current(it));
         // Allow time for a repair that may be fetching the ops below the batch.
         let timeout = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
         if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < timeout {
@@ -214,7 +216,7 @@ impl Repair {
         }
         self.forget_refusal(part);
         let (refused, from) = (refused?, refused?.base_offset);
-        if from > refused.expected && !(part.state.is_in_memory() && part.replica.leads()) {
+        if from > refused.expected && !(part.state.has_memory_log() && part.replica.leads()) {
             return Some(Escalation::Transfer(part.transfer_source(cx)));
         }
         // A purge that metadata has just committed explains a batch at offset 0.
@@ -222,7 +224,7 @@ impl Repair {
         // A missing op below the batch may be a purge marker.
         let is_next = refused.op == part.replica.commit_min().next();
         (!is_explained && is_next)
-            .then_some(Escalation::GiveUp(Divergence::UnknownMessages { from }))
+            .then_some(Escalation::Diverged(Divergence::UnknownMessages { from }))
     }
 
     /// Handles a `RepairPrepare`, which still has that command in its header. The replica ingests
@@ -242,7 +244,7 @@ impl Repair {
         if purge.is_running() || !is_wanted {
             return None;
         }
-        let outcome = match fits.then(|| part.ingest(prepare.clone(), cx)) {
+        let outcome = match fits.then(|| part.ingest_repaired(prepare.clone(), cx)) {
             Some(vsr::Ingest::Journaled) => Ingested::Stored,
             Some(vsr::Ingest::Duplicate) => Ingested::Duplicate,
             _ if !is_intact(&prepare) => return None,
@@ -277,11 +279,13 @@ pub(crate) fn serve(
     // A log that an older release began may start from existing messages (a *base*), or from a
     // purge that has no marker. So op 1 is not served, and a peer without any op uses state
     // transfer.
-    let useful = Op(1 + u64::from(part.state.message_status.has_base() || purge.applied() > 0));
-    let retained_from = useful.max(log.first().unwrap_or(status.commit_min.next()));
+    let first_servable = Op(1 + u64::from(
+        part.state.stored_messages.has_messages_at_op_zero() || purge.applied() > 0,
+    ));
+    let retained_from = first_servable.max(log.first().unwrap_or(status.commit_min.next()));
     let (frames_max, mut bytes_left) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
-    } else if cx.peers.eager.contains(from) {
+    } else if cx.peers.quick_to_transfer.contains(from) {
         // Such a peer starts a state transfer at `RangeEvicted`, and would drop any prepares.
         (0, 0)
     } else {

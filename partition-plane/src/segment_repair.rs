@@ -41,7 +41,7 @@ pub(crate) struct RepairConditions {
     /// Whether a purge, an install or a restart is changing the files.
     pub(crate) is_locked: bool,
     /// Whether the local messages are not the group's, or are about to be purged.
-    pub(crate) is_superseded: bool,
+    pub(crate) has_obsolete_messages: bool,
     /// Whether a state transfer is being pulled. A repair request to an older peer would end it.
     pub(crate) is_pulling: bool,
     /// Whether the replica is in status Normal, and has compared its messages with the group's.
@@ -59,25 +59,25 @@ pub(crate) struct SegmentRepair {
     /// were told that they are not here, the peer might treat them as lost.
     postponed: BTreeMap<ReplicaId, ReplicaFrame>,
     /// Whether an operator has accepted the loss of what cannot be repaired.
-    is_accepting: bool,
+    accepts_loss: bool,
 }
 
 impl SegmentRepair {
     /// Starts a repair that verifies all segments, and replaces with gap batches what no replica
     /// can supply.
-    pub(crate) fn accepting(part: &mut Partition) -> Self {
+    pub(crate) fn accepting_loss(part: &mut Partition) -> Self {
         let starts: Vec<u64> = part.stored_segments().map(|it| it.start).collect();
         // The verifier reads these segments at once.
-        part.faults.unchecked.extend(starts);
+        part.faults.to_verify.extend(starts);
         Self {
-            is_accepting: true,
+            accepts_loss: true,
             ..Self::default()
         }
     }
 
     /// Whether a partition needs these state machines.
     pub(crate) fn is_needed(part: &Partition) -> bool {
-        part.faults.is_damaged() || !part.faults.unchecked.is_empty()
+        part.faults.is_damaged() || !part.faults.to_verify.is_empty()
     }
 
     /// Whether the state machines have no work, and can be dropped.
@@ -91,7 +91,7 @@ impl SegmentRepair {
 
     /// Returns the next tick at which these state machines must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
-        if part.faults.suspects.is_empty() && part.faults.unchecked.is_empty() {
+        if part.faults.suspects.is_empty() && part.faults.to_verify.is_empty() {
             if self.verifier.has_result() {
                 0
             } else if part.faults.is_damaged() {
@@ -107,7 +107,7 @@ impl SegmentRepair {
     /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
         let is_exhausted = self.repairer.is_exhausted() && !part.faults.holes.is_empty();
-        if is_exhausted && !self.is_accepting {
+        if is_exhausted && !self.accepts_loss {
             Some(Unready::DamageUnrepaired)
         } else {
             part.faults.is_damaged().then_some(Unready::Damaged)
@@ -133,8 +133,8 @@ impl SegmentRepair {
             self.repairer.start_over();
         }
         self.repairer
-            .advance(conditions, self.is_accepting, part, cx);
-        self.is_accepting &= Self::is_needed(part);
+            .advance(conditions, self.accepts_loss, part, cx);
+        self.accepts_loss &= Self::is_needed(part);
     }
 
     /// Starts the scrub's next read of this partition.
@@ -191,7 +191,7 @@ impl SegmentRepair {
                 self.postponed.insert(from, frame.clone());
             }
             ReplicaFrame::RequestStateTransfer(it) => {
-                serve::describe((from, it.header().nonce()), conditions, part, cx);
+                serve::send_manifest((from, it.header().nonce()), conditions, part, cx);
             }
             ReplicaFrame::RequestStateChunk(it) => {
                 self.server.serve(from, it.header(), conditions, part, cx);

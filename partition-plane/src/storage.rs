@@ -30,7 +30,7 @@ use self::checkpoints::Checkpoints;
 use self::deferral::DeferredOps;
 use self::flush::Flusher;
 use self::offsets::OffsetWriter;
-use self::preallocation::Reservation;
+use self::preallocation::Preallocation;
 use self::receipts::ReceiptWriter;
 use self::retention::Retention;
 use self::segment_splitter::{FileActivity, SegmentSplitter};
@@ -64,7 +64,7 @@ pub(crate) struct Storage {
     pub(crate) splitter: SegmentSplitter,
     pub(crate) receipts: ReceiptWriter,
     /// Reserves the disk space of whole segments, if the topic asks for that.
-    pub(crate) reservation: Reservation,
+    pub(crate) preallocation: Preallocation,
     /// The write backlog that this partition last reported to the plane.
     reported_backlog: GroupBacklog,
 }
@@ -89,7 +89,7 @@ impl Storage {
             retention: Retention::new(cx),
             splitter: SegmentSplitter::default(),
             receipts: ReceiptWriter::default(),
-            reservation: Reservation::default(),
+            preallocation: Preallocation::default(),
             reported_backlog: GroupBacklog::default(),
         }
     }
@@ -101,20 +101,20 @@ impl Storage {
             superblock,
             log,
             flusher,
-            deferred: held,
+            deferred,
             checkpoints,
             syncer,
             retention,
-            splitter: shedder,
+            splitter,
             // These have no deadline of their own.
             traffic: _,
             tail_records: _,
             offsets: _,
             receipts: _,
-            reservation: _,
+            preallocation: _,
             reported_backlog: _,
         } = self;
-        let small_files = if held.is_waiting() {
+        let small_files = if deferred.is_waiting() {
             NEVER
         } else if part.state.offsets.is_dirty() {
             0
@@ -126,8 +126,8 @@ impl Storage {
         retries
             .min(timers)
             .min(flusher.wake(part, cx))
-            .min(held.wake(cx))
-            .min(shedder.wake(part))
+            .min(deferred.wake(cx))
+            .min(splitter.wake(part))
             .min(small_files)
     }
 
@@ -140,7 +140,7 @@ impl Storage {
     }
 
     fn is_removing(&self) -> bool {
-        !self.retention.remover.is_idle() || !self.reservation.is_idle()
+        !self.retention.remover.is_idle() || !self.preallocation.is_idle()
     }
 
     /// Whether every committed batch and every consumer offset has reached its file.
@@ -195,7 +195,7 @@ impl Storage {
     /// or syncs.
     pub(crate) fn is_failing(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.pace == DiskPace::Stalled
-            || !self.deferred.is_waiting() && self.spares_reserve(part, cx)
+            || !self.deferred.is_waiting() && self.must_spare_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
     }
 
@@ -224,7 +224,7 @@ impl Storage {
     ) -> bool {
         // `is_persisted`: the partition has a prepare log. `is_in_memory` means that it has peers
         // and no such log.
-        if part.state.is_persisted() {
+        if part.state.has_prepare_log() {
             return self.deferred.try_add(prepare, part, cx);
         }
         let header = prepare.header::<PrepareHeader>();
@@ -251,7 +251,7 @@ impl Storage {
     /// deferred ops before it are released too.
     pub(crate) fn on_undeferred_op(&mut self, new_bytes: u64, part: &Partition, now: u64) {
         self.deferred.release();
-        if self.deferred.has_messages(part) && part.state.is_in_memory() {
+        if self.deferred.has_messages(part) && part.state.has_memory_log() {
             self.flusher.on_op_after_deferred(now);
         }
         self.flusher.on_committed(new_bytes, now);
@@ -262,11 +262,11 @@ impl Storage {
     /// The group's other records stay in the tail log too until its next sync round, because the
     /// files that made them obsolete may not be synced yet.
     pub(crate) fn replay(&mut self, records: &[Record], part: &mut Partition, cx: &mut Context) {
-        let Some(serial) = cx.files.tail.inherited.take(part.incarnation()) else {
+        let Some(serial) = cx.files.tail_log.recovered_records.take(part.incarnation()) else {
             return;
         };
-        if !part.state.is_in_memory() || !self.superblock.has_files() {
-            return cx.files.tail.cover(part.incarnation(), serial);
+        if !part.state.has_memory_log() || !self.superblock.has_files() {
+            return cx.files.tail_log.cover(part.incarnation(), serial);
         }
         for record in records {
             if mutated!(ReplaySkipsOffsets) && !part.is_new_batch(&record.prepare) {
@@ -275,7 +275,7 @@ impl Storage {
             self.checkpoints
                 .on_tail_record(record.header().op(), record.views);
             self.flusher
-                .on_deferred(part.replay(&record.prepare, cx).new_bytes);
+                .on_deferred(part.apply_from_tail_log(&record.prepare, cx).new_bytes);
         }
         self.deferred = DeferredOps::replayed(part, cx.now);
         self.tail_records
@@ -348,7 +348,7 @@ impl Storage {
         let unsynced = self.syncer.unsynced();
         let unsynced_since = earlier(unwritten, unsynced.since);
         let unsynced_since = earlier(unsynced_since, self.deferred.unsynced_since(part));
-        let unwritten_since = if part.state.is_in_memory() {
+        let unwritten_since = if part.state.has_memory_log() {
             if self.checkpoints.lacks_entries() {
                 // A restart truncates the messages that no checkpoint covers.
                 unsynced_since
@@ -361,7 +361,7 @@ impl Storage {
             None
         };
         let counts_as_backlog = unflushed.is_some() && !part.spec.options.needs_prepare_log();
-        let debt = GroupBacklog {
+        let backlog = GroupBacklog {
             unwritten_since,
             unsynced_since,
             unwritten_bytes: if counts_as_backlog {
@@ -372,7 +372,7 @@ impl Storage {
             unsynced_bytes: unsynced.bytes,
             syncing_bytes: self.syncer.syncing_bytes(),
         };
-        cx.disk.backlog.update(&mut self.reported_backlog, debt);
+        cx.disk.backlog.update(&mut self.reported_backlog, backlog);
     }
 
     /// Removes this partition's share from the plane's write backlog.
@@ -406,22 +406,24 @@ impl Storage {
     ///
     /// The reserve goes to the partitions that have acknowledged an op which no log has. They must
     /// flush, because a checkpoint can record a consumer offset only after all earlier messages.
-    fn spares_reserve(&self, part: &Partition, cx: &Context) -> bool {
-        if !cx.disk.is_exhausted || self.syncer.is_forced() || !self.deferred.has_messages(part) {
+    fn must_spare_reserve(&self, part: &Partition, cx: &Context) -> bool {
+        if !cx.disk.has_only_reserve || self.syncer.is_forced() || !self.deferred.has_messages(part)
+        {
             return false;
         }
         let has_synced_records = self.deferred.is_replayed() || self.tail_records.is_synced(cx);
-        part.state.is_persisted() || has_synced_records && !self.deferred.precedes_client_op(part)
+        part.state.has_prepare_log()
+            || has_synced_records && !self.deferred.precedes_client_op(part)
     }
 
     /// Starts a flush, unless it has to wait. Its checkpoint entry is submitted first, so that a
     /// killed process never leaves a complete flush without one.
     pub(crate) fn start_flush(&mut self, part: &mut Partition, cx: &mut Context) {
-        if self.checkpoints.blocks_flush() || self.spares_reserve(part, cx) {
+        if self.checkpoints.blocks_flush() || self.must_spare_reserve(part, cx) {
             return;
         }
         self.deferred.release();
-        if part.state.is_in_memory()
+        if part.state.has_memory_log()
             && let Some(end) = flush::next_end(part, &cx.limits)
         {
             self.checkpoints.write_ahead(end, part, cx);
@@ -464,7 +466,7 @@ impl Storage {
         // A replica acknowledges offsets only within a lease of its synced end, so it syncs early
         // when the lease runs short.
         part.state.lease.renew(part.manifest.synced.next);
-        let renews_lease = part.state.is_lease_short()
+        let renews_lease = part.state.is_lease_half_used()
             && part.segments.next_offset() > part.manifest.synced.next
             && !self.syncer.is_running();
         if self.checkpoints.is_broken() || renews_lease {
@@ -486,7 +488,7 @@ impl Storage {
             self.offsets.remove_tombstones(&self.syncer, part, cx);
         }
         if cx.disk.preallocates(part.id()) && self.superblock.has_files() {
-            self.reservation.advance(part, cx);
+            self.preallocation.advance(part, cx);
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct Budget {
     live_max: u32,
     arm_per_tick_max: u32,
     live: u32,
-    noted: u32,
+    live_reported: u32,
     armed: u32,
     denied: bool,
     denied_before: bool,
@@ -28,7 +28,7 @@ impl Budget {
             live_max: live_max.max(1),
             arm_per_tick_max: arm_per_tick_max.max(1),
             live: 0,
-            noted: 0,
+            live_reported: 0,
             armed: 0,
             denied: false,
             denied_before: false,
@@ -43,8 +43,8 @@ impl Budget {
 
     /// Opens a tick. Called once, before the requesters of the plane are ticked.
     pub fn begin_tick(&mut self) {
-        self.live = self.noted;
-        self.noted = 0;
+        self.live = self.live_reported;
+        self.live_reported = 0;
         self.armed = 0;
         self.denied_before = self.denied;
         self.denied = false;
@@ -72,8 +72,8 @@ impl Budget {
     }
 
     /// A session that was live at the end of its tick.
-    pub(crate) fn note_live(&mut self) {
-        self.noted = self.noted.saturating_add(1);
+    pub(crate) fn record_live(&mut self) {
+        self.live_reported = self.live_reported.saturating_add(1);
     }
 
     /// Whether some group was turned away lately, so that one without luck should step back.
@@ -108,12 +108,12 @@ mod tests {
         let mut budget = Budget::new(3, 2);
         budget.begin_tick();
         assert!(budget.try_arm() && budget.try_arm());
-        budget.note_live();
-        budget.note_live();
+        budget.record_live();
+        budget.record_live();
         budget.begin_tick();
         assert!(budget.try_arm());
         assert!(!budget.try_arm(), "three are live");
-        budget.note_live();
+        budget.record_live();
         budget.begin_tick();
         assert_eq!(budget.live(), 1, "two sessions ended without a word");
         assert!(budget.try_arm());

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_must_leave_room_in_the_queue() {
+    fn a_chunk_must_leave_capacity_in_the_queue() {
         assert!(chunk_max_is_valid(128, 256));
         assert!(!chunk_max_is_valid(256, 256));
         assert!(!chunk_max_is_valid(0, 256));

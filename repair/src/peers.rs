@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn two_replicas_have_no_choice_and_one_has_nobody() {
+    fn two_replicas_have_no_choice_and_one_has_no_peer() {
         assert_eq!(peer(2, 0, None, Some(0)), Some(0));
         assert_eq!(
             peer(1, 0, None, None),

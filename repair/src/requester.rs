@@ -150,7 +150,7 @@ impl Requester {
         self.open_if_due(group, need, budget, out);
         self.age_prompt(1);
         if self.session.is_some() {
-            budget.note_live();
+            budget.record_live();
         }
     }
 

@@ -91,8 +91,8 @@ use tracing::{debug, info};
 use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
-    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, HTTP_WAIT, MemberRow, contexts, is_bind, is_cancel,
-    may_read_servers, options, send_target, user_of,
+    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, HTTP_WAIT, MemberRow, is_bind, is_cancel,
+    may_read_servers, options, partition_contexts, send_target, user_of,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work};
 use self::disk::Backlog;
@@ -101,11 +101,11 @@ pub use self::io::{
     HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
 };
 pub use self::monitor::Health;
-use self::monitor::{Conditions, Monitor, Planes};
+use self::monitor::{Monitor, NodeConditions, Planes};
 use self::network::{Network, RoundTrips};
 pub use self::open::OpenFailure;
 pub(crate) use self::open::damaged_files;
-use self::orphan_offsets::Orphans;
+use self::orphan_offsets::OrphanOffsets;
 pub(crate) use self::setup::message_size_max;
 pub use self::setup::{Host, Policy, SERVER_VERSION, Setup};
 pub use self::shard::{Recovered, Recovery, ShardDone, ShardJob};
@@ -125,7 +125,7 @@ pub struct Core {
     agreement: Agreement,
     network: Network,
     monitor: Monitor,
-    orphans: Orphans,
+    orphans: OrphanOffsets,
     stop: Stop,
     tick: u64,
     /// This node's own wall clock at the current step.
@@ -139,7 +139,7 @@ pub struct Core {
     backlog: Backlog,
     space: disk_space::DiskSpace,
     /// A readiness check waits until no shard is lent to another thread.
-    is_check_wanted: bool,
+    is_health_check_due: bool,
     /// The peers that the shards know to be gone.
     gone_peers: ReplicaSet,
     work: VecDeque<Work>,
@@ -159,7 +159,7 @@ impl Core {
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::Unwritten(bytes) if !self.shards.has_waiting_polls() => {
-                self.shards.set_unwritten(bytes);
+                self.shards.set_unread_reply_bytes(bytes);
             }
             input => self.dispatch(wall_micros, input, out),
         }
@@ -170,7 +170,7 @@ impl Core {
         self.metadata.set_wall_clock(self.wall_micros);
         self.shards.set_wall_clock(self.wall_micros);
         if let Input::Disk(done) = &input {
-            self.backlog.note_completion(done);
+            self.backlog.on_completion(done);
             self.on_disk_completion(done, out);
         }
         match input {
@@ -215,7 +215,7 @@ impl Core {
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
             Input::Syncs(totals) => self.backlog.set_sync_totals(totals),
-            Input::Unwritten(bytes) => self.shards.set_unwritten(bytes),
+            Input::Unwritten(bytes) => self.shards.set_unread_reply_bytes(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::ShardDone(done) => self.with_shards(|it, out| it.take_back(done, out), out),
             Input::Recovered(recovered) => self.queue_shard(shard::Input::Recovered(recovered)),
@@ -234,7 +234,7 @@ impl Core {
                 }
                 self.serve(out, |clients, step| clients.on_input(step, id, input));
             }
-            Input::Steer(steering) => self.steer(steering, out),
+            Input::Steer(steering) => self.run_operator_command(steering, out),
             Input::Export(number, export) => self.export(number, *export, out),
             Input::CheckHealth => self.check_health(out),
             Input::Stop if self.stop.begin(self.tick) => {
@@ -263,11 +263,14 @@ impl Core {
         self.tick_agreement(out);
         let wall_micros = self.wall_micros;
         let config = self.metadata.replica().config();
-        let mut delays = self
-            .network
-            .tick(self.agreement.reported(), config, self.moment(), out);
+        let mut delays = self.network.tick(
+            self.agreement.peer_link_reports(),
+            config,
+            self.moment(),
+            out,
+        );
         // If this folder is an old copy, its first elections wait for the peers with newer ones.
-        delays.awaited = self.agreement.awaited_peers(self.tick);
+        delays.awaited = self.agreement.peers_with_newer_folders(self.tick);
         let mut tick = biplane_metadata_plane::Tick::new(wall_micros);
         tick.delays = delays;
         tick.is_silent = self.agreement.is_silent();
@@ -276,7 +279,7 @@ impl Core {
         // The metadata plane has ticked first, because the shards' conditions depend on its state.
         let known = std::mem::replace(&mut self.gone_peers, self.metadata.gone_peers());
         for peer in self.gone_peers.minus(known).iter() {
-            self.queue_shard(shard::Input::Gone(peer));
+            self.queue_shard(shard::Input::PeerGone(peer));
         }
         // The pace says whether the disk keeps up with the write backlog.
         let pace = self.backlog.pace();
@@ -288,14 +291,14 @@ impl Core {
         conditions.is_disk_full = self.is_disk_full;
         conditions.disk_room = self.space.free();
         // These limit the partitions that defer flushes, and the growth of the write backlog.
-        conditions.holders_max = self.backlog.holders_max(self.policy.stop_ticks);
+        conditions.holders_max = self.backlog.deferrals_max(self.policy.stop_ticks);
         conditions.disk_grant = self.backlog.grant();
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);
         // With this feature, a time is added to the views that clients see, so that they never
         // fall.
-        if self.agreement.has(Feature::TimedRoutes) {
+        if self.agreement.has_feature(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
             self.clients.route_views.advance(applied);
         }
@@ -306,7 +309,7 @@ impl Core {
     fn end_batch(&mut self, out: &mut Vec<Output>) {
         self.with_shards(Shards::stop_batching, out);
         if self.metadata.is_topology_settled()
-            && self.shards.have_topology()
+            && self.shards.have_all_topology_changes()
             && !self.stop.is_offline()
             && self
                 .agreement
@@ -315,13 +318,13 @@ impl Core {
             self.exchange_barriers(out);
             self.run(out);
         }
-        if self.is_check_wanted || self.monitor.is_due(&self.metadata, self.tick) {
+        if self.is_health_check_due || self.monitor.is_due(&self.metadata, self.tick) {
             self.check_health(out);
         }
         self.recount_disk_space();
-        let is_recalling = self.is_check_wanted;
-        self.with_shards(|shards, out| shards.recall(is_recalling, out), out);
-        self.review_freeze(out);
+        let pauses_lending = self.is_health_check_due;
+        self.with_shards(|shards, out| shards.pause_lending(pauses_lending, out), out);
+        self.measure_freeze_progress(out);
         self.with_shards(Shards::end_batch, out);
         self.shards.start_batching();
         self.advance_stop(out);
@@ -351,14 +354,14 @@ impl Core {
     /// shards back.
     fn check_health(&mut self, out: &mut Vec<Output>) {
         let planes = Planes::of(&self.metadata, &self.shards);
-        self.is_check_wanted = planes.is_none();
-        let odd_setting = self.agreement.unready_reason();
-        let conditions = Conditions {
+        self.is_health_check_due = planes.is_none();
+        let peer_mismatch = self.agreement.unready_reason();
+        let conditions = NodeConditions {
             stopping: self.stop.is_stopping(),
             disk_full: self.is_disk_full,
             disk_stalled: self.agreement.is_stalled(),
             disk_failure: self.backlog.failure(),
-            peer_mismatch: odd_setting.as_ref(),
+            peer_mismatch: peer_mismatch.as_ref(),
         };
         let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
         out.extend(changed.map(Output::Health));
@@ -450,9 +453,11 @@ impl Core {
                 // Frames are dropped if this folder may be an old copy and they would vote, if the
                 // peer is blocked, or if they would help to confirm a write under a freeze.
                 From::Send { message, .. }
-                    if self.agreement.withholds(message.command(), self.tick) => {}
-                From::Send { to, message } if self.agreement.blocks(to, message.command()) => {}
-                From::Send { to, message } if self.agreement.freezing.denies(to, &message) => {}
+                    if self.agreement.withholds_vote(message.command(), self.tick) => {}
+                From::Send { to, message }
+                    if self.agreement.blocks_frame_to(to, message.command()) => {}
+                From::Send { to, message }
+                    if self.agreement.freezing.withholds_ack(to, &message) => {}
                 From::Send { to, message } => out.push(Output::SendMetadata(to, message)),
                 From::Disk(request) => self.submit(request, out),
                 From::Topology(change) => {
@@ -495,7 +500,7 @@ impl Core {
         for output in outputs.drain(..) {
             match output {
                 Plane(From::Send { to, message })
-                    if self.agreement.freezing.denies(to, &message) => {}
+                    if self.agreement.freezing.withholds_ack(to, &message) => {}
                 Plane(From::Send { to, message }) => out.push(Output::SendPartition(to, message)),
                 Plane(From::Disk(request)) => self.submit(request, out),
                 Plane(From::Role(change)) => {
@@ -511,8 +516,8 @@ impl Core {
                 Plane(From::Halt { group, reason }) => {
                     self.stop.halt(Halt::Partition(group, reason), out);
                 }
-                Plane(From::PollReply { token, reply }) if export::owns(token) => {
-                    out.push(export::polled(token, reply));
+                Plane(From::PollReply { token, reply }) if export::owns_token(token) => {
+                    out.push(export::answer_to_read(token, reply));
                 }
                 Surveyed(number, task) => {
                     out.push(Output::Exported(number, Exported(Ok(task.finish()))));
@@ -563,7 +568,7 @@ impl Core {
             pending: &mut self.pending,
             traffic: &mut self.monitor.traffic,
             audit: &mut self.monitor.audit,
-            space: &mut self.space,
+            disk_space: &mut self.space,
             work: &mut self.work,
             out,
         };

@@ -85,7 +85,7 @@ enum Kind {
 
 /// Offsets begin anew with each incarnation and each purge generation of a partition, and after
 /// each jump. The third number is the first offset.
-type Place = (u64, u64, u64);
+type OffsetSpace = (u64, u64, u64);
 
 /// A history. See the file's head.
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ pub struct History {
     /// The appends by the numbers that clients gave them.
     appends: BTreeMap<(GroupId, ClientId, RequestNumber), usize>,
     /// By operation: the place in which an append took effect.
-    places: BTreeMap<usize, Place>,
+    places: BTreeMap<usize, OffsetSpace>,
     /// Appends whose answer says nothing: they were lost, or took effect in several places.
     void: BTreeSet<usize>,
     /// Groups of which nothing can be said.
@@ -234,7 +234,7 @@ impl History {
     }
 
     /// A prepare took effect in a place.
-    pub(crate) fn placed(&mut self, prepare: &PrepareHeader, place: Place) {
+    pub(crate) fn placed(&mut self, prepare: &PrepareHeader, place: OffsetSpace) {
         let Some(index) = self.append_of(prepare) else {
             return;
         };

@@ -11,7 +11,7 @@
 pub struct PullBudget {
     pulls_max: u32,
     live: u32,
-    noted: u32,
+    live_reported: u32,
     started: u32,
     tick: u64,
 }
@@ -27,7 +27,7 @@ impl PullBudget {
         Self {
             pulls_max: pulls_max.max(1),
             live: 0,
-            noted: 0,
+            live_reported: 0,
             started: 0,
             tick: 0,
         }
@@ -41,8 +41,8 @@ impl PullBudget {
 
     /// Opens a tick. Called once, before the pullers of the plane are ticked.
     pub fn begin_tick(&mut self) {
-        self.live = self.noted.saturating_add(self.started);
-        self.noted = 0;
+        self.live = self.live_reported.saturating_add(self.started);
+        self.live_reported = 0;
         self.started = 0;
         self.tick += 1;
     }
@@ -62,9 +62,9 @@ impl PullBudget {
     }
 
     /// A transfer is under way at the end of its tick.
-    pub(crate) fn note_live(&mut self, since: Since) {
+    pub(crate) fn record_live(&mut self, since: Since) {
         if since.0 != self.tick {
-            self.noted = self.noted.saturating_add(1);
+            self.live_reported = self.live_reported.saturating_add(1);
         }
     }
 }
@@ -86,14 +86,14 @@ mod tests {
         let first = budget.try_start().unwrap();
         let second = budget.try_start().unwrap();
         assert!(budget.try_start().is_none());
-        budget.note_live(first);
+        budget.record_live(first);
         budget.begin_tick();
         assert_eq!(budget.live(), 2, "whether or not it has had its tick");
-        budget.note_live(first);
-        budget.note_live(second);
+        budget.record_live(first);
+        budget.record_live(second);
         budget.begin_tick();
         assert!(budget.try_start().is_none());
-        budget.note_live(first);
+        budget.record_live(first);
         budget.begin_tick();
         assert!(budget.try_start().is_some(), "one ended");
     }

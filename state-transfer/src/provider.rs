@@ -30,7 +30,7 @@ pub use self::gate::{Flush, Gate, MetadataGate, PartitionGate};
 use self::hashing::{ArtifactKey, Hashes};
 use self::jobs::Job;
 pub use self::offer::{ArtifactSource, ArtifactSpec, OfferSpec, Ticket};
-use self::offer::{Offer, Pending, Place};
+use self::offer::{ChunkLocation, Offer, Pending};
 use self::pulled::Pulled;
 use self::span::Span;
 use crate::limits::ProvideLimits;
@@ -39,7 +39,7 @@ use crate::limits::ProvideLimits;
 const SWEEP_TICKS: u32 = ticks_from_secs(60) as u32;
 
 /// The most offers that are kept while no peer pulls from them. Beyond that, the oldest is dropped.
-const OFFERS_AT_REST_MAX: usize = 256;
+const IDLE_OFFERS_MAX: usize = 256;
 
 /// Sweeps after which an unused digest is forgotten.
 const SWEEPS_KEPT: u64 = 10;
@@ -127,7 +127,7 @@ enum Purpose {
     },
     /// Chunks in a row, the first of which is at a place, for requests of `want` bytes.
     Chunks {
-        first: Place,
+        first: ChunkLocation,
         want: u32,
         ticket: Ticket,
     },
@@ -404,8 +404,8 @@ impl Provider {
 
     pub(super) fn admits(&self, group: GroupId) -> bool {
         let served = self.groups_served();
-        let room = served.len() < self.config.limits.groups_served_max.max(1) as usize;
-        served.contains(&group) || room
+        let below_limit = served.len() < self.config.limits.groups_served_max.max(1) as usize;
+        served.contains(&group) || below_limit
     }
 
     fn pending_of(&mut self, ticket: &Ticket) -> Option<&mut Pending> {
@@ -422,7 +422,7 @@ impl Provider {
     /// end the offer is made.
     fn build(&mut self, ticket: Ticket, out: &mut Vec<ProvideOutput>) {
         let hash_bytes_max = self.config.limits.hash_bytes_max;
-        let has_room = self.admits(ticket.group);
+        let has_capacity = self.admits(ticket.group);
         let Some(pending) = self.pending.get_mut(&(ticket.group, ticket.replica)) else {
             return;
         };
@@ -446,7 +446,7 @@ impl Provider {
         }
         if pending.entries.len() == spec.artifacts.len() {
             self.make_offer(ticket, out);
-        } else if pending.hashed >= hash_bytes_max || !has_room {
+        } else if pending.hashed >= hash_bytes_max || !has_capacity {
             self.refuse(&ticket, true, out);
             self.rest_job(ticket.group);
         } else if !pending.reads {
@@ -487,19 +487,19 @@ impl Provider {
             pieces: Vec::new(),
             span: Span::ONE,
         };
-        self.make_room();
+        self.evict_idle_offer();
         self.offers.insert(key, offer);
     }
 
     /// Drops the oldest of the offers that no peer pulls from, if there are too many.
-    fn make_room(&mut self) {
+    fn evict_idle_offer(&mut self) {
         let resting = self.offers.iter().filter(|(_, offer)| !offer.is_served());
         let mut count = 0;
         let oldest = resting
             .inspect(|_| count += 1)
             .max_by_key(|(_, offer)| offer.idle)
             .map(|(key, _)| *key);
-        if count >= OFFERS_AT_REST_MAX
+        if count >= IDLE_OFFERS_MAX
             && let Some(key) = oldest
         {
             self.offers.remove(&key);

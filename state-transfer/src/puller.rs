@@ -111,7 +111,7 @@ pub struct Puller {
     has_place: Since,
     /// Whether an install failed after it had begun. A transfer must then replace what it removed,
     /// even if repair catches up.
-    owed: bool,
+    must_reinstall: bool,
 }
 
 impl Puller {
@@ -142,7 +142,7 @@ impl Puller {
             answer_delay: 0,
             artifacts_at_once: 1,
             has_place: Since::default(),
-            owed: false,
+            must_reinstall: false,
         }
     }
 
@@ -205,7 +205,7 @@ impl Puller {
         self.rearm = None;
         self.open(peer, out);
         if let Some(attempt) = &mut self.attempt {
-            attempt.looks = true;
+            attempt.is_descriptor_only = true;
         }
     }
 
@@ -214,13 +214,13 @@ impl Puller {
         let Some(attempt) = &mut self.attempt else {
             return false;
         };
-        if attempt.looks
+        if attempt.is_descriptor_only
             && let Some(since) = budget.try_start()
         {
-            attempt.looks = false;
+            attempt.is_descriptor_only = false;
             self.has_place = since;
         }
-        !attempt.looks
+        !attempt.is_descriptor_only
     }
 
     /// One tick: repeats what stalled, gives up what stalled too often, starts what is due.
@@ -231,10 +231,13 @@ impl Puller {
         }
         self.age(out);
         // An install leaves its place, and the link, to the next group.
-        let pulls = self.attempt.as_ref().is_some_and(|attempt| !attempt.looks)
+        let pulls = self
+            .attempt
+            .as_ref()
+            .is_some_and(|attempt| !attempt.is_descriptor_only)
             && self.fetch().is_none_or(|fetch| !fetch.is_complete());
         if pulls && self.config.plane == PlaneKind::Partition {
-            budget.note_live(self.has_place);
+            budget.record_live(self.has_place);
         }
     }
 
@@ -243,7 +246,10 @@ impl Puller {
     #[must_use]
     pub fn is_looking(&self) -> bool {
         self.stage == Stage::AwaitingTarget
-            && self.attempt.as_ref().is_some_and(|attempt| attempt.looks)
+            && self
+                .attempt
+                .as_ref()
+                .is_some_and(|attempt| attempt.is_descriptor_only)
     }
 
     /// Ticks until one may have an effect; at least one.

@@ -263,12 +263,12 @@ impl Timers {
     /// Returns the intervals in the order of [`TimerName::ALL`].
     pub(crate) fn intervals(&self) -> [u32; TimerName::ALL.len()] {
         TimerName::ALL.map(|name| match name {
-            TimerName::Heartbeat => self.heartbeat,
+            TimerName::HeartbeatTimeout => self.heartbeat,
             TimerName::StartViewChange | TimerName::DoViewChange => self.view_change_retransmit,
-            TimerName::Prepare => self.prepare,
-            TimerName::Commit => self.commit,
+            TimerName::RetransmitPrepares => self.prepare,
+            TimerName::SendHeartbeat => self.commit,
             TimerName::Probe => self.request_start_view,
-            TimerName::ViewChangeStatus => self.view_change_status,
+            TimerName::ViewChangeTimeout => self.view_change_status,
         })
     }
 }

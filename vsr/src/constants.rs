@@ -21,9 +21,9 @@ pub const PERSIST_RETRY_TICKS_MAX: u64 = ticks_from_secs(1);
 pub const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
 /// A reserved view, written into a journal entry that the next boot must not assume to be part of
 /// the log of the recorded log view. It is never sent to a peer.
-pub(crate) const VIEW_UNSURE: View = View(u32::MAX);
+pub(crate) const VIEW_UNVERIFIED: View = View(u32::MAX);
 /// The highest view that a replica enters. Frames of a higher view are ignored.
-pub(crate) const VIEW_LAST: View = View(u32::MAX - 1);
+pub(crate) const VIEW_MAX: View = View(u32::MAX - 1);
 /// The maximum number of `PrepareOk` frames that a backup keeps for reuse.
 pub(crate) const ACKNOWLEDGEMENT_FRAMES_MAX: usize = 64;
 /// The longest time for which a replica may lack a committed op and still count as up to date.

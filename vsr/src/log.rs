@@ -26,7 +26,7 @@ pub(crate) enum Trust {
     Suspect,
     /// A peer sent the entry as committed, or sent the same prepare as a suspect entry. The hash
     /// chain does not connect it to a verified entry yet.
-    Offered,
+    FromPeer,
     /// The entry is part of the log of the current view.
     Verified,
 }
@@ -47,7 +47,7 @@ pub(crate) enum Storage {
 pub(crate) struct PrepareEntry {
     pub(crate) message: Message,
     /// The number of appends requested up to and including this entry's. It orders the writes.
-    pub(crate) number: u64,
+    pub(crate) append_number: u64,
     pub(crate) storage: Storage,
     pub(crate) trust: Trust,
     /// Whether the prepare must still be forwarded along the ring, once durability allows it.
@@ -62,7 +62,7 @@ impl PrepareEntry {
     pub(crate) fn restored(message: Message, storage: Storage) -> Self {
         Self {
             message,
-            number: 0,
+            append_number: 0,
             storage,
             trust: Trust::Verified,
             forward_due: false,
@@ -156,7 +156,7 @@ impl Log {
         match self.slot(op) {
             Some(Slot::Damaged) => true,
             Some(Slot::PrepareEntry(entry)) => {
-                matches!(entry.trust, Trust::Suspect | Trust::Offered)
+                matches!(entry.trust, Trust::Suspect | Trust::FromPeer)
             }
             Some(Slot::Empty) | None => false,
         }
@@ -182,7 +182,7 @@ impl Log {
     }
 
     /// Returns the highest op with any entry, including unverified and damaged ones.
-    pub(crate) fn top(&self) -> Option<Op> {
+    pub(crate) fn highest_entry(&self) -> Option<Op> {
         let index = self
             .slots
             .iter()
@@ -191,7 +191,7 @@ impl Log {
     }
 
     /// Returns the last op of the run without prepares that follows `op`, at most `to`.
-    pub(crate) fn last_empty(&self, op: Op, to: Op) -> Op {
+    pub(crate) fn end_of_hole(&self, op: Op, to: Op) -> Op {
         let skip = usize::try_from(op.next().0.saturating_sub(self.base.0));
         let mut slots = self
             .slots
@@ -276,7 +276,12 @@ impl Log {
 
     /// Advances `intact` over the consecutive verified and durable entries above both itself and
     /// `floor`. Returns whether they reach `head`.
-    pub(crate) fn extend_intact(&self, intact: &mut Op, floor: Op, head: Op) -> bool {
+    pub(crate) fn advance_over_verified_durable(
+        &self,
+        intact: &mut Op,
+        floor: Op,
+        head: Op,
+    ) -> bool {
         let mut op = floor.max(*intact).next();
         while op <= head && self.is_verified(op) && self.is_durable(op) {
             *intact = op;
@@ -287,10 +292,10 @@ impl Log {
 
     /// Returns the end of the hash chain that starts at `op`, whose identity is `identity`. Entries
     /// that a later view has yet to confirm count too, since they may have been acknowledged.
-    pub(crate) fn last_chained(&self, mut op: Op, mut identity: Option<Checksum>) -> Op {
+    pub(crate) fn hash_chain_end(&self, mut op: Op, mut identity: Option<Checksum>) -> Op {
         while let Some(entry) = self.entry(op.next())
             && entry.trust != Trust::Stray
-            && identity.is_none_or(|below| chains(entry.header(), below))
+            && identity.is_none_or(|below| has_parent(entry.header(), below))
         {
             (op, identity) = (op.next(), Some(entry.checksum()));
         }
@@ -343,7 +348,7 @@ impl Log {
     }
 
     /// Whether there is any entry, readable or not, at `from` or above.
-    pub(crate) fn reaches(&self, from: Op) -> bool {
+    pub(crate) fn has_entry_from(&self, from: Op) -> bool {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
         self.slots
             .iter()
@@ -352,7 +357,7 @@ impl Log {
     }
 
     /// Whether an entry at `from` or above is on disk or being written.
-    pub(crate) fn reaches_disk(&self, from: Op) -> bool {
+    pub(crate) fn has_disk_entry_from(&self, from: Op) -> bool {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).unwrap_or(usize::MAX);
         self.slots.iter().skip(skip).any(|slot| match slot {
             Slot::Empty => false,
@@ -386,7 +391,7 @@ impl Log {
 
 /// Whether `child` may directly follow the prepare whose identity is `below`. A zero identity means
 /// that no checksum was computed, and matches any child (chapter 01 section 7.2).
-pub(crate) fn chains(child: &PrepareHeader, below: Checksum) -> bool {
+pub(crate) fn has_parent(child: &PrepareHeader, below: Checksum) -> bool {
     below.is_zero() || child.parent() == below
 }
 
@@ -419,7 +424,7 @@ mod tests {
         header.set_op(Op(op));
         PrepareEntry {
             message: prepare::build_with_body(header, &[]),
-            number: 0,
+            append_number: 0,
             storage: Storage::Memory,
             trust: Trust::Verified,
             forward_due: false,
@@ -444,7 +449,7 @@ mod tests {
         assert!(!log.contains(Op(4)) && log.is_damaged(Op(4)) && log.is_unsure(Op(4)));
         for (op, trust, is_unsure) in [
             (7, Trust::Suspect, true),
-            (8, Trust::Offered, true),
+            (8, Trust::FromPeer, true),
             (9, Trust::Stray, false),
         ] {
             let mut unconfirmed = self::log(&[6]);

@@ -294,9 +294,9 @@ impl PeerQuery {
     pub fn read(&self, config: &Config, header: &StateTransferTargetHeader) -> Option<Standing> {
         let from = header.frame.replica();
         let asked_positions = Mark::Positions.is_in(self.nonce());
-        let echo = QueryNonce::decode(header.nonce());
-        let is_answer = echo.id == self.nonce.id
-            && (asked_positions || echo.detail == self.nonce.detail)
+        let returned = QueryNonce::decode(header.nonce());
+        let is_answer = returned.id == self.nonce.id
+            && (asked_positions || returned.detail == self.nonce.detail)
             && header.frame.cluster() == config.cluster
             && from != config.replica
             && from.0 < config.replica_count;

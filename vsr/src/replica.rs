@@ -49,7 +49,7 @@ use biplane_wire::{
 
 pub use self::in_memory_log::Resume;
 use crate::config::Config;
-use crate::constants::{VIEW_LAST, ticks_from_millis};
+use crate::constants::{VIEW_MAX, ticks_from_millis};
 use crate::io::{HaltReason, Input, Output};
 use crate::log::Log;
 use crate::parts::acknowledged::Acknowledged;
@@ -57,7 +57,7 @@ use crate::parts::adoption::Adoption;
 use crate::parts::commit::CommitPoint;
 use crate::parts::in_memory::InMemory;
 use crate::parts::peers::Peers;
-use crate::parts::superblock::{Record, Superblock};
+use crate::parts::superblock::{Superblock, SuperblockRecord};
 use crate::parts::views::Views;
 use crate::plane::Plane;
 use crate::prng::Prng;
@@ -68,7 +68,7 @@ use crate::timeout::{TimerName, TimerSet};
 
 /// How long a view change whose primary-elect is down collects its peers' messages before it moves
 /// to the next view.
-const GONE_PRIMARY_TICKS: u32 = ticks_from_millis(100) as u32;
+const DOWN_PRIMARY_TICKS: u32 = ticks_from_millis(100) as u32;
 
 /// The plane and the output list of the current call.
 struct Context<'a, P> {
@@ -84,19 +84,19 @@ type Handled = Result<(), Ignored>;
 #[derive(Debug, Default)]
 struct Controls {
     /// Whether a primary withholds its heartbeats, because the caller knows that it cannot commit.
-    is_mute: bool,
+    sends_no_heartbeats: bool,
     /// Whether the plane lacks part of the state that the applied ops produced. The replica then
     /// starts no view.
-    is_partial: bool,
+    has_partial_state: bool,
     /// Whether the node has had no contact with a quorum for a heartbeat timeout.
     is_cut_off: bool,
     /// Extra ticks that the primary waits before it retransmits, because prepares may still be in
     /// transit.
     retransmit_delay: u32,
     /// A limit on the prepares in flight, for the sake of a peer with a smaller pipeline.
-    depth_max: Option<u16>,
+    pipeline_max: Option<u16>,
     /// An operator's pending command to lead without a quorum.
-    forced: Option<Box<forced_lead::ForcedLead>>,
+    forced_lead: Option<Box<forced_lead::ForcedLead>>,
     /// Whether a forced lead was refused here, and the group has had no primary since.
     accepts_loss: bool,
     /// The planned transfer of the primary's role to a peer. It continues during the view change.
@@ -127,7 +127,7 @@ pub struct Replica {
     /// How far the replica has acknowledged its log.
     acknowledged: Acknowledged,
     /// The op that must commit before the recovered state may answer clients.
-    recovery_barrier: Op,
+    recovered_head: Op,
     /// The position and membership of the replica, if its log is kept only in memory.
     in_memory: Option<Box<InMemory>>,
     peers: Peers,
@@ -171,7 +171,7 @@ impl Replica {
                 commit_max,
             } => {
                 let commit = commit_max;
-                let record = Record {
+                let record = SuperblockRecord {
                     view,
                     log_view,
                     commit,
@@ -214,13 +214,13 @@ impl Replica {
                 continue;
             }
             match name {
-                TimerName::Heartbeat => self.on_heartbeat_timer(cx),
+                TimerName::HeartbeatTimeout => self.on_heartbeat_timer(cx),
                 TimerName::StartViewChange => self.on_start_view_change_timer(),
                 TimerName::DoViewChange => self.on_do_view_change_timer(),
-                TimerName::Prepare => self.on_prepare_timer(cx),
-                TimerName::Commit => self.on_commit_timer(cx),
+                TimerName::RetransmitPrepares => self.on_prepare_timer(cx),
+                TimerName::SendHeartbeat => self.on_commit_timer(cx),
                 TimerName::Probe => self.on_probe_timer(cx),
-                TimerName::ViewChangeStatus => self.on_view_change_status_timer(cx),
+                TimerName::ViewChangeTimeout => self.on_view_change_status_timer(cx),
             }
         }
         self.timers.recompute_wake();
@@ -255,7 +255,7 @@ impl Replica {
         }
         // A primary-elect and queued requests wait for conditions that can change without an input,
         // so they are checked again on the next tick.
-        if self.role.elect().is_some() || self.requests_queued() > 0 {
+        if self.role.primary_elect().is_some() || self.requests_queued() > 0 {
             self.timers.wake_at(self.timers.now() + 1);
         }
     }
@@ -269,14 +269,14 @@ impl Replica {
 
     /// Checks that a frame belongs to this cluster and group, names an existing replica, and has a
     /// view that is not reserved.
-    fn check_origin(&self, frame: &FramePrefix, group: GroupId) -> Handled {
+    fn check_frame_ids(&self, frame: &FramePrefix, group: GroupId) -> Handled {
         let is_ours = frame.cluster() == self.config.cluster
             && group == self.config.group
             && frame.replica().0 < self.config.replica_count;
         if !is_ours {
             return Err(Ignored::Foreign);
         }
-        if frame.view() > VIEW_LAST {
+        if frame.view() > VIEW_MAX {
             return Err(Ignored::ViewReserved);
         }
         Ok(())
@@ -285,7 +285,7 @@ impl Replica {
     /// Like [`Self::check_frame_ids`], and also rejects the replica's own frames. Use it for frames
     /// that are never forwarded.
     fn check_sender(&self, frame: &FramePrefix, group: GroupId) -> Handled {
-        self.check_origin(frame, group)?;
+        self.check_frame_ids(frame, group)?;
         if frame.replica() == self.config.replica {
             return Err(Ignored::FromSelf);
         }
@@ -317,25 +317,25 @@ impl Replica {
     /// Reports that a quorum has lost its links to `peer`. Until that peer connects again, the
     /// replica does not wait for it to act as primary.
     pub fn note_gone(&mut self, peer: ReplicaId) {
-        if self.peers.mark_gone(peer) {
-            self.skip_gone_primary();
+        if self.peers.mark_down_for_quorum(peer) {
+            self.skip_down_primary();
         }
     }
 
     /// Shortens the timeout that leads to the next view if the current view's primary is down.
-    fn skip_gone_primary(&mut self) {
+    fn skip_down_primary(&mut self) {
         match self.role.status() {
-            _ if !self.peers.is_gone(self.primary()) => {}
-            Status::Normal => self.timers.shorten_to(TimerName::Heartbeat, 1),
+            _ if !self.peers.is_down_for_quorum(self.primary()) => {}
+            Status::Normal => self.timers.shorten_to(TimerName::HeartbeatTimeout, 1),
             Status::ViewChange => self
                 .timers
-                .shorten_to(TimerName::ViewChangeStatus, GONE_PRIMARY_TICKS),
+                .shorten_to(TimerName::ViewChangeTimeout, DOWN_PRIMARY_TICKS),
             Status::Recovering => {}
         }
     }
 
     /// Whether the view number names this replica as primary, whatever its status.
-    fn is_primary_by_index(&self) -> bool {
+    fn is_primary_by_view_number(&self) -> bool {
         self.primary() == self.config.replica
     }
 
@@ -352,8 +352,8 @@ impl Replica {
 
     /// Returns the header that the view's log has at `op`: from the merged log on a primary-elect,
     /// otherwise from the adopted `StartView`.
-    fn view_header(&self, op: Op) -> Option<&PrepareHeader> {
-        match self.role.elect() {
+    fn view_log_header(&self, op: Op) -> Option<&PrepareHeader> {
+        match self.role.primary_elect() {
             Some(elect) => elect.merged().at(op),
             None => self.adoption.at(op),
         }
@@ -363,9 +363,9 @@ impl Replica {
     /// primary-elect, otherwise its own. `op_head` itself moves only when the view starts, because
     /// a `DoViewChange` for a later view must not present the merged log as the log of its old log
     /// view.
-    fn op_target(&self) -> Op {
+    fn target_head(&self) -> Op {
         self.role
-            .elect()
+            .primary_elect()
             .map_or(self.op_head, |elect| elect.merged().head)
     }
 
@@ -381,6 +381,7 @@ impl Replica {
         if let Some(header) = self.log.header(op) {
             return Some(header.frame.checksum());
         }
-        self.view_header(op).map(|header| header.frame.checksum())
+        self.view_log_header(op)
+            .map(|header| header.frame.checksum())
     }
 }

@@ -107,8 +107,8 @@ impl Role {
     }
 
     /// Returns the state of a primary-elect that has decided on the log of its view.
-    pub(crate) fn elect(&self) -> Option<&PrimaryElect> {
-        self.election()?.elect.as_deref()
+    pub(crate) fn primary_elect(&self) -> Option<&PrimaryElect> {
+        self.election()?.primary_elect.as_deref()
     }
 
     pub(crate) fn amnesia(&self) -> Option<&Amnesia> {

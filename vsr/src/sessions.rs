@@ -54,7 +54,7 @@ pub struct Session {
     pub watermark_checksum: Checksum,
     /// The cached replies, oldest first, with unique request numbers. The reply to `Register` has
     /// number 0.
-    ring: Vec<Message>,
+    cached_replies: Vec<Message>,
     /// The commit number of the newest reply: the op that it answers. The session with the lowest
     /// one is evicted first.
     latest_commit: u64,
@@ -64,7 +64,7 @@ impl Session {
     /// Returns the cached replies, oldest first.
     #[must_use]
     pub fn replies(&self) -> &[Message] {
-        &self.ring
+        &self.cached_replies
     }
 
     /// Returns the newest cached reply.
@@ -74,7 +74,7 @@ impl Session {
     /// Never: a session has at least the reply that registered it.
     #[must_use]
     pub fn latest_reply(&self) -> &Message {
-        self.ring
+        self.cached_replies
             .last()
             .expect("a session holds at least one reply")
     }
@@ -86,16 +86,16 @@ impl Session {
     }
 
     fn reply(&self, request: RequestNumber) -> Option<&Message> {
-        self.ring
+        self.cached_replies
             .iter()
             .find(|reply| reply_header(reply).request() == request)
     }
 
     fn push_reply(&mut self, reply: Message) {
-        if self.ring.len() == RING_MAX {
-            self.ring.remove(0);
+        if self.cached_replies.len() == RING_MAX {
+            self.cached_replies.remove(0);
         }
-        self.ring.push(reply);
+        self.cached_replies.push(reply);
         self.refresh_latest_commit();
     }
 
@@ -302,7 +302,7 @@ impl ClientTable {
                 "the index is right"
             );
             assert!(
-                (1..=RING_MAX).contains(&session.ring.len()),
+                (1..=RING_MAX).contains(&session.cached_replies.len()),
                 "1 to 5 replies"
             );
             let latest = reply_header(session.latest_reply()).commit().0;

@@ -11,30 +11,30 @@ use crate::prng::Prng;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TimerName {
     /// A backup has received no heartbeat from the primary.
-    Heartbeat,
+    HeartbeatTimeout,
     /// Retransmit `StartViewChange`.
     StartViewChange,
     /// Retransmit `DoViewChange`.
     DoViewChange,
     /// Retransmit unacknowledged prepares.
-    Prepare,
+    RetransmitPrepares,
     /// Broadcast the commit point, as the primary's heartbeat.
-    Commit,
+    SendHeartbeat,
     /// Probe for the current view.
     Probe,
     /// The view change has timed out.
-    ViewChangeStatus,
+    ViewChangeTimeout,
 }
 
 impl TimerName {
     pub(crate) const ALL: [Self; 7] = [
-        Self::Heartbeat,
+        Self::HeartbeatTimeout,
         Self::StartViewChange,
         Self::DoViewChange,
-        Self::Prepare,
-        Self::Commit,
+        Self::RetransmitPrepares,
+        Self::SendHeartbeat,
         Self::Probe,
-        Self::ViewChangeStatus,
+        Self::ViewChangeTimeout,
     ];
 }
 
@@ -48,7 +48,7 @@ struct Timer {
     /// The number of backoffs or postponements since the timer started. No timer uses both.
     attempts: u16,
     /// The ticks that [`TimerSet::delay`] has added since the timer started.
-    deferred: u16,
+    delayed: u16,
 }
 
 /// All timers of a replica, its tick counter, and the wall clock at the last tick. `repr(C)` keeps
@@ -72,7 +72,7 @@ impl TimerSet {
                 interval,
                 deadline: NEVER,
                 attempts: 0,
-                deferred: 0,
+                delayed: 0,
             }
         });
         Self {
@@ -137,7 +137,7 @@ impl TimerSet {
         let timer = self.timer_mut(name);
         timer.deadline = deadline;
         timer.attempts = 0;
-        timer.deferred = 0;
+        timer.delayed = 0;
         self.wake_at(deadline);
     }
 
@@ -205,13 +205,13 @@ impl TimerSet {
     /// Delays a timer that would expire on the next tick, because a link is congested. The delay is
     /// at most `ticks` in total since its start. Each call adds at most one interval, so that the
     /// caller checks again whether the delay is still needed.
-    pub(crate) fn defer(&mut self, name: TimerName, ticks: u16) {
+    pub(crate) fn delay(&mut self, name: TimerName, ticks: u16) {
         if self.is_due_next(name) {
             let timer = self.timer_mut(name);
             let interval = u16::try_from(timer.interval).unwrap_or(u16::MAX);
-            let step = ticks.saturating_sub(timer.deferred).min(interval);
+            let step = ticks.saturating_sub(timer.delayed).min(interval);
             timer.deadline += u64::from(step);
-            timer.deferred += step;
+            timer.delayed += step;
         }
     }
 
@@ -290,29 +290,29 @@ mod tests {
     #[test]
     fn timer_expires_after_its_interval_and_stays_expired() {
         let mut set = TimerSet::new([3; 7]);
-        set.start(TimerName::Commit);
+        set.start(TimerName::SendHeartbeat);
         assert!(!set.tick(0) && !set.tick(0));
-        assert!(!set.is_expired(TimerName::Commit));
+        assert!(!set.is_expired(TimerName::SendHeartbeat));
         assert!(set.tick(0));
         for _ in 0..5 {
-            assert!(set.is_expired(TimerName::Commit));
+            assert!(set.is_expired(TimerName::SendHeartbeat));
             assert!(set.tick(0));
         }
-        set.stop(TimerName::Commit);
+        set.stop(TimerName::SendHeartbeat);
         set.recompute_wake();
-        assert!(!set.is_expired(TimerName::Commit));
+        assert!(!set.is_expired(TimerName::SendHeartbeat));
         assert!(!set.tick(0));
     }
 
     #[test]
     fn reset_does_not_start_a_stopped_timer() {
         let mut set = TimerSet::new([2; 7]);
-        set.reset(TimerName::Heartbeat);
-        assert!(!set.is_running(TimerName::Heartbeat));
-        set.start(TimerName::Heartbeat);
+        set.reset(TimerName::HeartbeatTimeout);
+        assert!(!set.is_running(TimerName::HeartbeatTimeout));
+        set.start(TimerName::HeartbeatTimeout);
         set.tick(0);
-        set.reset(TimerName::Heartbeat);
-        assert_eq!(ticks_until_due(&mut set, TimerName::Heartbeat), 2);
+        set.reset(TimerName::HeartbeatTimeout);
+        assert_eq!(ticks_until_due(&mut set, TimerName::HeartbeatTimeout), 2);
     }
 
     /// Test vector 17.15 of the specification: with an interval of 25 ticks, each backoff waits
@@ -322,18 +322,18 @@ mod tests {
         let mut prng = Prng::new(3);
         for _ in 0..50 {
             let mut set = TimerSet::new([25; 7]);
-            set.start(TimerName::Prepare);
-            assert_eq!(ticks_until_due(&mut set, TimerName::Prepare), 25);
+            set.start(TimerName::RetransmitPrepares);
+            assert_eq!(ticks_until_due(&mut set, TimerName::RetransmitPrepares), 25);
             for base in [50, 100, 200, 400, 400, 400] {
-                set.back_off(TimerName::Prepare, &mut prng);
-                let waited = ticks_until_due(&mut set, TimerName::Prepare);
+                set.back_off(TimerName::RetransmitPrepares, &mut prng);
+                let waited = ticks_until_due(&mut set, TimerName::RetransmitPrepares);
                 assert!(
                     (base..=2 * base).contains(&waited),
                     "{waited} for base {base}"
                 );
             }
-            set.start(TimerName::Prepare);
-            assert_eq!(ticks_until_due(&mut set, TimerName::Prepare), 25);
+            set.start(TimerName::RetransmitPrepares);
+            assert_eq!(ticks_until_due(&mut set, TimerName::RetransmitPrepares), 25);
         }
     }
 
@@ -345,8 +345,8 @@ mod tests {
             set.start(TimerName::Probe);
             set.wake_at(1);
             set.stagger(TimerName::Probe, seed);
-            set.stagger(TimerName::Commit, seed);
-            assert!(!set.is_running(TimerName::Commit));
+            set.stagger(TimerName::SendHeartbeat, seed);
+            assert!(!set.is_running(TimerName::SendHeartbeat));
             seen.insert(ticks_until_due(&mut set, TimerName::Probe));
         }
         assert_eq!(seen, (1..=25).collect());
@@ -359,7 +359,7 @@ mod tests {
             set.start(name);
         }
         assert_eq!((1..=3).find(|_| set.tick(0)), Some(3));
-        set.start(TimerName::Commit);
+        set.start(TimerName::SendHeartbeat);
         set.recompute_wake();
         assert!(set.tick(0), "the vote timer is due at tick 4");
         assert!(set.is_expired(TimerName::DoViewChange));

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_extension_is_zero_whether_the_storage_has_room_or_not() {
+    fn an_extension_is_zero_whether_the_storage_has_capacity_or_not() {
         let mut buffer = FrameBuffer::zeroed(HEADER_SIZE + 8);
         buffer.body_mut().copy_from_slice(b"abcdefgh");
         buffer.reframe(1);

@@ -181,12 +181,12 @@ impl Deframer {
         let mut taken = 0;
         while taken < bytes.len() {
             let rest = bytes.get(taken..).unwrap_or_default();
-            let room = self.read_slice();
-            let count = room.len().min(rest.len());
+            let destination = self.read_slice();
+            let count = destination.len().min(rest.len());
             let Some(count) = NonZeroUsize::new(count) else {
                 break;
             };
-            room[..count.get()].copy_from_slice(&rest[..count.get()]);
+            destination[..count.get()].copy_from_slice(&rest[..count.get()]);
             self.advance(count.get());
             taken += count.get();
         }
@@ -256,8 +256,8 @@ impl Deframer {
     #[must_use]
     pub fn memory(&self) -> usize {
         let large = self.large.as_ref().map(|large| &large.storage);
-        let held = large.into_iter().chain(&self.spare).map(Storage::size);
-        self.staging.capacity() + held.sum::<usize>()
+        let buffer_sizes = large.into_iter().chain(&self.spare).map(Storage::size);
+        self.staging.capacity() + buffer_sizes.sum::<usize>()
     }
 
     /// The next whole frame, taken out of the cursors. A failure is remembered.

@@ -85,7 +85,7 @@ fn secrets_below_32_bytes_are_refused_and_32_are_enough() {
 }
 
 #[test]
-fn secrets_are_judged_with_authentication_off_too() {
+fn secrets_are_validated_with_authentication_off_too() {
     let short = &S1[1..];
     assert_eq!(check_secrets("", ""), Ok(()));
     assert_eq!(check_secrets(S1, ""), Ok(()));

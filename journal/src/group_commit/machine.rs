@@ -43,12 +43,12 @@ impl GroupCommit {
             self.queued.push_back(request);
             return None;
         }
-        let barred = self.is_barred(&request.op);
-        if (barred || direct == 0 && is_rows(&request.op)) && self.files == Files::Failed {
+        let blocked = self.is_blocked(&request.op);
+        if (blocked || direct == 0 && is_rows(&request.op)) && self.files == Files::Failed {
             self.refuse(request);
             return None;
         }
-        if gathered > 0 || barred || direct > 0 && is_rows(&request.op) {
+        if gathered > 0 || blocked || direct > 0 && is_rows(&request.op) {
             return Some(request);
         }
         self.spend_allowance(len);
@@ -196,21 +196,21 @@ impl GroupCommit {
         while let Some(request) = self.queued.front() {
             let longer = length + entry_len(&request.op);
             let is_full = stored_len(longer) > BATCH_BYTES_MAX && !writes.is_empty();
-            if is_full || !self.has_room(longer) {
+            if is_full || !self.batch_fits(longer) {
                 break;
             }
             length = longer;
             writes.extend(self.queued.pop_front());
         }
-        let owes_note = self.flushed > self.retired && (wants_turn || !self.lines.is_empty());
-        if !writes.is_empty() || owes_note {
+        let must_retire = self.flushed > self.retired && (wants_turn || !self.lines.is_empty());
+        if !writes.is_empty() || must_retire {
             self.write_batch(writes, length, out);
         }
     }
 
     /// Whether a batch with entries of `length` bytes fits and leaves space for an empty batch that
     /// retires an epoch.
-    fn has_room(&self, length: u64) -> bool {
+    fn batch_fits(&self, length: u64) -> bool {
         self.len + stored_len(length) + stored_len(0) <= self.config.file_bytes
             && self.entry_bytes + length <= self.entry_bytes_max
     }
@@ -218,7 +218,7 @@ impl GroupCommit {
     /// Whether the present epoch should end: its file is full, or a request waits for a file that
     /// has writes in this epoch.
     fn wants_turn(&self) -> bool {
-        let is_full = |request: &DiskRequest| !self.has_room(entry_len(&request.op));
+        let is_full = |request: &DiskRequest| !self.batch_fits(entry_len(&request.op));
         let waits = |request: &DiskRequest| self.touched(&request.op, &self.dirty);
         self.queued.front().is_some_and(is_full)
             || self
@@ -250,8 +250,8 @@ impl GroupCommit {
                 path, offset, data, ..
             } = &request.op
             {
-                let held = self.dirty.entry(path.clone()).or_default();
-                held.push((*offset, data.clone()));
+                let file_writes = self.dirty.entry(path.clone()).or_default();
+                file_writes.push((*offset, data.clone()));
             }
         }
         let op = DiskOp::Write {
@@ -263,7 +263,7 @@ impl GroupCommit {
         self.batch += 1;
         self.len += stored_len(length);
         self.entry_bytes += length;
-        self.noted = self.flushed;
+        self.retired_in_flight = self.flushed;
         self.writing = Some(writes);
         let token = self.submit_own(QUEUE_REDO, op.clone(), out);
         self.repeatable.insert((QUEUE_REDO, token), op);
@@ -342,7 +342,7 @@ impl GroupCommit {
             self.files = Files::Failed;
             answered.extend(std::mem::take(&mut self.queued));
         } else {
-            self.retired = self.noted;
+            self.retired = self.retired_in_flight;
             if self.retired + 1 == self.epoch {
                 self.retiring.clear();
             }

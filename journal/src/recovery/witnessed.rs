@@ -265,9 +265,13 @@ impl Testimony {
         found: &[Found],
         file_len: u64,
     ) -> Result<Vec<Found>, ScanError> {
-        let held: BTreeSet<u64> = found.iter().filter_map(intact).map(op_of).collect();
+        let intact_ops: BTreeSet<u64> = found.iter().filter_map(intact).map(op_of).collect();
         let mut missing = Vec::new();
-        for (row, start) in self.named.values().filter(|it| !held.contains(&it.0.op)) {
+        for (row, start) in self
+            .named
+            .values()
+            .filter(|it| !intact_ops.contains(&it.0.op))
+        {
             let end = row.end.min(file_len);
             let offset = start.unwrap_or(end).min(end);
             let finding = match scanner.record_at(offset)? {

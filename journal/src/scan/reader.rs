@@ -16,7 +16,7 @@ use crate::path::DiskPath;
 pub(super) const READ_BYTES: usize = 1 << 20;
 
 /// What stands for bytes that cannot be read. Not zero, which would mean "never written".
-const FILLER: u8 = 0xa5;
+const PLACEHOLDER_BYTE: u8 = 0xa5;
 
 /// The error code for a medium that does not give its data back.
 pub(crate) const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
                 Ok(read) if read == part.len() => {}
                 Ok(_) => return Err(self.error(DiskErrorKind::Io(None))),
                 Err(error) if error.kind == MEDIUM_ERROR => {
-                    part.fill(FILLER);
+                    part.fill(PLACEHOLDER_BYTE);
                     self.unreadable.insert(position / SECTOR_BYTES);
                 }
                 Err(error) => return Err(error),

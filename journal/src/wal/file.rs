@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use biplane_wire::{Checksum, Message, PrepareHeader};
 
-use crate::recovery::{Layout, Place};
+use crate::recovery::{FileRange, Layout};
 
 #[derive(Clone, Debug)]
 pub(super) enum Content {
@@ -46,7 +46,7 @@ impl Content {
 pub(super) struct Stored {
     pub(super) content: Content,
     pub(super) ticket: u64,
-    pub(super) place: Place,
+    pub(super) place: FileRange,
 }
 
 #[derive(Clone, Debug)]
@@ -57,14 +57,14 @@ pub(super) struct Slot {
     /// Ticket of the first append of this op since it was last truncated.
     pub(super) since: u64,
     /// Where it stands; `None` until it is durable.
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<FileRange>,
     /// What stands in the file for this op until then.
     pub(super) previous: Option<Stored>,
 }
 
 impl Slot {
     /// What is known of an op whose damage stands at `place`.
-    pub(super) fn damaged(ticket: u64, place: Place) -> Self {
+    pub(super) fn damaged(ticket: u64, place: FileRange) -> Self {
         let content = Content::Damaged;
         Self {
             content,
@@ -131,20 +131,20 @@ impl Slot {
     /// truncated meanwhile. The next rewrite writes a marker.
     pub(super) fn lose_mark(&mut self) {
         if matches!(self.content, Content::Damaged) {
-            self.place = Some(Place::NOWHERE);
+            self.place = Some(FileRange::NOWHERE);
         }
         if let Some(previous) = &mut self.previous
             && matches!(previous.content, Content::Damaged)
         {
-            previous.place = Place::NOWHERE;
+            previous.place = FileRange::NOWHERE;
         }
     }
 
     fn is_unmarked(&self) -> bool {
-        self.place_in_file() == Some(Place::NOWHERE)
+        self.place_in_file() == Some(FileRange::NOWHERE)
     }
 
-    fn place_in_file(&self) -> Option<Place> {
+    fn place_in_file(&self) -> Option<FileRange> {
         self.place
             .or(self.previous.as_ref().map(|previous| previous.place))
     }
@@ -153,7 +153,7 @@ impl Slot {
 /// A slot has learned where its record stands.
 pub(super) struct Entered {
     /// Where the record stands that it has taken the place of.
-    pub(super) displaced: Option<Place>,
+    pub(super) displaced: Option<FileRange>,
 }
 
 /// How a suffix of ops leaves the file.
@@ -172,7 +172,7 @@ pub(super) struct File {
     /// Length in bytes, without what is in flight.
     pub(super) len: u64,
     /// By op, records that no longer count.
-    dead: BTreeMap<u64, Vec<Place>>,
+    dead: BTreeMap<u64, Vec<FileRange>>,
 }
 
 impl File {
@@ -188,8 +188,8 @@ impl File {
     }
 
     /// The record of `op` at `place` no longer counts.
-    pub(super) fn bury(&mut self, op: u64, place: Place) {
-        if place == Place::NOWHERE {
+    pub(super) fn bury(&mut self, op: u64, place: FileRange) {
+        if place == FileRange::NOWHERE {
             return;
         }
         self.dead.entry(op).or_default().push(place);
@@ -229,7 +229,11 @@ impl File {
             return Truncation::Nothing;
         };
         let kept = slots.values().filter_map(Slot::place_in_file);
-        if kept.map(Place::end).max().is_some_and(|end| end > lowest) {
+        if kept
+            .map(FileRange::end)
+            .max()
+            .is_some_and(|end| end > lowest)
+        {
             return Truncation::Rewrite;
         }
         Truncation::Cut { len: lowest }

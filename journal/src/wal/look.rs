@@ -65,7 +65,7 @@ impl Wal {
     /// Whether [`Wal::tick`] has something to do.
     #[must_use]
     pub fn needs_tick(&self) -> bool {
-        self.no_room.is_some() || self.witness_is_behind() && !self.halted
+        self.space_wait.is_some() || self.witness_is_behind() && !self.halted
     }
 
     /// Whether a request has failed.
@@ -78,7 +78,7 @@ impl Wal {
     /// becomes durable meanwhile.
     #[must_use]
     pub fn no_room(&self) -> Option<&DiskError> {
-        self.no_room.as_ref().map(|waiting| &waiting.error)
+        self.space_wait.as_ref().map(|waiting| &waiting.error)
     }
 
     /// Length of the file in bytes, without what is in flight.
@@ -136,7 +136,7 @@ impl Wal {
             _ => 0,
         };
         assert!(
-            self.no_room.is_none() || self.in_flight.is_some(),
+            self.space_wait.is_none() || self.in_flight.is_some(),
             "work that waits for free disk space is in flight"
         );
         if !self.halted {

@@ -124,7 +124,7 @@ impl Witness {
     }
 
     /// `work` is done, with what came before and after it.
-    pub(super) fn note(&mut self, work: &InFlight) {
+    pub(super) fn on_work_done(&mut self, work: &InFlight) {
         let is_written = match work {
             InFlight::Append { written, .. } => {
                 self.rows.extend(rows_of(written));

@@ -7,10 +7,10 @@ use biplane_wire::{HEADER_SIZE, Message, Op};
 use super::file::{Content, Stored, Truncation};
 use super::in_flight::{InFlight, Step, Then};
 use super::witness::Witness;
-use super::{NoRoom, Wal, WalOutput};
+use super::{SpaceWait, Wal, WalOutput};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskRequest};
 use crate::path::DiskPath;
-use crate::recovery::{Place, Recovered};
+use crate::recovery::{FileRange, Recovered};
 use crate::witness::Witnessing;
 
 /// The ticks between two attempts on a full disk.
@@ -164,7 +164,7 @@ impl Wal {
             let slot = self.slots.get(&op).filter(|slot| slot.ticket == ticket);
             // An append that was truncated or replaced while it waited is not written at all.
             if let Some(message) = slot.and_then(|slot| slot.content.message()) {
-                let place = Place {
+                let place = FileRange {
                     offset: self.file.len + batch_len,
                     len,
                 };
@@ -234,7 +234,7 @@ impl Wal {
                 continue;
             };
             let size = content.message().map_or(HEADER_SIZE, Message::size);
-            let place = Place {
+            let place = FileRange {
                 offset: file_len,
                 len: self.config.form.record_len(size),
             };
@@ -305,7 +305,7 @@ impl Wal {
             Step::After | Step::Pair => work,
         };
         if let Some(witness) = &mut self.witness {
-            witness.note(&done);
+            witness.on_work_done(&done);
         }
         Some(done)
     }
@@ -361,7 +361,7 @@ impl Wal {
     /// A request found the disk full. It stays the one in flight, so that nothing overtakes it, and
     /// is made again by a tick. What an attempt left behind the end of the file is written over by
     /// the next, and until then a reader of the file sees a torn tail.
-    pub(super) fn wait_for_room(&mut self, refused: InFlight, error: DiskError) {
+    pub(super) fn wait_for_space(&mut self, refused: InFlight, error: DiskError) {
         // A sync that failed once may report nothing the next time, and a length may have changed
         // without being durable. A new file does not depend on the old one.
         let rewrite = match &refused {
@@ -378,7 +378,7 @@ impl Wal {
         }
         self.in_flight = Some(rewrite.map_or(refused, |then| self.rewritten(then)));
         let pause = RETRY_TICKS;
-        self.no_room = Some(NoRoom { error, pause });
+        self.space_wait = Some(SpaceWait { error, pause });
     }
 
     /// Ten milliseconds passed: a request that found the disk full is retried from time to time,
@@ -389,7 +389,7 @@ impl Wal {
             self.jobs.push_back(Job::Witness);
             self.pump(out);
         }
-        let Some(waiting) = self.no_room.as_mut().filter(|waiting| waiting.pause > 0) else {
+        let Some(waiting) = self.space_wait.as_mut().filter(|waiting| waiting.pause > 0) else {
             return;
         };
         waiting.pause -= 1;

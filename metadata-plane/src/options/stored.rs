@@ -13,18 +13,18 @@ use super::setting::{Compression, DEFAULTS, Durability, Setting};
 
 /// A key outside Apache Iggy's catalogue. It chooses whether one node leads all partitions of the
 /// topic (`gathered`), or the nodes take turns (`spread`). See chapter 12, section 20.
-pub(super) const PRIMARIES: &str = "primaries";
+pub(super) const PRIMARIES_KEY: &str = "primaries";
 pub(super) const GATHERED: &str = "gathered";
 pub(super) const SPREAD: &str = "spread";
 
 /// A key of protocol 0.12. Only the value `fixed`, which forbids changing the partition count, is
 /// stored (chapter 12, section 15).
-pub(super) const RESIZE_POLICY: &str = "partition_resize_policy";
+pub(super) const RESIZE_POLICY_KEY: &str = "partition_resize_policy";
 pub(super) const FIXED: &str = "fixed";
 
 /// A hidden key outside the catalogue, which clients neither send nor see. It marks a topic whose
 /// retention was set by a release that rolls segments early.
-pub(crate) const PROMPT_RETENTION: &str = "prompt_retention";
+pub(crate) const PROMPT_RETENTION_KEY: &str = "prompt_retention";
 
 /// One stored option.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct OptionsMap {
 /// # Errors
 ///
 /// `InvalidOptionValue`.
-pub(crate) fn check_readable(options: &Options<'_>) -> Result<(), ErrorCode> {
+pub(crate) fn check_value_widths(options: &Options<'_>) -> Result<(), ErrorCode> {
     let readable = options.iter().all(|(_, value)| {
         value
             .kind
@@ -105,9 +105,9 @@ impl OptionsMap {
     /// Encodes the explicit or the derived entries that clients may see, ascending by key.
     pub fn block(&self, explicit: bool) -> Vec<u8> {
         Self::encode(
-            self.entries
-                .iter()
-                .filter(|(key, stored)| stored.explicit == explicit && *key != PROMPT_RETENTION),
+            self.entries.iter().filter(|(key, stored)| {
+                stored.explicit == explicit && *key != PROMPT_RETENTION_KEY
+            }),
         )
     }
 
@@ -131,20 +131,20 @@ impl OptionsMap {
 
     /// Whether the nodes take turns in leading the partitions of the topic.
     pub fn spreads_primaries(&self) -> bool {
-        let stored = self.entries.get(PRIMARIES);
+        let stored = self.entries.get(PRIMARIES_KEY);
         stored.is_some_and(|it| it.value == SPREAD.as_bytes())
     }
 
     /// Whether the primary refuses to add and delete partitions of the topic.
     pub(crate) fn has_fixed_partitions(&self) -> bool {
-        let stored = self.entries.get(RESIZE_POLICY);
+        let stored = self.entries.get(RESIZE_POLICY_KEY);
         stored.is_some_and(|policy| policy.value == FIXED.as_bytes())
     }
 
     /// Whether segments also roll by age and by the size limit. If an older release set the topic's
     /// retention last, the topic keeps messages until their segment is full.
     pub fn has_prompt_retention(&self) -> bool {
-        self.entries.contains_key(PROMPT_RETENTION)
+        self.entries.contains_key(PROMPT_RETENTION_KEY)
     }
 
     /// Builds the stored options of a new topic, and returns them with the options that are also
@@ -156,7 +156,7 @@ impl OptionsMap {
     pub(crate) fn for_new_topic(
         explicit: &Options<'_>,
         derived: &Options<'_>,
-    ) -> (Self, HeaderSettings) {
+    ) -> (Self, TopicFieldOptions) {
         let mut map = Self::default();
         map.overlay(derived, false);
         let derived = map.clone();
@@ -184,27 +184,27 @@ impl OptionsMap {
                 (entry.kind, entry.value) = typed.canonical();
             }
         }
-        let header = HeaderSettings::read(&map);
-        (map, header)
+        let topic_fields = TopicFieldOptions::read(&map);
+        (map, topic_fields)
     }
 }
 
 /// The options that are also fields of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct HeaderSettings {
+pub(crate) struct TopicFieldOptions {
     pub(crate) compression: Compression,
     pub(crate) message_expiry: u64,
     pub(crate) max_topic_size: u64,
 }
 
-impl HeaderSettings {
+impl TopicFieldOptions {
     fn read(map: &OptionsMap) -> Self {
-        let mut header = Self::default();
-        header.overlay(
+        let mut topic_fields = Self::default();
+        topic_fields.overlay(
             map.entries.iter().map(|(key, s)| (key.as_str(), s.field())),
             true,
         );
-        header
+        topic_fields
     }
 
     /// Copies the values from `entries`. A zero, which asks for the default, is copied only if

@@ -17,7 +17,7 @@ use super::outcomes::Failure;
 use super::preconditions::Expected;
 use super::request_queue::Submission;
 use super::reused_request_numbers;
-use super::waiters::{Origin, Waiter};
+use super::waiters::{ReplyTo, Waiter};
 use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
 use crate::reply;
@@ -62,7 +62,7 @@ impl MetadataPlane {
         let client = request.header::<RoutedRequestHeader>().client();
         // An earlier submission may have been exempted from deduplication, because it was known not
         // to be in the log. That does not cover this one.
-        self.machine.unlogged.remove(&client);
+        self.machine.requests_not_in_log.remove(&client);
         self.route_request(token, request, expected, out);
     }
 
@@ -108,7 +108,10 @@ impl MetadataPlane {
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
             Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
             Check::Drop(_) | Check::Replay(_)
-                if reused_request_numbers::may_be_other_request(&self.machine.table, header) =>
+                if reused_request_numbers::may_be_other_request(
+                    &self.machine.client_table,
+                    header,
+                ) =>
             {
                 self.refuse(token, header, ErrorCode::InvalidCommand, out);
             }
@@ -152,7 +155,7 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let view = self.replica.view();
-        let numbers = &mut self.machine.numbers;
+        let numbers = &mut self.machine.partition_numbers;
         let prepared = prepare_body(header.operation(), request.body(), view, numbers);
         let (operation, body) = match prepared {
             Ok(prepared) => prepared,
@@ -160,7 +163,7 @@ impl MetadataPlane {
         };
         // A topic whose expiry or size limit is set gets a hidden option, which lets its segments
         // roll early for retention.
-        let body = retention::marked(operation, &body).map_or(body, Into::into);
+        let body = retention::with_prompt_retention(operation, &body).map_or(body, Into::into);
         if !self.fits_frame(body.len()) {
             let reason = EvictionReason::InvalidRequestBody;
             return out.push(Output::Evicted { token, reason });
@@ -171,13 +174,16 @@ impl MetadataPlane {
         let mut routed = header;
         // Apply checks the permissions of this user, so the id comes from the session and not from
         // the client's header.
-        let session = self.machine.table.get(header.client());
+        let session = self.machine.client_table.get(header.client());
         routed.set_user_id(session.map_or(u32::MAX, |session| session.user_id));
         routed.set_operation(operation);
         routed.set_group(GroupId::METADATA);
         let request = framed(routed, &body);
-        let echo = Box::new(header);
-        let waiter = Waiter::Request { token, echo };
+        let request_header = Box::new(header);
+        let waiter = Waiter::Request {
+            token,
+            request_header,
+        };
         // A Register in flight could evict this request's session. From the core's queue, the
         // request is released only when that cannot happen.
         let admitted = if self.is_table_nearly_full() {
@@ -193,7 +199,7 @@ impl MetadataPlane {
     /// Whether a full pipeline of Registers would evict a session.
     fn is_table_nearly_full(&self) -> bool {
         let pipeline = usize::from(self.config.limits.prepare_queue_depth);
-        self.machine.overflows_with(pipeline)
+        self.machine.would_evict_after_logins(pipeline)
     }
 
     /// Counts the Registers that are prepared and not applied. Returns 0 unless this is a caught-up
@@ -259,7 +265,7 @@ impl MetadataPlane {
         if self.is_normal_backup() {
             self.forward_register(token, client, user_id, out);
         } else {
-            self.submit_register(Origin::Local(token), client, user_id, out);
+            self.submit_register(ReplyTo::Host(token), client, user_id, out);
         }
     }
 
@@ -273,21 +279,27 @@ impl MetadataPlane {
     /// because the client table cannot yet show which user owns the client id.
     pub(super) fn submit_register(
         &mut self,
-        origin: Origin,
+        reply_to: ReplyTo,
         client: ClientId,
         user_id: u32,
         out: &mut Vec<Output>,
     ) {
         if !self.replica.is_primary() {
-            return self.end_register(origin, client, Err(Failure::NotPrimary), out);
+            return self.end_register(reply_to, client, Err(Failure::NotPrimary), out);
         }
         let caught_up = self.replica.is_caught_up_primary();
-        if caught_up && self.machine.table.check_register(client, user_id).is_err() {
-            return self.end_register(origin, client, Err(Failure::OwnedByAnother), out);
+        if caught_up
+            && self
+                .machine
+                .client_table
+                .check_register(client, user_id)
+                .is_err()
+        {
+            return self.end_register(reply_to, client, Err(Failure::OwnedByAnother), out);
         }
         // A repeated login of protocol 0.12 keeps its session.
         if caught_up && let Some(kept) = self.machine.reusable_session(client, user_id) {
-            return self.end_register(origin, client, Ok((kept.epoch, kept.watermark.0)), out);
+            return self.end_register(reply_to, client, Ok((kept.epoch, kept.watermark.0)), out);
         }
         let request = own_request(
             Operation::Register,
@@ -297,21 +309,25 @@ impl MetadataPlane {
             user_id,
             &[],
         );
-        let waiter = Waiter::Register { origin, client };
+        let waiter = Waiter::Register { reply_to, client };
         // `logins_refused` is `Some` if the host wants a login refused, and no session evicted,
         // when the table is full. That is decided when the login leaves the core's queue.
-        let may_find_it_full = self.machine.logins_refused.is_some() && self.is_table_nearly_full();
-        let admitted =
-            if !caught_up || !self.first_boot_members.allows_ops(&self.replica) || may_find_it_full
-            {
-                self.enqueue(request, waiter)
-            } else if self.machine.has_log_capacity {
-                self.admit(request, waiter)
-            } else {
-                Err(Refusal::Full)
-            };
+        let may_find_table_full =
+            self.machine.logins_refused.is_some() && self.is_table_nearly_full();
+        let admitted = if !caught_up
+            || !self
+                .first_boot_members
+                .has_enough_members_to_append(&self.replica)
+            || may_find_table_full
+        {
+            self.enqueue(request, waiter)
+        } else if self.machine.has_log_capacity {
+            self.admit(request, waiter)
+        } else {
+            Err(Refusal::Full)
+        };
         if let Err(refusal) = admitted {
-            self.end_register(origin, client, Err(refusal.into()), out);
+            self.end_register(reply_to, client, Err(refusal.into()), out);
         }
     }
 
@@ -330,11 +346,11 @@ impl MetadataPlane {
             self.pending_logouts.add(client, session);
         }
         if !self.is_normal_backup() {
-            self.submit_logout(Origin::Local(token), client, session, request, out);
+            self.submit_logout(ReplyTo::Host(token), client, session, request, out);
         } else if self.forwarding.is_connected(self.primary()) {
             self.send_logout(Some(token), client, session, request, out);
         } else {
-            self.end_logout(Origin::Local(token), client, Err(Failure::Unreachable), out);
+            self.end_logout(ReplyTo::Host(token), client, Err(Failure::Unreachable), out);
         }
     }
 
@@ -342,25 +358,25 @@ impl MetadataPlane {
     /// because a backup's client table may be stale.
     pub(super) fn submit_logout(
         &mut self,
-        origin: Origin,
+        reply_to: ReplyTo,
         client: ClientId,
         session: u64,
         request: RequestNumber,
         out: &mut Vec<Output>,
     ) {
         if !self.replica.is_caught_up_primary() {
-            return self.end_logout(origin, client, Err(Failure::NotPrimary), out);
+            return self.end_logout(reply_to, client, Err(Failure::NotPrimary), out);
         }
         if !self.machine.has_session(client, session) {
-            return self.end_logout(origin, client, Ok(self.commit_min()), out);
+            return self.end_logout(reply_to, client, Ok(self.commit_min()), out);
         }
         if !self.machine.has_log_capacity {
-            return self.end_logout(origin, client, Err(Failure::Full), out);
+            return self.end_logout(reply_to, client, Err(Failure::Full), out);
         }
-        let user_id = self.machine.table.owner(client, session);
+        let user_id = self.machine.client_table.owner(client, session);
         let frame = own_request(Operation::Logout, client, session, request, user_id, &[]);
-        if let Err(refusal) = self.admit(frame, Waiter::Logout { origin, client }) {
-            self.end_logout(origin, client, Err(refusal.into()), out);
+        if let Err(refusal) = self.admit(frame, Waiter::Logout { reply_to, client }) {
+            self.end_logout(reply_to, client, Err(refusal.into()), out);
         }
     }
 }

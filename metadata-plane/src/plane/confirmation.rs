@@ -14,23 +14,23 @@ const PAUSE_TICKS: u64 = ticks_from_millis(500);
 
 /// The pending confirmation, and the rate limits for the next one.
 #[derive(Debug, Default)]
-pub(super) struct Confirmation {
+pub(super) struct RecentStateNotifier {
     /// The commit point that must be applied before the next confirmation.
-    heard: Option<Op>,
+    heard_commit: Option<Op>,
     /// The tick from which a quorum's answer to this primary counts again.
     next_quorum_tick: u64,
     /// The tick from which a heartbeat counts again.
     next_heartbeat_tick: u64,
 }
 
-impl Confirmation {
+impl RecentStateNotifier {
     /// Records the commit point that the primary of this view has sent. A busy primary sends one
     /// for every op. Only one in `pause` ticks counts, so that a burst of old frames does not count
     /// as several proofs.
-    pub(super) fn heard(&mut self, commit: Op, now: u64, pause: u64) {
+    pub(super) fn heard_commit(&mut self, commit: Op, now: u64, pause: u64) {
         if now >= self.next_heartbeat_tick {
             self.next_heartbeat_tick = now + pause;
-            self.heard = Some(commit);
+            self.heard_commit = Some(commit);
         }
     }
 
@@ -38,18 +38,20 @@ impl Confirmation {
     pub(super) fn on_quorum_ack(&mut self, op: Op, now: u64) {
         if now >= self.next_quorum_tick {
             self.next_quorum_tick = now + PAUSE_TICKS;
-            self.heard = Some(op);
+            self.heard_commit = Some(op);
         }
     }
 
     /// The tick from which a quorum's answer to this primary counts again.
-    pub(super) fn counts_from(&self) -> u64 {
+    pub(super) fn next_quorum_tick(&self) -> u64 {
         self.next_quorum_tick
     }
 
     /// Whether the pending commit point is applied. Returns true once for each.
     pub(super) fn is_due(&mut self, applied: Op) -> bool {
-        self.heard.take_if(|heard| *heard <= applied).is_some()
+        self.heard_commit
+            .take_if(|heard| *heard <= applied)
+            .is_some()
     }
 }
 
@@ -59,23 +61,23 @@ mod tests {
 
     #[test]
     fn a_heartbeat_counts_once_its_commit_point_is_applied() {
-        let mut confirmation = Confirmation::default();
-        assert!(!confirmation.is_due(Op(9)), "nothing was heard");
-        confirmation.heard(Op(7), 0, 5);
-        confirmation.heard(Op(8), 4, 5);
-        assert!(!confirmation.is_due(Op(6)));
-        assert!(confirmation.is_due(Op(7)));
-        assert!(!confirmation.is_due(Op(8)), "said once");
+        let mut notifier = RecentStateNotifier::default();
+        assert!(!notifier.is_due(Op(9)), "nothing was heard");
+        notifier.heard_commit(Op(7), 0, 5);
+        notifier.heard_commit(Op(8), 4, 5);
+        assert!(!notifier.is_due(Op(6)));
+        assert!(notifier.is_due(Op(7)));
+        assert!(!notifier.is_due(Op(8)), "said once");
     }
 
     #[test]
     fn a_primary_confirms_by_its_commits_and_not_too_often() {
-        let mut confirmation = Confirmation::default();
-        confirmation.on_quorum_ack(Op(1), 0);
-        assert!(confirmation.is_due(Op(1)));
-        confirmation.on_quorum_ack(Op(2), PAUSE_TICKS - 1);
-        assert!(!confirmation.is_due(Op(2)));
-        confirmation.on_quorum_ack(Op(3), PAUSE_TICKS);
-        assert!(confirmation.is_due(Op(3)));
+        let mut notifier = RecentStateNotifier::default();
+        notifier.on_quorum_ack(Op(1), 0);
+        assert!(notifier.is_due(Op(1)));
+        notifier.on_quorum_ack(Op(2), PAUSE_TICKS - 1);
+        assert!(!notifier.is_due(Op(2)));
+        notifier.on_quorum_ack(Op(3), PAUSE_TICKS);
+        assert!(notifier.is_due(Op(3)));
     }
 }

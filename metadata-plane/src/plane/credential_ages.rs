@@ -80,7 +80,7 @@ impl MetadataPlane {
     /// Whether a token has reached its expiry, or has existed here for its whole lifetime.
     pub fn is_expired(&self, token: &Token) -> bool {
         let has_exceeded_lifetime = self
-            .ages
+            .credential_ages
             .tokens
             .get(&token.hash)
             .is_some_and(|end| self.ticks >= *end);
@@ -92,7 +92,11 @@ impl MetadataPlane {
 
     /// Returns the latest time at which a user can have been created, by the current wall clock.
     pub fn created_by(&self, user: &User) -> u64 {
-        let since = self.ages.users.get(&user.id).unwrap_or(&self.ages.loaded);
+        let since = self
+            .credential_ages
+            .users
+            .get(&user.id)
+            .unwrap_or(&self.credential_ages.loaded);
         if user.created_at > self.wall_micros {
             self.wall_micros
                 .saturating_sub((self.ticks - since) * TICK_MICROS)

@@ -117,18 +117,19 @@ impl RemovedTokens {
 }
 
 impl MetadataPlane {
-    fn stored_token_name(&self, owner: u32, mark: TokenMark) -> Option<&str> {
+    fn stored_token_name(&self, owner: u32, token_ref: TokenMark) -> Option<&str> {
         let mut tokens = self.state().users().tokens_of(owner);
-        let found =
-            tokens.find(|(_, token)| token.expiry == mark.expiry && TokenMark::of(token) == mark);
+        let found = tokens.find(|(_, token)| {
+            token.expiry == token_ref.expiry && TokenMark::of(token) == token_ref
+        });
         found.map(|(name, _)| name)
     }
 
     /// Returns the name of a token that exists, or whose removal is remembered.
     #[doc(hidden)]
-    pub fn token_name(&self, owner: u32, mark: TokenMark) -> Option<&str> {
-        let removed = || Some(self.removed_tokens.by_id.get(&mark.id)?.name.as_str());
-        self.stored_token_name(owner, mark).or_else(removed)
+    pub fn token_name(&self, owner: u32, token_ref: TokenMark) -> Option<&str> {
+        let removed = || Some(self.removed_tokens.by_id.get(&token_ref.id)?.name.as_str());
+        self.stored_token_name(owner, token_ref).or_else(removed)
     }
 
     /// Returns the owner of the token with this hash and a reference to it, if it exists or its
@@ -152,14 +153,14 @@ impl MetadataPlane {
     pub fn is_token_revoked(
         &self,
         owner: u32,
-        mark: TokenMark,
+        token_ref: TokenMark,
         is_own: impl Fn(ClientId) -> bool,
     ) -> bool {
-        if self.stored_token_name(owner, mark).is_some() {
+        if self.stored_token_name(owner, token_ref).is_some() {
             return false;
         }
-        let Some(removal) = self.removed_tokens.by_id.get(&mark.id) else {
-            return mark.expiry.is_none_or(|end| self.wall_micros < end);
+        let Some(removal) = self.removed_tokens.by_id.get(&token_ref.id) else {
+            return token_ref.expiry.is_none_or(|end| self.wall_micros < end);
         };
         // Take the greater age: a restart resets the ticks, and the log's timestamps may be ahead
         // of the clock.

@@ -34,7 +34,7 @@ impl MetadataPlane {
 
     /// At boot, finds the last op in the log that deletes data and is not known to be committed.
     /// Partitions stay closed until it is applied or truncated.
-    pub(super) fn find_removals<'a>(&mut self, log: impl Iterator<Item = &'a Message>) {
+    pub(super) fn find_unresolved_deletions<'a>(&mut self, log: impl Iterator<Item = &'a Message>) {
         let applied = self.replica.commit_min();
         let headers = log.map(|prepare| prepare.header::<PrepareHeader>());
         let above = headers
@@ -45,7 +45,7 @@ impl MetadataPlane {
         // An unreadable record may be such an op.
         let mut ops = (applied.0 + 1..=self.replica.op_head().0).map(Op);
         let unreadable = ops.rfind(|op| !self.replica.log().contains(*op));
-        self.pending_removal_op = above
+        self.unresolved_deletion_op = above
             .chain(unreadable)
             .filter(|op| *op > applied)
             .max()
@@ -60,7 +60,7 @@ impl MetadataPlane {
     /// truncated, the plane emits [`TopologyChange::Replaced`]. The host may not open partitions
     /// while the node recovers either: see [`MetadataPlane::is_recovering`].
     pub fn is_topology_settled(&self) -> bool {
-        self.pending_removal_op.is_none()
+        self.unresolved_deletion_op.is_none()
     }
 
     /// Tells the host to compare its partitions with the state (`Replaced`), once the deleting ops
@@ -69,8 +69,8 @@ impl MetadataPlane {
         let status = self.replica.status();
         let reached = |op: Op| status.commit_min >= op.min(status.op_head);
         let is_current = status.status == Status::Normal && !self.is_recovering();
-        if self.pending_removal_op.is_some_and(reached) && is_current {
-            self.pending_removal_op = None;
+        if self.unresolved_deletion_op.is_some_and(reached) && is_current {
+            self.unresolved_deletion_op = None;
             out.push(Output::Topology(TopologyChange::Replaced));
         }
     }

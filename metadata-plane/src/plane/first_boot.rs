@@ -39,7 +39,7 @@ impl FirstBootMembers {
 
     /// Whether a primary may append to its log. A view above 0 proves that a quorum of members has
     /// existed.
-    pub(super) fn allows_ops(&self, replica: &Replica) -> bool {
+    pub(super) fn has_enough_members_to_append(&self, replica: &Replica) -> bool {
         replica.op_head() > Op::ZERO
             || replica.view() > View(0)
             || can_elect(self.members.len(), replica)
@@ -59,10 +59,10 @@ pub(super) fn answer_flags(replica: &Replica) -> u64 {
 /// Returns the highest view of the peers, if their answers show an interrupted first boot: all have
 /// answered, none is in status Normal or knows of a commit, and the members are too few to elect a
 /// primary.
-pub(super) fn interrupted_in(contact: &PeerLiveness, replica: &Replica) -> Option<View> {
+pub(super) fn interrupted_view(liveness: &PeerLiveness, replica: &Replica) -> Option<View> {
     let mut waiting = 0;
     let mut members = 0;
-    for (_, peer) in contact.answers() {
+    for (_, peer) in liveness.answers() {
         if peer.is_normal || peer.commit_max > Op::ZERO {
             return None;
         }
@@ -70,6 +70,6 @@ pub(super) fn interrupted_in(contact: &PeerLiveness, replica: &Replica) -> Optio
         waiting += u8::from(peer.extent? & AWAITS_FIRST_PRIMARY != 0);
     }
     let is_complete = members + waiting + 1 == replica.config().replica_count;
-    let highest = contact.answers().map(|(_, peer)| peer.view).max();
+    let highest = liveness.answers().map(|(_, peer)| peer.view).max();
     highest.filter(|_| is_complete && !can_elect(members, replica))
 }

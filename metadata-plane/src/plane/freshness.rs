@@ -41,7 +41,7 @@ struct ReadIndexRound {
     began: u64,
     sent: Option<u64>,
     /// The peers that have answered as members in status Normal, in this replica's view.
-    followers: ReplicaSet,
+    peers_in_view: ReplicaSet,
     /// The highest commit point among them.
     commit: Op,
     /// The local head when the round began. If this replica is the primary, it had acknowledged no
@@ -81,18 +81,18 @@ impl MetadataPlane {
     /// Returns the read index round that a request arriving now must wait for.
     /// [`MetadataPlane::ask_peers`] starts it.
     pub fn next_round(&self) -> u64 {
-        self.rounds.last + 1
+        self.read_index_rounds.last + 1
     }
 
     /// Returns the last round that has shown the state to be current, or 0 before the first.
     pub fn confirmed_round(&self) -> u64 {
-        self.rounds.reached
+        self.read_index_rounds.reached
     }
 
     /// Starts the next read index round, as soon as the current one has ended.
     pub fn ask_peers(&mut self, out: &mut Vec<Output>) {
         if !self.halted {
-            self.rounds.is_wanted = true;
+            self.read_index_rounds.is_wanted = true;
             self.advance_rounds(out);
         }
     }
@@ -102,13 +102,13 @@ impl MetadataPlane {
     /// instead.
     pub fn freshness(&self, round: u64) -> Option<Freshness> {
         let is_alone = self.config.replica_count == 1 && self.replica.is_caught_up_primary();
-        if is_alone || self.rounds.reached >= round {
+        if is_alone || self.read_index_rounds.reached >= round {
             return Some(Freshness::Current);
         }
         let cannot_confirm = self.is_recovering()
             || self.is_cut_off()
             || !self.liveness.reaches_quorum(&self.replica)
-            || self.ticks - self.rounds.last_normal_tick > FRESHNESS_TICKS;
+            || self.ticks - self.read_index_rounds.last_normal_tick > FRESHNESS_TICKS;
         cannot_confirm.then(|| self.doubt())
     }
 
@@ -122,7 +122,7 @@ impl MetadataPlane {
                 !matches!(operation, Operation::Register | Operation::Logout)
             })
         };
-        let lacks_ops = !self.rounds.answered.is_empty()
+        let lacks_ops = !self.read_index_rounds.answered.is_empty()
             || self.replica.commit_max() > self.replica.op_head()
             || unapplied.any(is_change);
         if lacks_ops && !self.is_cut_off() {
@@ -134,7 +134,7 @@ impl MetadataPlane {
 
     /// Records the frame if it answers the current round. Returns whether it does.
     pub(super) fn on_round_answer(&mut self, header: &StateTransferTargetHeader) -> bool {
-        let Some(round) = &mut self.rounds.asking else {
+        let Some(round) = &mut self.read_index_rounds.asking else {
             return false;
         };
         let Some(answer) = round.query.read(self.replica.config(), header) else {
@@ -143,8 +143,8 @@ impl MetadataPlane {
         self.first_boot_members
             .on_answer(header.frame.replica(), &answer);
         let is_member = answer.membership == Membership::Member;
-        if answer.is_normal && is_member && answer.view == self.rounds.view {
-            round.followers.insert(header.frame.replica());
+        if answer.is_normal && is_member && answer.view == self.read_index_rounds.view {
+            round.peers_in_view.insert(header.frame.replica());
             round.commit = round.commit.max(answer.commit_max);
         }
         true
@@ -152,7 +152,7 @@ impl MetadataPlane {
 
     /// Starts, resends and completes rounds.
     pub(super) fn advance_rounds(&mut self, out: &mut Vec<Output>) {
-        let (replica, rounds, now) = (&self.replica, &mut self.rounds, self.ticks);
+        let (replica, rounds, now) = (&self.replica, &mut self.read_index_rounds, self.ticks);
         let is_active = replica.is_normal() && replica.transfer_stage() == TransferStage::Idle;
         if !is_active || rounds.view != replica.view() {
             // A view change or a transfer may replace the ops that the rounds wait for, so start
@@ -175,12 +175,15 @@ impl MetadataPlane {
                     query: PeerQuery::new(rounds.seed.wrapping_add(rounds.last << 8)),
                     began: now,
                     sent: None,
-                    followers: ReplicaSet::EMPTY,
+                    peers_in_view: ReplicaSet::EMPTY,
                     commit: Op::ZERO,
                     head: replica.op_head(),
                 }
             });
-            if let Some(missing) = self.liveness.missing_from(round.followers, replica, now) {
+            if let Some(missing) = self
+                .liveness
+                .missing_from(round.peers_in_view, replica, now)
+            {
                 if round.sent.is_none_or(|sent| now - sent >= RESEND_TICKS) {
                     round.sent = Some(now);
                     let message = round.query.request(replica.config());

@@ -5,7 +5,7 @@ use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
 
 use super::first_boot;
-use super::recovery_mark::{MarkState, MetadataLoss};
+use super::recovery_mark::{MetadataLoss, RecoveryMarkState};
 use super::{MetadataPlane, RootUser};
 use crate::io::{HaltReason, Output};
 use crate::state::MetadataState;
@@ -38,13 +38,13 @@ impl MetadataPlane {
     /// Whether this node may have lost data, and has not yet refilled it from its peers. Its state
     /// is incomplete then, so the host must answer no login and no read from it.
     pub fn is_recovering(&self) -> bool {
-        self.storage.mark().state() != MarkState::Clear
+        self.storage.recovery_mark().state() != RecoveryMarkState::Clear
     }
 
     /// Returns the topology revision at which the node's last recovery ended. Partitions created up
     /// to it may have run on this node before it lost its data. Returns 0 if it never lost any.
     pub fn refilled_revision(&self) -> u64 {
-        self.storage.mark().refilled_revision()
+        self.storage.recovery_mark().refilled_revision()
     }
 
     /// Whether the node has heard no quorum for the heartbeat timeout.
@@ -163,7 +163,7 @@ impl MetadataPlane {
         for (peer, answer) in self.liveness.answers() {
             self.first_boot_members.on_answer(peer, answer);
         }
-        if let Some(view) = first_boot::interrupted_in(&self.liveness, &self.replica) {
+        if let Some(view) = first_boot::interrupted_view(&self.liveness, &self.replica) {
             // Forget the answers, so that each set of them causes only one attempt.
             self.liveness.forget_answers();
             self.replica
@@ -174,10 +174,10 @@ impl MetadataPlane {
     /// Clears the recovery mark once the replica is refilled, or has become primary with the data
     /// that it has (`force-lead`).
     pub(super) fn advance_recovery(&mut self, out: &mut Vec<Output>) {
-        if self.storage.mark().state() != MarkState::Set {
+        if self.storage.recovery_mark().state() != RecoveryMarkState::Set {
             return;
         }
-        let is_amnesic = self.storage.mark().loss() >= MetadataLoss::SinceRestore;
+        let is_amnesic = self.storage.recovery_mark().loss() >= MetadataLoss::SinceRestore;
         let is_over = if is_amnesic {
             self.replica.is_refilled()
         } else {
@@ -191,7 +191,9 @@ impl MetadataPlane {
             } else {
                 0
             };
-            self.with_disk(out, |storage, disk| storage.clear_mark(revision, disk));
+            self.with_disk(out, |storage, disk| {
+                storage.clear_recovery_mark(revision, disk)
+            });
         }
     }
 
@@ -204,11 +206,11 @@ impl MetadataPlane {
     }
 
     /// Tells the core that the recovery mark is durable, or that it has been removed.
-    pub(super) fn on_mark(&mut self, state: MarkState) {
+    pub(super) fn on_recovery_mark(&mut self, state: RecoveryMarkState) {
         let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
         match state {
-            MarkState::Set => self.replica.amnesia_marked(machine, core_outputs),
-            MarkState::Clear => {
+            RecoveryMarkState::Set => self.replica.amnesia_marked(machine, core_outputs),
+            RecoveryMarkState::Clear => {
                 let op = self.replica.commit_min().0;
                 self.replica.end_amnesia(machine, core_outputs);
                 tracing::info!(
@@ -216,7 +218,7 @@ impl MetadataPlane {
                     "metadata is complete; this node now takes part in elections"
                 );
             }
-            MarkState::Setting | MarkState::Clearing => {}
+            RecoveryMarkState::Setting | RecoveryMarkState::Clearing => {}
         }
         self.new_op_bound.on_replica_step(&self.replica);
     }

@@ -34,7 +34,11 @@ impl PrepareSource for LogSource<'_> {
 impl MetadataPlane {
     /// Returns the replica's status in the form that the repair crate reads.
     fn group_view(&self) -> GroupView {
-        GroupView::of(&self.replica.status(), self.puller.is_scheduled(), false)
+        GroupView::of(
+            &self.replica.status(),
+            self.transfer_puller.is_scheduled(),
+            false,
+        )
     }
 
     pub(super) fn tick_repair(&mut self, out: &mut Vec<Output>) {
@@ -66,7 +70,7 @@ impl MetadataPlane {
         );
         let budget = &mut self.repair_budget;
         act(
-            &mut self.requester,
+            &mut self.repair_requester,
             &view,
             need.as_ref(),
             budget,
@@ -92,7 +96,7 @@ impl MetadataPlane {
     pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>, out: &mut Vec<Output>) {
         let view = self.group_view();
         // The core may also have asked for a single prepare by its identity, outside a repair.
-        if self.requester.admits(&view, frame.header()).is_err()
+        if self.repair_requester.admits(&view, frame.header()).is_err()
             && !self.replica.has_asked_for(frame.header())
         {
             return;
@@ -117,14 +121,18 @@ impl MetadataPlane {
             Ingest::Ignored(_) => return,
         };
         // `HeldOp::Other` stands for an op without messages, which every metadata op is.
-        self.requester.on_ingested(op, outcome, HeldOp::Other);
+        self.repair_requester
+            .on_ingested(op, outcome, HeldOp::Other);
     }
 
     /// Whether a repaired prepare is known to be part of the cluster's log: the view's headers list
     /// it, or the primary serves it as committed.
     fn is_in_cluster_log(&self, header: &PrepareHeader) -> bool {
         let (replica, op) = (&self.replica, header.op());
-        let server = self.requester.progress().map(|progress| progress.peer);
+        let server = self
+            .repair_requester
+            .progress()
+            .map(|progress| progress.peer);
         let is_served = replica.is_normal() && server == Some(replica.primary());
         replica.expected_identity(op) == Some(header.frame.checksum())
             || is_served && op <= replica.commit_max() && header.frame.view() == replica.view()

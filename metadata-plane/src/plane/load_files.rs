@@ -138,7 +138,7 @@ impl FolderContents {
     }
 
     /// The last op that the snapshot covers, or 0 without a snapshot.
-    pub(super) fn floor(&self) -> Op {
+    pub(super) fn snapshot_op(&self) -> Op {
         self.files.saved.as_ref().map_or(Op::ZERO, |saved| saved.op)
     }
 
@@ -222,7 +222,7 @@ impl FolderContents {
 
     fn read_log(&mut self, disk: &dyn DiskView) -> Result<(), OpenError> {
         let path = self.files.log_config.path.clone();
-        let mut log = read_log(&self.files.log_config, disk, self.floor())?;
+        let mut log = read_log(&self.files.log_config, disk, self.snapshot_op())?;
         let recorded = self.files.superblock.record;
         // Damage just above the recorded commit point may hide acknowledged ops.
         log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
@@ -258,7 +258,7 @@ impl FolderContents {
         disk: &dyn DiskView,
         suffix: &str,
     ) -> Result<Vec<DiskOp>, OpenError> {
-        let (floor, config) = (self.floor(), &self.files.log_config);
+        let (snapshot_op, config) = (self.snapshot_op(), &self.files.log_config);
         let head = self.files.log.contiguous_head();
         if head >= self.files.log.head() {
             return Ok(Vec::new());
@@ -286,7 +286,7 @@ impl FolderContents {
             replace(config.path.clone(), kept),
             replace(folder()?.join(WITNESS)?, Vec::new()),
         ];
-        self.files.log = read_log(config, &left, floor)?;
+        self.files.log = read_log(config, &left, snapshot_op)?;
         if let Some(record) = &mut self.files.superblock.record {
             record.commit_max = record.commit_max.min(head);
             self.files.is_superblock_outdated = true;
@@ -306,8 +306,17 @@ impl FolderContents {
     }
 }
 
-fn read_log(config: &WalConfig, disk: &dyn DiskView, floor: Op) -> Result<Recovered, OpenError> {
-    Ok(recover_witnessed(config, Witnessing::Strict, disk, floor)?)
+fn read_log(
+    config: &WalConfig,
+    disk: &dyn DiskView,
+    snapshot_op: Op,
+) -> Result<Recovered, OpenError> {
+    Ok(recover_witnessed(
+        config,
+        Witnessing::Strict,
+        disk,
+        snapshot_op,
+    )?)
 }
 
 /// Returns the ranges of unreadable ops above the snapshot.
@@ -341,12 +350,13 @@ fn copies(disk: &dyn DiskView) -> Result<[SuperblockCopyFile; 2], OpenError> {
             read => read.ok().flatten(),
         };
         let bytes = bytes.as_ref().map_or(&[][..], |it| it.as_bytes());
-        let sealed = bytes.split_last_chunk();
-        let is_sealed = sealed.is_some_and(|(rest, seal)| xxh3(rest).to_le_bytes() == *seal);
+        let with_checksum = bytes.split_last_chunk();
+        let has_valid_checksum =
+            with_checksum.is_some_and(|(rest, checksum)| xxh3(rest).to_le_bytes() == *checksum);
         match decode_superblock(bytes) {
             // The checksum is valid, so the unknown version comes from a newer release and not from
             // damage.
-            Err(error @ SuperblockDecodeError::Version(_)) if is_sealed => {
+            Err(error @ SuperblockDecodeError::Version(_)) if has_valid_checksum => {
                 Err(SuperblockError::Unverifiable { copy, error }.into())
             }
             decoded => Ok(SuperblockCopyFile {

@@ -15,8 +15,8 @@ use biplane_wire::{
 use super::MetadataPlane;
 use super::admission::own_request;
 use super::outcomes::Failure;
-use super::storage::{FloorRecord, SavedSnapshot};
-use super::waiters::{Origin, Waiter};
+use super::storage::{SavedSnapshot, SnapshotOpRecord};
+use super::waiters::{ReplyTo, Waiter};
 use crate::forwarding::{ForwardKind, PendingForward};
 use crate::io::{HaltReason, Output};
 use crate::revocation::RevocationKey;
@@ -35,12 +35,12 @@ impl MetadataPlane {
         // The timeouts of all parts adapt to the measured link delays.
         self.replica
             .heed_delays(&self.delays, &mut self.core_outputs);
-        let behind = self.delays.behind(self.replica.primary());
-        self.requester.heed_delays(&behind);
-        self.puller.heed_delays(&behind);
-        self.provider.heed_delays(&self.delays);
+        let primary_delays = self.delays.behind(self.replica.primary());
+        self.repair_requester.heed_delays(&primary_delays);
+        self.transfer_puller.heed_delays(&primary_delays);
+        self.transfer_provider.heed_delays(&self.delays);
         // A peer whose link is busy with one long frame (`occupied`) counts as alive.
-        self.liveness.set_occupied(self.delays.occupied);
+        self.liveness.set_busy_links(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });
         self.liveness.tick(&self.replica, self.ticks, out);
         self.advance_first_boot();
@@ -53,30 +53,30 @@ impl MetadataPlane {
         self.replica
             .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);
         // An idle primary commits nothing, so the answers to its queries confirm its state.
-        let since = self.confirmation.counts_from();
+        let since = self.recent_state_notifier.next_quorum_tick();
         if self.replica.is_caught_up_primary()
             && self.liveness.had_quorum_since(&self.replica, since)
         {
-            self.confirmation
+            self.recent_state_notifier
                 .on_quorum_ack(self.replica.commit_min(), self.ticks);
         }
         self.with_disk(out, |storage, disk| storage.tick(disk));
         // A primary whose disk is full can commit nothing, and blocks the whole group. It stops its
         // heartbeats, so that the backups elect another primary.
-        let is_mute = self.storage.full_ticks() > self.replica.config().timers.heartbeat;
+        let is_mute = self.storage.log_full_ticks() > self.replica.config().timers.heartbeat;
         self.replica.set_mute(is_mute);
         let limit = self.config.timers.superblock_stuck_ticks;
-        if limit != 0 && self.storage.stuck_ticks() > limit {
+        if limit != 0 && self.storage.superblock_stuck_ticks() > limit {
             return self.halt(HaltReason::SuperblockStuck, out);
         }
         for pending in self.forwarding.take_expired(self.ticks) {
             self.fail_forward(pending, Failure::TimedOut, out);
         }
         self.retry_logouts(out);
-        self.ages.tick(&self.machine.state, self.ticks);
+        self.credential_ages.tick(&self.machine.state, self.ticks);
         self.expire_tokens();
         // A rebalance of a consumer group adds a temporary member, which must leave again.
-        self.remove_placeholder();
+        self.log_out_rebalance_client();
         self.tick_transfer(out);
         self.tick_repair(out);
     }
@@ -90,12 +90,12 @@ impl MetadataPlane {
         if !idle || op <= newest || self.storage.free_slots() > margin {
             return;
         }
-        let table = sessions::image(&self.machine.table);
+        let table = sessions::image(&self.machine.client_table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
         let saved = SavedSnapshot::new(op, payload.into());
         // The snapshot is this replica's own, so the log's record at its op is the committed one.
         self.with_disk(out, |storage, disk| {
-            storage.begin_checkpoint(saved, FloorRecord::Committed, disk)
+            storage.begin_checkpoint(saved, SnapshotOpRecord::Committed, disk)
         });
     }
 
@@ -180,8 +180,9 @@ impl MetadataPlane {
         body: &[u8],
     ) -> bool {
         let frame = own_request(operation, client, session, request, 0, body);
-        self.first_boot_members.allows_ops(&self.replica)
-            && self.admit(frame, Waiter::Proposal).is_ok()
+        self.first_boot_members
+            .has_enough_members_to_append(&self.replica)
+            && self.admit(frame, Waiter::OwnOpWithoutReply).is_ok()
     }
 
     /// Retries the logouts of sessions whose connection has ended.
@@ -193,7 +194,7 @@ impl MetadataPlane {
         for (client, session) in due {
             if self.primary() == self.config.replica {
                 let request = REQUEST_DISCONNECT;
-                self.submit_logout(Origin::Internal, client, session, request, out);
+                self.submit_logout(ReplyTo::Nobody, client, session, request, out);
             } else if self.is_normal_backup() {
                 self.send_logout(None, client, session, REQUEST_DISCONNECT, out);
             }
@@ -210,8 +211,8 @@ impl MetadataPlane {
     ) {
         let to = self.replica.primary();
         if !self.forwarding.is_connected(to) {
-            let origin = Origin::Local(token);
-            return self.end_register(origin, client, Err(Failure::Unreachable), out);
+            let reply_to = ReplyTo::Host(token);
+            return self.end_register(reply_to, client, Err(Failure::Unreachable), out);
         }
         let (view, deadline) = (self.replica.view(), self.forward_deadline());
         let message = self
@@ -251,10 +252,10 @@ impl MetadataPlane {
     }
 
     fn fail_forward(&mut self, pending: PendingForward, failure: Failure, out: &mut Vec<Output>) {
-        let origin = pending.token.map_or(Origin::Internal, Origin::Local);
+        let reply_to = pending.token.map_or(ReplyTo::Nobody, ReplyTo::Host);
         match pending.kind {
-            ForwardKind::Register => self.end_register(origin, pending.client, Err(failure), out),
-            ForwardKind::Logout => self.end_logout(origin, pending.client, Err(failure), out),
+            ForwardKind::Register => self.end_register(reply_to, pending.client, Err(failure), out),
+            ForwardKind::Logout => self.end_logout(reply_to, pending.client, Err(failure), out),
         }
     }
 
@@ -273,11 +274,11 @@ impl MetadataPlane {
         if header.frame.cluster() != self.config.cluster || !self.is_peer(replica) {
             return;
         }
-        let origin = Origin::Forwarded {
+        let reply_to = ReplyTo::ForwardingBackup {
             replica,
             nonce: header.nonce(),
         };
-        self.submit_register(origin, header.client(), header.user_id(), out);
+        self.submit_register(reply_to, header.client(), header.user_id(), out);
     }
 
     pub(super) fn on_forward_logout(
@@ -290,12 +291,12 @@ impl MetadataPlane {
         if header.frame.cluster() != self.config.cluster || !self.is_peer(replica) {
             return;
         }
-        let origin = Origin::Forwarded {
+        let reply_to = ReplyTo::ForwardingBackup {
             replica,
             nonce: header.nonce(),
         };
         let (session, request) = (header.session(), header.request());
-        self.submit_logout(origin, header.client(), session, request, out);
+        self.submit_logout(reply_to, header.client(), session, request, out);
     }
 
     pub(super) fn on_register_result(
@@ -314,10 +315,10 @@ impl MetadataPlane {
         else {
             return;
         };
-        let origin = pending.token.map_or(Origin::Internal, Origin::Local);
+        let reply_to = pending.token.map_or(ReplyTo::Nobody, ReplyTo::Host);
         let result =
             Failure::of_register(outcome).map_or(Ok((header.epoch(), header.watermark().0)), Err);
-        self.end_register(origin, client, result, out);
+        self.end_register(reply_to, client, result, out);
     }
 
     pub(super) fn on_logout_result(
@@ -336,8 +337,8 @@ impl MetadataPlane {
         else {
             return;
         };
-        let origin = pending.token.map_or(Origin::Internal, Origin::Local);
+        let reply_to = pending.token.map_or(ReplyTo::Nobody, ReplyTo::Host);
         let result = Failure::of_logout(outcome).map_or(Ok(header.commit()), Err);
-        self.end_logout(origin, client, result, out);
+        self.end_logout(reply_to, client, result, out);
     }
 }

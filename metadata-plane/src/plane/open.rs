@@ -14,7 +14,7 @@ use biplane_wire::{GroupId, Message, Op, PrepareHeader, View, xxh3};
 
 use super::MetadataPlane;
 use super::config::{BootOptions, Config, OpenError};
-use super::confirmation::Confirmation;
+use super::confirmation::RecentStateNotifier;
 use super::credential_ages::CredentialAges;
 use super::first_boot::FirstBootMembers;
 use super::load_files::FolderContents;
@@ -25,7 +25,7 @@ use super::recovery_mark::{MetadataLoss, RecoveryMark};
 use super::request_queue::RequestQueue;
 use super::stale_grants::StaleGrants;
 use super::state_machine::StateMachine;
-use super::storage::{FloorRecord, QUEUE_LOG, Storage};
+use super::storage::{QUEUE_LOG, SnapshotOpRecord, Storage};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Output};
@@ -97,7 +97,7 @@ impl MetadataPlane {
         let mut requests = Vec::new();
         let storage = Storage::open(
             &found.files,
-            floor_record(&config, &found),
+            check_snapshot_op_record(&config, &found),
             mark,
             &mut requests,
         )?;
@@ -105,7 +105,7 @@ impl MetadataPlane {
         // Nodes that start together may have data from different times. The first election waits
         // for all connected peers, so that the newest data wins.
         replica.hear_all_first();
-        replica.recall_cofounders(storage.mark().first_boot_peers());
+        replica.recall_cofounders(storage.recovery_mark().first_boot_peers());
         if options.force_lead {
             replica.force_lead();
         }
@@ -113,36 +113,36 @@ impl MetadataPlane {
         numbers.views = CreatedViews::new(config.replica_count);
         // The snapshot does not show which partitions were deleted before it, so assume some were.
         numbers.note_state(state.streams());
-        let floor = found.floor();
+        let snapshot_op = found.snapshot_op();
         let mut applied_timestamp = 0;
         // Include the uncommitted prepares: they may still commit, so their numbers are in use.
         for prepare in found.files.log.entries.iter().filter_map(Entry::message) {
             let header = prepare.header::<PrepareHeader>();
             numbers.raise_from(header.operation(), prepare.body());
-            if header.op() == floor {
+            if header.op() == snapshot_op {
                 applied_timestamp = header.timestamp();
             }
         }
         let machine = StateMachine {
             state,
-            table,
-            numbers,
+            client_table: table,
+            partition_numbers: numbers,
             applied_timestamp,
-            table_frontier: Op::ZERO,
+            client_table_op: Op::ZERO,
             caught_up: false,
-            registers: 0,
-            unlogged: std::collections::BTreeMap::new(),
+            registers_in_flight: 0,
+            requests_not_in_log: std::collections::BTreeMap::new(),
             logins_refused: None,
             op_limit: storage.op_limit(),
             has_log_capacity: true,
-            is_log_open: false,
+            is_boot_log_synced: false,
         };
         // The log keeps the entry at the snapshot's op, if it can be trusted.
-        let has_floor_entry = replica.log().contains(floor);
-        let evicted_through = floor
+        let has_snapshot_op_entry = replica.log().contains(snapshot_op);
+        let evicted_through = snapshot_op
             .previous()
-            .filter(|_| has_floor_entry)
-            .unwrap_or(floor);
+            .filter(|_| has_snapshot_op_entry)
+            .unwrap_or(snapshot_op);
         let mut plane = Self::compose(
             config,
             machine,
@@ -157,7 +157,7 @@ impl MetadataPlane {
         // This replays the committed ops of the log.
         plane.settle(&mut out);
         plane.applied_at_boot = plane.commit_min();
-        plane.find_removals(found.files.log.entries.iter().filter_map(Entry::message));
+        plane.find_unresolved_deletions(found.files.log.entries.iter().filter_map(Entry::message));
         match take_halt_reason(&mut out) {
             Some(HaltReason::Undecodable { op, reason }) => {
                 Err(OpenError::Undecodable { op: op.0, reason })
@@ -218,7 +218,7 @@ impl MetadataPlane {
         Self {
             liveness: PeerLiveness::new(&replica, random),
             first_boot_members,
-            rounds: super::ReadIndexRounds::new(!random),
+            read_index_rounds: super::ReadIndexRounds::new(!random),
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
             committed_at_boot: replica.commit_max(),
@@ -227,26 +227,26 @@ impl MetadataPlane {
             replica,
             machine,
             storage,
-            requester,
+            repair_requester: requester,
             repair_budget: Budget::unlimited(),
-            puller,
+            transfer_puller: puller,
             last_catch_up_error: None,
             pull_budget: PullBudget::unlimited(),
             spool: MemorySpool::default(),
-            provider,
+            transfer_provider: provider,
             install: None,
             forwarding,
             waiters: Waiters::default(),
             queued_requests: RequestQueue::new(),
             stale_grants,
-            ages: CredentialAges::default(),
+            credential_ages: CredentialAges::default(),
             removed_tokens: Default::default(),
             user_updates: 0,
             is_silent: false,
             pending_logouts: PendingLogouts::default(),
-            confirmation: Confirmation::default(),
+            recent_state_notifier: RecentStateNotifier::default(),
             new_op_bound,
-            pending_removal_op: None,
+            unresolved_deletion_op: None,
             expired_tokens: Vec::new(),
             evicted_through,
             delays: Delays::default(),
@@ -345,7 +345,7 @@ fn open_replica(
 ) -> Result<Replica, OpenError> {
     let superblock = found.files.superblock.record.as_ref();
     let log = &found.files.log;
-    let floor = found.floor();
+    let snapshot_op = found.snapshot_op();
     let is_fresh = found.is_empty() && amnesic.is_none();
     let start = match (config.replica_count, is_fresh) {
         (1, _) => Start::Single,
@@ -371,10 +371,10 @@ fn open_replica(
         log_view: superblock.map_or(View(0), |record| record.log_view),
         // The node has run but its log file is missing, so it cannot know which ops it had.
         log_lost: superblock.is_some() && !log.existed,
-        commit_min: floor,
+        commit_min: snapshot_op,
         // The core itself decides whether the commit points in the log's prepares raise this.
-        commit_max: commit_max.max(floor),
-        log: log_entries(log, floor, floor_record(config, found)),
+        commit_max: commit_max.max(snapshot_op),
+        log: log_entries(log, snapshot_op, check_snapshot_op_record(config, found)),
         ..Boot::empty(start)
     };
     let core = biplane_vsr::Config {
@@ -411,12 +411,12 @@ fn open_replica(
 /// It is, once the superblock refers to the snapshot. Before that, the snapshot may be a peer's,
 /// and the entry an old one that never committed. The entry is then trusted only if an unbroken
 /// hash chain leads to a later prepare whose commit point covers it.
-fn floor_record(config: &Config, found: &FolderContents) -> FloorRecord {
+fn check_snapshot_op_record(config: &Config, found: &FolderContents) -> SnapshotOpRecord {
     // `SnapshotNewer`: a crash came between the writes of the snapshot and of the superblock.
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
-        return FloorRecord::Committed;
+        return SnapshotOpRecord::Committed;
     }
-    let floor = found.floor();
+    let snapshot_op = found.snapshot_op();
     let mut expected = None;
     for entry in &found.files.log.entries {
         let Some(prepare) = entry.message() else {
@@ -426,20 +426,20 @@ fn floor_record(config: &Config, found: &FolderContents) -> FloorRecord {
         if expected.is_some_and(|parent| header.parent() != parent) {
             break;
         }
-        if header.op() > floor && expected.is_some() && header.commit() >= floor {
-            return FloorRecord::Committed;
+        if header.op() > snapshot_op && expected.is_some() && header.commit() >= snapshot_op {
+            return SnapshotOpRecord::Committed;
         }
         expected = Some(header.frame.checksum());
     }
-    FloorRecord::Unverified
+    SnapshotOpRecord::Unverified
 }
 
 /// Returns the log entries for the core, from the snapshot's op on. An unverified entry at that op
 /// is left out.
-fn log_entries(log: &Recovered, floor: Op, record: FloorRecord) -> Vec<LogEntry> {
+fn log_entries(log: &Recovered, snapshot_op: Op, record: SnapshotOpRecord) -> Vec<LogEntry> {
     let first = match record {
-        FloorRecord::Committed => floor,
-        FloorRecord::Unverified => floor.next(),
+        SnapshotOpRecord::Committed => snapshot_op,
+        SnapshotOpRecord::Unverified => snapshot_op.next(),
     };
     log.entries
         .iter()

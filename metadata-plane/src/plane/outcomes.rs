@@ -9,7 +9,7 @@ use biplane_wire::{
 
 use super::MetadataPlane;
 use super::state_machine::Committed;
-use super::waiters::{Origin, Waiter};
+use super::waiters::{ReplyTo, Waiter};
 use crate::io::{LogoutOutcome, Outcome, Output, RegisterOutcome};
 
 /// Why a login or logout failed, or has an unknown outcome.
@@ -125,29 +125,37 @@ impl MetadataPlane {
                     outcome,
                 });
             }
-            Waiter::Register { origin, client } => {
-                let session = self.machine.table.get(client);
+            Waiter::Register { reply_to, client } => {
+                let session = self.machine.client_table.get(client);
                 let watermark = session.map_or(0, |session| session.watermark.0);
-                self.end_register(origin, client, Ok((op.0, watermark)), out);
+                self.end_register(reply_to, client, Ok((op.0, watermark)), out);
             }
-            Waiter::Logout { origin, client } => self.end_logout(origin, client, Ok(op), out),
-            Waiter::Proposal => {}
+            Waiter::Logout { reply_to, client } => self.end_logout(reply_to, client, Ok(op), out),
+            Waiter::OwnOpWithoutReply => {}
         }
     }
 
     /// Answers a request that this replica admitted, after the view changed before its commit.
     pub(super) fn on_canceled(&mut self, number: u64, out: &mut Vec<Output>) {
         match self.waiters.take(number) {
-            Some(Waiter::Request { token, echo }) => {
-                self.refuse(token, &echo, ErrorCode::TransientNotCommitted, out);
+            Some(Waiter::Request {
+                token,
+                request_header,
+            }) => {
+                self.refuse(
+                    token,
+                    &request_header,
+                    ErrorCode::TransientNotCommitted,
+                    out,
+                );
             }
-            Some(Waiter::Register { origin, client }) => {
-                self.end_register(origin, client, Err(Failure::Canceled), out);
+            Some(Waiter::Register { reply_to, client }) => {
+                self.end_register(reply_to, client, Err(Failure::Canceled), out);
             }
-            Some(Waiter::Logout { origin, client }) => {
-                self.end_logout(origin, client, Err(Failure::Canceled), out);
+            Some(Waiter::Logout { reply_to, client }) => {
+                self.end_logout(reply_to, client, Err(Failure::Canceled), out);
             }
-            Some(Waiter::Proposal) | None => {}
+            Some(Waiter::OwnOpWithoutReply) | None => {}
         }
     }
 
@@ -164,12 +172,20 @@ impl MetadataPlane {
         }
         // The state changed while the request waited, so derive the answer from the current state.
         match self.waiters.take(number) {
-            Some(Waiter::Request { token, echo }) => {
-                if !self.answer_from_table(token, &echo, out) {
-                    self.refuse(token, &echo, ErrorCode::TransientNotCommitted, out);
+            Some(Waiter::Request {
+                token,
+                request_header,
+            }) => {
+                if !self.answer_from_table(token, &request_header, out) {
+                    self.refuse(
+                        token,
+                        &request_header,
+                        ErrorCode::TransientNotCommitted,
+                        out,
+                    );
                 }
             }
-            Some(Waiter::Register { origin, client }) => {
+            Some(Waiter::Register { reply_to, client }) => {
                 let header = request.header::<RoutedRequestHeader>();
                 debug_assert!(
                     header.operation() == Operation::Register,
@@ -179,7 +195,7 @@ impl MetadataPlane {
                 // client id, or if the table is full.
                 let reusable = self.machine.reusable_session(client, header.user_id());
                 let reusable = reusable.map(|it| (it.epoch, it.watermark.0));
-                let failure = match self.machine.table.get(client) {
+                let failure = match self.machine.client_table.get(client) {
                     Some(_) => Failure::OwnedByAnother,
                     None => {
                         // The count exists only if the host wants logins refused at a full table.
@@ -190,26 +206,26 @@ impl MetadataPlane {
                         Failure::Full
                     }
                 };
-                self.end_register(origin, client, reusable.ok_or(failure), out);
+                self.end_register(reply_to, client, reusable.ok_or(failure), out);
             }
             // A logout is denied only if its session has already ended, which is a success.
-            Some(Waiter::Logout { origin, client }) => {
-                self.end_logout(origin, client, Ok(self.commit_min()), out);
+            Some(Waiter::Logout { reply_to, client }) => {
+                self.end_logout(reply_to, client, Ok(self.commit_min()), out);
             }
-            Some(Waiter::Proposal) | None => {}
+            Some(Waiter::OwnOpWithoutReply) | None => {}
         }
     }
 
     /// Answers a login. On success, `result` is the epoch and the watermark of the session.
     pub(super) fn end_register(
         &self,
-        origin: Origin,
+        reply_to: ReplyTo,
         client: ClientId,
         result: Result<(u64, u64), Failure>,
         out: &mut Vec<Output>,
     ) {
-        match origin {
-            Origin::Local(token) => {
+        match reply_to {
+            ReplyTo::Host(token) => {
                 let outcome = match result {
                     Ok((session, watermark)) => RegisterOutcome::Registered { session, watermark },
                     Err(Failure::OwnedByAnother) => RegisterOutcome::OwnedByAnotherUser,
@@ -217,37 +233,37 @@ impl MetadataPlane {
                 };
                 out.push(Output::Registered { token, outcome });
             }
-            Origin::Forwarded { replica: to, nonce } => {
+            ReplyTo::ForwardingBackup { replica: to, nonce } => {
                 let (view, result) = (self.view(), result.map_err(Failure::register_outcome));
                 let message = self.forwarding.register_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }
-            Origin::Internal => {}
+            ReplyTo::Nobody => {}
         }
     }
 
     /// Answers a logout. On success, `result` is an op at which the session is gone.
     pub(super) fn end_logout(
         &self,
-        origin: Origin,
+        reply_to: ReplyTo,
         client: ClientId,
         result: Result<Op, Failure>,
         out: &mut Vec<Output>,
     ) {
-        match origin {
-            Origin::Local(token) => {
+        match reply_to {
+            ReplyTo::Host(token) => {
                 let outcome = match result {
                     Ok(commit) => LogoutOutcome::LoggedOut { commit },
                     Err(failure) => LogoutOutcome::Transient(failure.code()),
                 };
                 out.push(Output::LoggedOut { token, outcome });
             }
-            Origin::Forwarded { replica: to, nonce } => {
+            ReplyTo::ForwardingBackup { replica: to, nonce } => {
                 let (view, result) = (self.view(), result.map_err(Failure::logout_outcome));
                 let message = self.forwarding.logout_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }
-            Origin::Internal => {}
+            ReplyTo::Nobody => {}
         }
     }
 }

@@ -37,9 +37,9 @@ impl MetadataPlane {
             return self.step(Input::Submit { token, request }, out);
         }
         self.refresh_machine_status();
-        self.machine.unlogged.remove(&header.client());
+        self.machine.requests_not_in_log.remove(&header.client());
         match self.find_after(absent_through, &header) {
-            LogSearchResult::Absent => self.machine.record_unlogged(&header),
+            LogSearchResult::Absent => self.machine.record_not_in_log(&header),
             // The table would answer "already applied", which may be false.
             LogSearchResult::Uncertain if self.machine.check(&header) == Check::AlreadyApplied => {
                 return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);

@@ -52,7 +52,7 @@ pub(super) struct PeerLiveness {
     connected: ReplicaSet,
     /// Peers that count as alive although no frame arrives, because one long frame occupies their
     /// link.
-    occupied: ReplicaSet,
+    busy_links: ReplicaSet,
     /// Peers that were queried since they connected.
     asked: ReplicaSet,
     asked_at: u64,
@@ -72,7 +72,7 @@ impl PeerLiveness {
             query: PeerQuery::new(random),
             peers: vec![Peer::default(); usize::from(config.replica_count)],
             connected: ReplicaSet::all(config.replica_count).without(config.replica),
-            occupied: ReplicaSet::EMPTY,
+            busy_links: ReplicaSet::EMPTY,
             asked: ReplicaSet::EMPTY,
             asked_at: 0,
             last_stable_tick: 0,
@@ -107,8 +107,8 @@ impl PeerLiveness {
         }
     }
 
-    pub(super) fn set_occupied(&mut self, peers: ReplicaSet) {
-        self.occupied = peers;
+    pub(super) fn set_busy_links(&mut self, peers: ReplicaSet) {
+        self.busy_links = peers;
     }
 
     /// Makes a closed link count as lost now, without the grace period.
@@ -239,19 +239,19 @@ impl PeerLiveness {
     /// heartbeats.
     pub(super) fn missing_from(
         &self,
-        mut followers: ReplicaSet,
+        mut peers_in_view: ReplicaSet,
         replica: &Replica,
         now: u64,
     ) -> Option<ReplicaSet> {
-        let (primary, mut missing) = (replica.primary(), self.connected.minus(followers));
+        let (primary, mut missing) = (replica.primary(), self.connected.minus(peers_in_view));
         if self.peers[usize::from(primary.0)].supports_queries == Some(false) {
             missing.remove(primary);
             if self.has_quorum(replica, now) {
-                followers.insert(primary);
+                peers_in_view.insert(primary);
             }
         }
-        let has_primary = replica.leads() || followers.contains(primary);
-        (!has_primary || followers.iter().count() < self.needed).then_some(missing)
+        let has_primary = replica.leads() || peers_in_view.contains(primary);
+        (!has_primary || peers_in_view.iter().count() < self.needed).then_some(missing)
     }
 
     /// Whether a connected peer runs a release that does not support queries.
@@ -271,7 +271,7 @@ impl PeerLiveness {
         let others = self.peers.iter().zip((0..).map(ReplicaId));
         let others = others.filter(|(_, id)| *id != replica.config().replica);
         let heard = others.filter(|(peer, id)| {
-            now - peer.last_frame_tick < self.timeout || self.occupied.contains(*id)
+            now - peer.last_frame_tick < self.timeout || self.busy_links.contains(*id)
         });
         heard.count() < self.needed
     }
@@ -281,7 +281,7 @@ impl PeerLiveness {
     pub(super) fn has_quorum(&self, replica: &Replica, now: u64) -> bool {
         let since = now.saturating_sub(self.timeout);
         self.had_quorum(replica, |peer, at| {
-            at >= since || self.occupied.contains(peer)
+            at >= since || self.busy_links.contains(peer)
         })
     }
 

@@ -19,7 +19,7 @@ use crate::state::GroupAddress;
 
 /// The placeholder's client id. It has no session, and lies in the range of ids under which servers
 /// propose revocations.
-pub(super) const PLACEHOLDER: ClientId = ClientId(u128::MAX - 1);
+pub(super) const REBALANCE_CLIENT: ClientId = ClientId(u128::MAX - 1);
 
 impl MetadataPlane {
     /// Returns the consumer groups whose assignment will stay uneven, each with the partitions that
@@ -43,7 +43,7 @@ impl MetadataPlane {
     pub fn is_evening_out(&self) -> bool {
         self.machine
             .state
-            .memberships_of(PLACEHOLDER)
+            .memberships_of(REBALANCE_CLIENT)
             .next()
             .is_some()
     }
@@ -61,7 +61,7 @@ impl MetadataPlane {
         {
             self.propose(
                 Operation::JoinConsumerGroup,
-                PLACEHOLDER,
+                REBALANCE_CLIENT,
                 1,
                 RequestNumber(u64::MAX),
                 &body,
@@ -80,7 +80,7 @@ impl MetadataPlane {
             stream: Identifier::Numeric(stream),
             topic: Identifier::Numeric(topic),
             group: Identifier::Numeric(group.try_into().ok()?),
-            client: PLACEHOLDER,
+            client: REBALANCE_CLIENT,
             in_flight: Codec::decode(&all).ok()?,
         };
         Some(join.encode())
@@ -88,9 +88,15 @@ impl MetadataPlane {
 
     /// Proposes the placeholder's logout while it is in a group. This also finishes a rebalance
     /// that an earlier primary began.
-    pub(super) fn remove_placeholder(&mut self) {
+    pub(super) fn log_out_rebalance_client(&mut self) {
         if self.is_evening_out() && self.may_propose() {
-            self.propose(Operation::Logout, PLACEHOLDER, 1, REQUEST_DISCONNECT, &[]);
+            self.propose(
+                Operation::Logout,
+                REBALANCE_CLIENT,
+                1,
+                REQUEST_DISCONNECT,
+                &[],
+            );
         }
     }
 
@@ -103,7 +109,13 @@ impl MetadataPlane {
         }
         self.refresh_machine_status();
         if self.may_propose() && self.replica.op_head() == self.replica.commit_min() {
-            self.propose(Operation::Logout, PLACEHOLDER, 1, REQUEST_DISCONNECT, &[]);
+            self.propose(
+                Operation::Logout,
+                REBALANCE_CLIENT,
+                1,
+                REQUEST_DISCONNECT,
+                &[],
+            );
             self.settle(out);
         }
     }

@@ -46,7 +46,7 @@ pub(super) enum MetadataLoss {
 
 /// The state of the recovery mark on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MarkState {
+pub(crate) enum RecoveryMarkState {
     /// There is no mark.
     Clear,
     /// The mark is being written. Nothing else may be written yet.
@@ -61,7 +61,7 @@ pub(crate) enum MarkState {
 /// them.
 #[derive(Debug)]
 pub(super) struct RecoveryMark {
-    state: MarkState,
+    state: RecoveryMarkState,
     loss: MetadataLoss,
     refilled_revision: u64,
     /// The peers that this node saw empty during a first boot by majority.
@@ -112,10 +112,10 @@ impl RecoveryMark {
         }
         Ok(Self {
             state: match loss {
-                MetadataLoss::Nothing => MarkState::Clear,
+                MetadataLoss::Nothing => RecoveryMarkState::Clear,
                 MetadataLoss::State
                 | MetadataLoss::SinceRestore
-                | MetadataLoss::AcknowledgedOps => MarkState::Setting,
+                | MetadataLoss::AcknowledgedOps => RecoveryMarkState::Setting,
             },
             loss,
             refilled_revision: revision.flatten().unwrap_or(0),
@@ -132,13 +132,13 @@ impl RecoveryMark {
         first: Vec<DiskOp>,
     ) -> Result<Self, OpenError> {
         let mut mark = Self::read(disk, MetadataLoss::Nothing, Vec::new())?;
-        (mark.state, mark.loss) = (MarkState::Clear, MetadataLoss::Nothing);
+        (mark.state, mark.loss) = (RecoveryMarkState::Clear, MetadataLoss::Nothing);
         mark.steps = Steps::from(vec![DiskOp::CreateDirs { path: folder()? }]);
         mark.steps.extend(first);
         Ok(mark)
     }
 
-    pub(super) fn state(&self) -> MarkState {
+    pub(super) fn state(&self) -> RecoveryMarkState {
         self.state
     }
 
@@ -158,20 +158,20 @@ impl RecoveryMark {
 
     /// Adds peers of a first boot to the mark, if it is set.
     pub(super) fn record_first_boot_peers(&mut self, peers: ReplicaSet) {
-        if self.state == MarkState::Set && !peers.minus(self.first_boot_peers).is_empty() {
+        if self.state == RecoveryMarkState::Set && !peers.minus(self.first_boot_peers).is_empty() {
             self.first_boot_peers = self.first_boot_peers.union(peers);
             self.steps.extend([set_with(self.first_boot_peers)]);
         }
     }
 
     /// Whether the folder exists, with the mark if one is needed. Other files may be written then.
-    pub(super) fn is_prepared(&self) -> bool {
+    pub(super) fn is_folder_ready(&self) -> bool {
         self.has_folder
     }
 
     /// Stores `revision` and then removes the mark, so that a crash cannot lose both.
     pub(super) fn clear(&mut self, revision: u64) {
-        self.state = MarkState::Clearing;
+        self.state = RecoveryMarkState::Clearing;
         self.refilled_revision = self.refilled_revision.max(revision);
         let data = encode(self.refilled_revision);
         self.steps.extend([
@@ -226,8 +226,8 @@ impl RecoveryMark {
         if self.steps.is_done() {
             self.has_folder = true;
             self.state = match self.state {
-                MarkState::Setting | MarkState::Set => MarkState::Set,
-                MarkState::Clearing | MarkState::Clear => MarkState::Clear,
+                RecoveryMarkState::Setting | RecoveryMarkState::Set => RecoveryMarkState::Set,
+                RecoveryMarkState::Clearing | RecoveryMarkState::Clear => RecoveryMarkState::Clear,
             };
         }
     }

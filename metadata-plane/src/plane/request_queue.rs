@@ -129,7 +129,7 @@ impl MetadataPlane {
         for submission in std::mem::take(&mut self.queued_requests) {
             let token = submission.token;
             let header = submission.header();
-            let session = self.machine.table.get(header.client());
+            let session = self.machine.client_table.get(header.client());
             let user = session.and_then(|it| self.machine.state.users().by_id().get(&it.user_id));
             if !can_commit {
                 self.refuse(token, header, ErrorCode::TransientNotAccepted, out);
@@ -182,12 +182,12 @@ impl MetadataPlane {
         }
         // Wait for ops that may make a grant valid again. For example, an earlier primary may have
         // admitted the creation that the grant was meant for.
-        let may_clear_marks = |operation| {
+        let may_revalidate_grants = |operation| {
             use Operation::{CreateStream, CreateTopicWithAssignments};
             changes_permissions(operation)
                 || matches!(operation, CreateStream | CreateTopicWithAssignments)
         };
-        if !self.machine.has_log_capacity || self.is_in_flight(may_clear_marks) {
+        if !self.machine.has_log_capacity || self.is_in_flight(may_revalidate_grants) {
             return;
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
@@ -233,7 +233,7 @@ impl MetadataPlane {
             )
             .err()
         });
-        let session = self.machine.table.get(header.client());
+        let session = self.machine.client_table.get(header.client());
         let is_fixed = session.is_some_and(|session| {
             fixed_partitions::is_forbidden(&self.machine.state, session.user_id, request)
         });
@@ -242,7 +242,7 @@ impl MetadataPlane {
         });
         let commit = self.commit_min();
         let refusal = |status| fixed_partitions::refusal(status, token, &header, commit);
-        match replaced.or_else(|| self.lockout(&header, request.body())) {
+        match replaced.or_else(|| self.last_manager_error(&header, request.body())) {
             Some(code) => self.refuse(token, &header, code, out),
             None if is_fixed => out.push(refusal(PARTITION_RESIZE_DISABLED)),
             // Protocol 0.12 uses this status for a topic whose partitions are not as expected.
@@ -252,7 +252,7 @@ impl MetadataPlane {
     }
 
     /// Returns the error for a request that would leave no active user who can manage users.
-    fn lockout(&self, header: &RoutedRequestHeader, body: &[u8]) -> Option<ErrorCode> {
+    fn last_manager_error(&self, header: &RoutedRequestHeader, body: &[u8]) -> Option<ErrorCode> {
         let state = &self.machine.state;
         let manages = |user: &&User| {
             user.status == UserStatus::Active && state.is_allowed(user.id, Action::ManageUsers)
@@ -278,7 +278,7 @@ impl MetadataPlane {
         let target = state.users().user(&target)?.id;
         let is_possible =
             target != crate::state::users::ROOT_USER_ID || operation == Operation::UpdateUser;
-        let caller = self.machine.table.get(header.client())?.user_id;
+        let caller = self.machine.client_table.get(header.client())?.user_id;
         let managers = state.users().by_id().values().filter(manages);
         let is_last = managers.map(|it| it.id).eq([target]);
         (is_possible && caller == target && is_last).then_some(code)

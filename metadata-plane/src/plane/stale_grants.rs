@@ -48,7 +48,7 @@ fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
 /// The permission entries that must be removed.
 #[derive(Debug, Default)]
 pub(super) struct StaleGrants {
-    marked: BTreeSet<Grant>,
+    stale: BTreeSet<Grant>,
     /// The entries that were already dangling before the deletion that is being applied.
     before: BTreeSet<Grant>,
     /// Whether the log has warned that the entries cannot be removed.
@@ -60,13 +60,13 @@ impl StaleGrants {
     /// before or after a deletion.
     pub(super) fn of_snapshot(state: &MetadataState) -> Self {
         Self {
-            marked: dangling(state),
+            stale: dangling(state),
             ..Self::default()
         }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.marked.is_empty()
+        self.stale.is_empty()
     }
 
     /// Before a deletion, records the entries that already dangle, so that it does not mark them.
@@ -104,21 +104,21 @@ impl StaleGrants {
             .and_then(|it| state.users().user(&it.user))
             .map(|it| it.id);
         let now = dangling(state);
-        self.marked
+        self.stale
             .retain(|it| now.contains(it) && Some(it.user) != regranted);
         if is_deletion {
-            self.marked.extend(now.difference(&self.before));
+            self.stale.extend(now.difference(&self.before));
         }
         self.is_warned &= !is_deletion;
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Grant> + '_ {
-        self.marked.iter().copied()
+        self.stale.iter().copied()
     }
 
     /// Returns the marked entries of one user, and the body of the operation that removes them.
     pub(super) fn next_removal(&self, state: &MetadataState) -> Option<(Vec<Grant>, Vec<u8>)> {
-        let user = self.marked.first()?.user;
+        let user = self.stale.first()?.user;
         let grants: Vec<Grant> = self.iter().take_while(|it| it.user == user).collect();
         let mut permissions = state.users().permissions(user)?.clone();
         for grant in &grants {

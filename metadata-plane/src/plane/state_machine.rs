@@ -13,7 +13,7 @@ use biplane_wire::{
     RoutedRequestHeader, v12,
 };
 
-use super::rebalance::PLACEHOLDER;
+use super::rebalance::REBALANCE_CLIENT;
 use crate::io::SessionChange;
 use crate::preflight::GroupNumbers;
 use crate::reply;
@@ -28,14 +28,14 @@ const ANSWERED_BY_PLANE: u32 = 0;
 /// refreshes that copy before it runs the core.
 pub(crate) struct StateMachine {
     pub(crate) state: MetadataState,
-    pub(crate) table: ClientTable,
+    pub(crate) client_table: ClientTable,
     /// Allocates the numbers and the first view of new partitions.
-    pub(crate) numbers: GroupNumbers,
+    pub(crate) partition_numbers: GroupNumbers,
     /// The timestamp of the last op that was applied here, or 0 if it is not known.
     pub(crate) applied_timestamp: u64,
     /// The table already contains the effects of all ops up to this one, because it came by state
     /// transfer and is newer than the snapshot.
-    pub(crate) table_frontier: Op,
+    pub(crate) client_table_op: Op,
     /// Whether this replica is a caught-up primary that may append to its log.
     pub(crate) caught_up: bool,
     /// The highest op that fits into the prepare log on disk.
@@ -44,16 +44,16 @@ pub(crate) struct StateMachine {
     /// waiting for disk space.
     pub(crate) has_log_capacity: bool,
     /// Whether the records that the log had at boot are synced and listed in the witness.
-    pub(crate) is_log_open: bool,
+    pub(crate) is_boot_log_synced: bool,
     /// The number of Registers that a primary has prepared and not applied. They are counted only
     /// while the table is nearly full.
-    pub(crate) registers: usize,
+    pub(crate) registers_in_flight: usize,
     /// The number of logins that have found the table full. `None` if the host lets such a login
     /// evict a session instead.
     pub(crate) logins_refused: Option<u64>,
     /// For each of these clients, a request that is known not to be in the log. It counts as new,
     /// although a higher request number has committed.
-    pub(crate) unlogged: BTreeMap<ClientId, RequestNumber>,
+    pub(crate) requests_not_in_log: BTreeMap<ClientId, RequestNumber>,
 }
 
 /// The result of applying a committed prepare.
@@ -78,12 +78,12 @@ impl StateMachine {
         })?;
         self.applied_timestamp = header.timestamp();
         let reply = reply::committed(header, &applied);
-        let in_table = header.op() <= self.table_frontier;
+        let in_table = header.op() <= self.client_table_op;
         let client = header.client();
         let session = match operation {
             Operation::Register => {
                 if !in_table {
-                    self.table.commit_register(header, reply.clone());
+                    self.client_table.commit_register(header, reply.clone());
                 }
                 let (session, user_id) = (header.op().0, header.user_id());
                 Some(SessionChange::Registered {
@@ -94,13 +94,13 @@ impl StateMachine {
             }
             Operation::Logout => {
                 if !in_table {
-                    self.table.commit_logout(header);
+                    self.client_table.commit_logout(header);
                 }
                 Some(SessionChange::Ended { client })
             }
             _ => {
                 if !in_table && client != ClientId(0) {
-                    self.table.commit_request(header, &reply);
+                    self.client_table.commit_request(header, &reply);
                 }
                 None
             }
@@ -116,7 +116,7 @@ impl StateMachine {
     /// Whether a logout still has something to end: the session, or the memberships of a client
     /// whose session a full table has evicted.
     pub(crate) fn has_session(&self, client: ClientId, epoch: u64) -> bool {
-        match self.table.get(client) {
+        match self.client_table.get(client) {
             Some(session) => session.epoch == epoch,
             None => self.state.memberships_of(client).next().is_some(),
         }
@@ -126,19 +126,19 @@ impl StateMachine {
     /// start a new epoch, because the session's other connections use the current one.
     pub(crate) fn reusable_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
         // `is_key` recognises the client ids of protocol 0.12.
-        (self.table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
+        (self.client_table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
     }
 
     /// Classifies a request by the client table: new, a retry, or without a valid session.
     pub(crate) fn check(&self, request: &RoutedRequestHeader) -> Check<'_> {
         let checksum = request.request_checksum();
-        let check = self.table.check(
+        let check = self.client_table.check(
             request.client(),
             request.session(),
             request.request(),
             checksum,
         );
-        let unlogged = self.unlogged.get(&request.client());
+        let unlogged = self.requests_not_in_log.get(&request.client());
         match check {
             Check::AlreadyApplied if unlogged == Some(&request.request()) => Check::New,
             check => check,
@@ -146,23 +146,24 @@ impl StateMachine {
     }
 
     /// Records that a request is not in the log, so that `check` treats it as new.
-    pub(crate) fn record_unlogged(&mut self, request: &RoutedRequestHeader) {
+    pub(crate) fn record_not_in_log(&mut self, request: &RoutedRequestHeader) {
         // Drop the entries of ended sessions, which keeps the map bounded.
-        self.unlogged
-            .retain(|client, _| self.table.get(*client).is_some());
-        self.unlogged.insert(request.client(), request.request());
+        self.requests_not_in_log
+            .retain(|client, _| self.client_table.get(*client).is_some());
+        self.requests_not_in_log
+            .insert(request.client(), request.request());
     }
 
     /// Whether that many more sessions would evict one.
-    pub(crate) fn overflows_with(&self, registers: usize) -> bool {
-        self.table.len() + registers > self.table.capacity()
+    pub(crate) fn would_evict_after_logins(&self, registers: usize) -> bool {
+        self.client_table.len() + registers > self.client_table.capacity()
     }
 
     /// Whether a login of `client` is refused because it would evict a session.
-    pub(crate) fn is_full_for(&self, client: ClientId) -> bool {
+    pub(crate) fn is_table_full_for(&self, client: ClientId) -> bool {
         self.logins_refused.is_some()
-            && self.table.get(client).is_none()
-            && self.overflows_with(self.registers + 1)
+            && self.client_table.get(client).is_none()
+            && self.would_evict_after_logins(self.registers_in_flight + 1)
     }
 
     /// Whether a queued request is still valid. The state may have changed while it waited.
@@ -175,16 +176,16 @@ impl StateMachine {
             {
                 false
             }
-            Operation::Register if self.is_full_for(request.client()) => false,
+            Operation::Register if self.is_table_full_for(request.client()) => false,
             Operation::Register => self
-                .table
+                .client_table
                 .check_register(request.client(), request.user_id())
                 .is_ok(),
             Operation::Logout => self.has_session(request.client(), request.session()),
             // A server proposes these ops itself, so they have no session. The rebalance client is
             // a temporary member that evens out a consumer group.
             Operation::CompleteConsumerGroupRevocation => true,
-            _ if [ClientId(0), PLACEHOLDER].contains(&request.client()) => true,
+            _ if [ClientId(0), REBALANCE_CLIENT].contains(&request.client()) => true,
             _ => matches!(self.check(request), Check::New),
         }
     }
@@ -198,9 +199,9 @@ impl Plane for StateMachine {
     /// Is called on the primary for each new prepare.
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
         // Bodies are final before admission, so this only updates the bookkeeping.
-        self.numbers.raise_from(header.operation(), body);
-        self.unlogged.remove(&header.client());
-        self.registers += usize::from(header.operation() == Operation::Register);
+        self.partition_numbers.raise_from(header.operation(), body);
+        self.requests_not_in_log.remove(&header.client());
+        self.registers_in_flight += usize::from(header.operation() == Operation::Register);
     }
 
     fn accept(&mut self, prepare: &Message, source: Source) -> Result<(), &'static str> {
@@ -214,12 +215,13 @@ impl Plane for StateMachine {
         if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
             return Err("the body does not decode");
         }
-        self.numbers.raise_from(header.operation(), prepare.body());
+        self.partition_numbers
+            .raise_from(header.operation(), prepare.body());
         Ok(())
     }
 
     fn may_acknowledge(&self) -> bool {
-        self.is_log_open
+        self.is_boot_log_synced
     }
 
     fn truncated(&mut self, _from: Op, _removed: &[Message]) {
@@ -232,7 +234,7 @@ impl Plane for StateMachine {
         // A request that commits after the eviction of its session may leave no trace in the table,
         // and its retry would be applied again.
         let may_be_evicted = !matches!(header.operation(), Operation::Register | Operation::Logout)
-            && self.overflows_with(self.registers);
+            && self.would_evict_after_logins(self.registers_in_flight);
         if !self.caught_up || !self.has_log_capacity || may_be_evicted {
             return Promotion::Wait;
         }

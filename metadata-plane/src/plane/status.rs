@@ -77,7 +77,7 @@ impl MetadataPlane {
 
     /// The session of a client in the table as applied here.
     pub fn session(&self, client: ClientId) -> Option<&Session> {
-        self.machine.table.get(client)
+        self.machine.client_table.get(client)
     }
 
     /// Makes this primary refuse a login that would evict a session. The host watches
@@ -100,7 +100,7 @@ impl MetadataPlane {
 
     /// The sessions of these clients, ascending by client.
     pub fn sessions(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
-        self.machine.table.range(clients)
+        self.machine.client_table.range(clients)
     }
 
     /// Whether the name of a stream or topic may differ by the time that a request submitted now
@@ -135,7 +135,7 @@ impl MetadataPlane {
     /// deleted partitions, so the host stores this value, and passes it back after a restart as an
     /// [`Input::PartitionView`](crate::io::Input::PartitionView).
     pub fn highest_partition_view(&self) -> View {
-        self.machine.numbers.views.reached()
+        self.machine.partition_numbers.views.reached()
     }
 
     /// The timestamp of the last op that this replica has applied itself, or 0.
@@ -155,7 +155,7 @@ impl MetadataPlane {
             replica: self.replica.status(),
             is_caught_up_primary: self.replica.is_caught_up_primary(),
             checkpoint_op: self.storage.saved().map_or(Op::ZERO, |saved| saved.op),
-            sessions: self.machine.table.len(),
+            sessions: self.machine.client_table.len(),
             waiting: self.waiters.len() + self.queued_requests.len() + self.forwarding.len(),
             halted: self.halted,
         }
@@ -167,19 +167,19 @@ impl MetadataPlane {
         let status = self.replica.status();
         status.status != biplane_vsr::Status::Normal
             || status.commit_min < status.commit_max
-            || self.requester.has_session()
-            || self.puller.progress().is_some()
+            || self.repair_requester.has_session()
+            || self.transfer_puller.progress().is_some()
             || self.storage.disk_full_error().is_some()
     }
 
     /// The progress of the journal repair, or `None` if none runs.
     pub fn repair_progress(&self) -> Option<biplane_repair::Progress> {
-        self.requester.progress()
+        self.repair_requester.progress()
     }
 
     /// The progress of the state transfer to this node, or `None` if none runs.
     pub fn transfer_progress(&self) -> Option<biplane_state_transfer::Progress> {
-        self.puller.progress()
+        self.transfer_puller.progress()
     }
 
     /// Returns the disk's error while the log waits for free space. Meanwhile the replica
@@ -198,7 +198,7 @@ impl MetadataPlane {
     /// root password that was never changed, and the slots and older replies of a table that came
     /// by state transfer.
     pub fn encode_state(&self) -> Vec<u8> {
-        let table = sessions::image(&self.machine.table);
+        let table = sessions::image(&self.machine.client_table);
         encode_snapshot(0, self.commit_min(), &self.machine.state, &table)
     }
 
@@ -210,19 +210,19 @@ impl MetadataPlane {
     pub fn check_invariants(&self) {
         self.replica.check_invariants();
         self.machine.state.check_invariants();
-        self.machine.table.check_invariants();
+        self.machine.client_table.check_invariants();
         self.removed_tokens.check_invariants();
         self.storage.check_invariants();
-        self.requester.check_invariants();
-        self.puller.check_invariants();
-        self.provider.check_invariants();
+        self.repair_requester.check_invariants();
+        self.transfer_puller.check_invariants();
+        self.transfer_provider.check_invariants();
         assert!(
             self.halted || self.core_outputs.is_empty(),
             "a step carries everything out"
         );
         let stage = self.replica.transfer_stage();
         assert!(
-            self.puller.stage() == stage,
+            self.transfer_puller.stage() == stage,
             "core and puller agree about the transfer"
         );
     }

@@ -23,7 +23,7 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader, View};
 
 use super::config::OpenError;
 use super::paths::{folder, snapshot_path};
-use super::recovery_mark::{MarkState, RecoveryMark};
+use super::recovery_mark::{RecoveryMark, RecoveryMarkState};
 
 /// The ids of this plane's disk queues all have this bit, and differ in the lowest bits.
 const QUEUES: u64 = 1 << 61;
@@ -64,7 +64,7 @@ impl SavedSnapshot {
 
 /// Whether the log's record at the op of a snapshot can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FloorRecord {
+pub(crate) enum SnapshotOpRecord {
     /// The record is the prepare that was committed at that op.
     Committed,
     /// The record may be an old one that never committed, because the snapshot may be a peer's.
@@ -75,11 +75,11 @@ pub(crate) enum FloorRecord {
 #[derive(Clone, Debug)]
 enum Checkpoint {
     /// The snapshot file is being replaced.
-    Writing(SavedSnapshot, FloorRecord),
+    Writing(SavedSnapshot, SnapshotOpRecord),
     /// The write has failed, and is retried after `ticks`.
     Waiting {
         saved: SavedSnapshot,
-        floor: FloorRecord,
+        op_record: SnapshotOpRecord,
         ticks: u32,
     },
     /// The log is erasing its records up to and including this op.
@@ -99,7 +99,7 @@ pub(crate) enum StorageEvent {
     /// The superblock refers to the snapshot, so the log may drop the ops that it covers.
     Checkpointed { op: Op },
     /// The recovery mark has become durable, or has been removed.
-    Mark(MarkState),
+    RecoveryMarkChanged(RecoveryMarkState),
     /// The prepare log has failed permanently.
     Failed(WalError),
 }
@@ -112,19 +112,19 @@ pub(crate) struct Storage {
     record: SuperblockRecord,
     /// The recovery mark. The superblock is not written until the folder exists, with the mark if
     /// one is needed.
-    mark: RecoveryMark,
+    recovery_mark: RecoveryMark,
     checkpoint: Option<Checkpoint>,
     saved: Option<SavedSnapshot>,
     /// The token of the last write of a snapshot.
     token: u64,
     /// The ticks for which the durable superblock has differed from `record`.
-    stuck_ticks: u32,
+    superblock_stuck_ticks: u32,
     /// Whether the last write of the superblock or the mark failed for lack of space.
     lacks_space: bool,
     /// The ticks for which the log has waited for free space.
-    full_ticks: u32,
+    log_full_ticks: u32,
     /// The ops up to this one have been dropped from the log.
-    log_floor: Op,
+    dropped_through: Op,
     log_slots: u64,
     log_outputs: Vec<WalOutput>,
     events: Vec<StorageEvent>,
@@ -145,7 +145,7 @@ pub(super) struct LoadedFiles {
 impl Storage {
     pub(super) fn open(
         found: &LoadedFiles,
-        floor: FloorRecord,
+        op_record: SnapshotOpRecord,
         mark: RecoveryMark,
         disk: &mut Vec<DiskRequest>,
     ) -> Result<Self, OpenError> {
@@ -163,23 +163,23 @@ impl Storage {
             wal,
             superblock,
             record,
-            mark,
+            recovery_mark: mark,
             lacks_space: false,
             checkpoint: None,
             saved: found.saved.clone(),
             token: TOKEN_FOLDER,
-            stuck_ticks: 0,
-            full_ticks: 0,
-            log_floor: found.log.floor.previous().unwrap_or(Op::ZERO),
+            superblock_stuck_ticks: 0,
+            log_full_ticks: 0,
+            dropped_through: found.log.floor.previous().unwrap_or(Op::ZERO),
             log_slots: found.log_config.slots_max,
             log_outputs,
             events: Vec::new(),
         };
         // Finish a checkpoint that a crash interrupted after the snapshot was written.
-        match (&found.saved, floor) {
+        match (&found.saved, op_record) {
             (None, _) => {}
-            (Some(_), FloorRecord::Committed) => storage.reference_saved_snapshot(),
-            (Some(saved), FloorRecord::Unverified) => storage.erase_through(saved.op),
+            (Some(_), SnapshotOpRecord::Committed) => storage.reference_saved_snapshot(),
+            (Some(saved), SnapshotOpRecord::Unverified) => storage.erase_through(saved.op),
         }
         storage.submit_mark_step(disk);
         storage.collect(disk);
@@ -216,17 +216,17 @@ impl Storage {
 
     /// The highest op that fits into the log before the next checkpoint.
     pub(crate) fn op_limit(&self) -> Op {
-        Op(self.log_floor.0.saturating_add(self.log_slots))
+        Op(self.dropped_through.0.saturating_add(self.log_slots))
     }
 
     /// Whether a checkpoint is under way, or the folder is not ready for one.
     pub(crate) fn is_checkpointing(&self) -> bool {
-        self.checkpoint.is_some() || !self.mark.is_prepared()
+        self.checkpoint.is_some() || !self.recovery_mark.is_folder_ready()
     }
 
     /// Whether the records that the log had at boot are synced and listed in the witness. They must
     /// not be acknowledged before that.
-    pub(crate) fn is_log_open(&self) -> bool {
+    pub(crate) fn is_boot_log_synced(&self) -> bool {
         self.wal.is_open()
     }
 
@@ -259,7 +259,7 @@ impl Storage {
 
     /// Writes the superblock. If the folder is not ready yet, `on_mark_step` calls this again.
     fn persist(&mut self, disk: &mut Vec<DiskRequest>) {
-        if !self.mark.is_prepared() {
+        if !self.recovery_mark.is_folder_ready() {
             return;
         }
         let record = self.record;
@@ -272,17 +272,17 @@ impl Storage {
     pub(crate) fn begin_checkpoint(
         &mut self,
         saved: SavedSnapshot,
-        floor: FloorRecord,
+        op_record: SnapshotOpRecord,
         disk: &mut Vec<DiskRequest>,
     ) {
         assert!(self.checkpoint.is_none(), "one checkpoint at a time");
-        self.write_snapshot(saved, floor, disk);
+        self.write_snapshot(saved, op_record, disk);
     }
 
     fn write_snapshot(
         &mut self,
         saved: SavedSnapshot,
-        floor: FloorRecord,
+        op_record: SnapshotOpRecord,
         disk: &mut Vec<DiskRequest>,
     ) {
         self.token += 1;
@@ -294,7 +294,7 @@ impl Storage {
             token: self.token,
             op,
         });
-        self.checkpoint = Some(Checkpoint::Writing(saved, floor));
+        self.checkpoint = Some(Checkpoint::Writing(saved, op_record));
     }
 
     /// Passes a disk completion to the file that it belongs to.
@@ -321,10 +321,16 @@ impl Storage {
     }
 
     fn on_mark_step(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
-        let (before, was_prepared) = (self.mark.state(), self.mark.is_prepared());
-        self.mark.complete(completion.result.as_ref().err());
-        if self.mark.state() != before {
-            self.events.push(StorageEvent::Mark(self.mark.state()));
+        let (before, was_prepared) = (
+            self.recovery_mark.state(),
+            self.recovery_mark.is_folder_ready(),
+        );
+        self.recovery_mark
+            .complete(completion.result.as_ref().err());
+        if self.recovery_mark.state() != before {
+            self.events.push(StorageEvent::RecoveryMarkChanged(
+                self.recovery_mark.state(),
+            ));
         }
         if !was_prepared {
             self.persist(disk);
@@ -338,33 +344,33 @@ impl Storage {
 
     /// Submits the next pending disk request of the recovery mark.
     fn submit_mark_step(&mut self, disk: &mut Vec<DiskRequest>) {
-        disk.extend(self.mark.next_step(QUEUE_SNAPSHOT, TOKEN_FOLDER));
+        disk.extend(self.recovery_mark.next_step(QUEUE_SNAPSHOT, TOKEN_FOLDER));
     }
 
-    pub(super) fn mark(&self) -> &RecoveryMark {
-        &self.mark
+    pub(super) fn recovery_mark(&self) -> &RecoveryMark {
+        &self.recovery_mark
     }
 
     /// Adds peers of a first boot to the recovery mark. The next tick writes them.
     pub(super) fn record_first_boot_peers(&mut self, peers: biplane_vsr::ReplicaSet) {
-        self.mark.record_first_boot_peers(peers);
+        self.recovery_mark.record_first_boot_peers(peers);
     }
 
     /// Ends a recovery that has reached this topology revision.
-    pub(super) fn clear_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
-        self.mark.clear(revision);
+    pub(super) fn clear_recovery_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
+        self.recovery_mark.clear(revision);
         self.submit_mark_step(disk);
     }
 
     /// Continues a checkpoint after the write of the snapshot file has completed.
     fn on_snapshot(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
-        let Some(Checkpoint::Writing(saved, floor)) = self.checkpoint.take() else {
+        let Some(Checkpoint::Writing(saved, op_record)) = self.checkpoint.take() else {
             return;
         };
         if completion.result.is_err() {
             self.checkpoint = Some(Checkpoint::Waiting {
                 saved,
-                floor,
+                op_record,
                 ticks: SNAPSHOT_RETRY_TICKS,
             });
             return;
@@ -373,9 +379,9 @@ impl Storage {
         self.record.commit_max = self.record.commit_max.max(op);
         self.saved = Some(saved);
         self.events.push(StorageEvent::SnapshotWritten { op });
-        match floor {
-            FloorRecord::Committed => self.begin_superblock_update(op, disk),
-            FloorRecord::Unverified => self.erase_through(op),
+        match op_record {
+            SnapshotOpRecord::Committed => self.begin_superblock_update(op, disk),
+            SnapshotOpRecord::Unverified => self.erase_through(op),
         }
     }
 
@@ -383,12 +389,12 @@ impl Storage {
         self.checkpoint = Some(Checkpoint::Erasing(op));
         // The metadata log rewrites its file at every drain, so the record really leaves the disk.
         self.wal.drain(op.next(), &mut self.log_outputs);
-        self.log_floor = self.log_floor.max(op);
+        self.dropped_through = self.dropped_through.max(op);
     }
 
     /// Whether the log has dropped its record of `op`.
     pub(super) fn has_erased(&self, op: Op) -> bool {
-        self.log_floor >= op
+        self.dropped_through >= op
     }
 
     fn on_drained(&mut self, kept: Op, disk: &mut Vec<DiskRequest>) {
@@ -430,7 +436,9 @@ impl Storage {
     /// Lets the log drop the ops below `keep`.
     pub(crate) fn drain(&mut self, keep: Op, disk: &mut Vec<DiskRequest>) {
         self.wal.drain(keep, &mut self.log_outputs);
-        self.log_floor = self.log_floor.max(keep.previous().unwrap_or(Op::ZERO));
+        self.dropped_through = self
+            .dropped_through
+            .max(keep.previous().unwrap_or(Op::ZERO));
         self.collect(disk);
     }
 
@@ -439,30 +447,32 @@ impl Storage {
         self.superblock.tick(disk);
         self.wal.tick(&mut self.log_outputs);
         self.collect(disk);
-        self.full_ticks = match self.wal.no_room() {
-            Some(_) => self.full_ticks.saturating_add(1),
+        self.log_full_ticks = match self.wal.no_room() {
+            Some(_) => self.log_full_ticks.saturating_add(1),
             None => 0,
         };
         // A full disk does not count as stuck, because ending the process would not free any space.
         let is_up_to_date = self.superblock.durable() == Some(&self.record);
-        self.stuck_ticks = if is_up_to_date || self.lacks_space {
+        self.superblock_stuck_ticks = if is_up_to_date || self.lacks_space {
             0
         } else {
-            self.stuck_ticks.saturating_add(1)
+            self.superblock_stuck_ticks.saturating_add(1)
         };
         if let Some(Checkpoint::Waiting { ticks, .. }) = &mut self.checkpoint {
             *ticks = ticks.saturating_sub(1);
             if *ticks == 0
-                && let Some(Checkpoint::Waiting { saved, floor, .. }) = self.checkpoint.take()
+                && let Some(Checkpoint::Waiting {
+                    saved, op_record, ..
+                }) = self.checkpoint.take()
             {
-                self.write_snapshot(saved, floor, disk);
+                self.write_snapshot(saved, op_record, disk);
             }
         }
     }
 
     /// The ticks for which a write of the superblock has been pending.
-    pub(crate) fn stuck_ticks(&self) -> u32 {
-        self.stuck_ticks
+    pub(crate) fn superblock_stuck_ticks(&self) -> u32 {
+        self.superblock_stuck_ticks
     }
 
     /// Returns the disk's error while the log waits for free space.
@@ -477,8 +487,8 @@ impl Storage {
     }
 
     /// The ticks for which the log has waited for free space.
-    pub(crate) fn full_ticks(&self) -> u32 {
-        self.full_ticks
+    pub(crate) fn log_full_ticks(&self) -> u32 {
+        self.log_full_ticks
     }
 
     /// Converts the log's outputs into disk requests and events.
@@ -486,7 +496,7 @@ impl Storage {
         // The log waits for the mark and the first superblock. A lost log must not be recreated
         // before the mark records the loss. And a boot relies on a witness without a superblock
         // proving that the superblock was lost.
-        if !self.mark.is_prepared() || self.superblock.durable().is_none() {
+        if !self.recovery_mark.is_folder_ready() || self.superblock.durable().is_none() {
             return;
         }
         for output in std::mem::take(&mut self.log_outputs) {

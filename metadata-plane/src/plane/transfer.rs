@@ -18,7 +18,7 @@ use biplane_wire::{
 };
 
 use super::stale_grants::StaleGrants;
-use super::storage::{FloorRecord, SavedSnapshot};
+use super::storage::{SavedSnapshot, SnapshotOpRecord};
 use super::{MetadataPlane, conflict};
 use crate::io::Output;
 use crate::sessions;
@@ -31,14 +31,14 @@ pub(crate) struct Install {
     snapshot: Snapshot,
     table: ClientTable,
     /// The last op whose effects `table` contains. It may be above the snapshot's op.
-    table_frontier: Op,
+    client_table_op: Op,
     commit_op: Op,
-    progress: Progress,
+    progress: InstallStep,
 }
 
 /// The current step of an install.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
+enum InstallStep {
     /// The install waits for a local checkpoint to end.
     Waiting,
     /// The snapshot file is being replaced.
@@ -76,7 +76,8 @@ impl MetadataPlane {
 
     pub(super) fn start_transfer(&mut self, from: ReplicaId, out: &mut Vec<Output>) {
         let mut outputs = Vec::new();
-        self.puller.start(from, &mut self.pull_budget, &mut outputs);
+        self.transfer_puller
+            .start(from, &mut self.pull_budget, &mut outputs);
         self.process_pull_outputs(outputs, out);
     }
 
@@ -84,10 +85,11 @@ impl MetadataPlane {
         let view = PullView::of(&self.replica.status());
         let mut outputs = Vec::new();
         self.pull_budget.begin_tick();
-        self.puller.tick(&view, &mut self.pull_budget, &mut outputs);
+        self.transfer_puller
+            .tick(&view, &mut self.pull_budget, &mut outputs);
         self.process_pull_outputs(outputs, out);
         let mut outputs = Vec::new();
-        self.provider.tick(None, &mut outputs);
+        self.transfer_provider.tick(None, &mut outputs);
         process_provider_outputs(outputs, out);
     }
 
@@ -131,7 +133,7 @@ impl MetadataPlane {
     /// Runs `act` on the puller, and processes its outputs.
     fn pull(&mut self, out: &mut Vec<Output>, act: impl FnOnce(&mut Puller, &mut Vec<PullOutput>)) {
         let mut outputs = Vec::new();
-        act(&mut self.puller, &mut outputs);
+        act(&mut self.transfer_puller, &mut outputs);
         self.process_pull_outputs(outputs, out);
     }
 
@@ -152,7 +154,7 @@ impl MetadataPlane {
                         biplane_state_transfer::trouble(outcome).map(str::to_owned);
                     self.spool.clear();
                     // Repair fetches the ops after the transferred state, starting at once.
-                    self.requester.prompt(repair_from);
+                    self.repair_requester.prompt(repair_from);
                 }
                 PullOutput::Complete { .. }
                 | PullOutput::Spool { .. }
@@ -179,8 +181,8 @@ impl MetadataPlane {
             Ok(MetadataInstall::KeepLocal) => self.end_install(out),
             Ok(MetadataInstall::TableOnly { .. }) => {
                 if let Some((frontier, table)) = download.table {
-                    self.machine.table = table;
-                    self.machine.table_frontier = frontier;
+                    self.machine.client_table = table;
+                    self.machine.client_table_op = frontier;
                 }
                 self.end_install(out);
             }
@@ -237,12 +239,12 @@ impl MetadataPlane {
             },
         };
         self.pull(out, Puller::begin_install);
-        let progress = Progress::Waiting;
+        let progress = InstallStep::Waiting;
         self.install = Some(Install {
             saved: download.saved,
             snapshot: download.snapshot,
             table,
-            table_frontier,
+            client_table_op: table_frontier,
             commit_op,
             progress,
         });
@@ -253,12 +255,12 @@ impl MetadataPlane {
         let Some(install) = &mut self.install else {
             return;
         };
-        if install.progress == Progress::Waiting && !self.storage.is_checkpointing() {
-            install.progress = Progress::Writing;
+        if install.progress == InstallStep::Waiting && !self.storage.is_checkpointing() {
+            install.progress = InstallStep::Writing;
             let saved = install.saved.clone();
             // The log's own record at the op of a peer's snapshot may never have committed.
             self.with_disk(out, |storage, disk| {
-                storage.begin_checkpoint(saved, FloorRecord::Unverified, disk)
+                storage.begin_checkpoint(saved, SnapshotOpRecord::Unverified, disk)
             });
         }
     }
@@ -268,19 +270,19 @@ impl MetadataPlane {
         let Some(install) = &mut self.install else {
             return;
         };
-        if install.progress != Progress::Writing || install.saved.op != op {
+        if install.progress != InstallStep::Writing || install.saved.op != op {
             return;
         }
-        install.progress = Progress::Switched;
+        install.progress = InstallStep::Switched;
         self.machine.state = std::mem::take(&mut install.snapshot.state);
-        self.machine.table = std::mem::replace(&mut install.table, ClientTable::new(2));
-        self.machine.table_frontier = install.table_frontier;
+        self.machine.client_table = std::mem::replace(&mut install.table, ClientTable::new(2));
+        self.machine.client_table_op = install.client_table_op;
         // The permissions for deleted streams and topics must be found anew.
         self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
-        self.ages.on_snapshot_loaded(self.ticks);
+        self.credential_ages.on_snapshot_loaded(self.ticks);
         self.user_updates += 1;
         let streams = self.machine.state.streams();
-        self.machine.numbers.note_state(streams);
+        self.machine.partition_numbers.note_state(streams);
         let commit_op = install.commit_op;
         let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
         // The core drops its log up to the snapshot's op.
@@ -293,7 +295,7 @@ impl MetadataPlane {
     /// Completes the install, now that the superblock refers to its snapshot.
     pub(super) fn finish_install(&mut self, op: Op, out: &mut Vec<Output>) {
         let is_done = self.install.as_ref().is_some_and(|install| {
-            install.progress == Progress::Switched && install.saved.op == op
+            install.progress == InstallStep::Switched && install.saved.op == op
         });
         if is_done {
             tracing::info!(%op, "metadata state installed");
@@ -305,8 +307,8 @@ impl MetadataPlane {
     /// Ends a transfer that needs no disk write.
     fn end_install(&mut self, out: &mut Vec<Output>) {
         let mut outputs = Vec::new();
-        self.puller.begin_install(&mut outputs);
-        self.puller.installed(&mut outputs);
+        self.transfer_puller.begin_install(&mut outputs);
+        self.transfer_puller.installed(&mut outputs);
         self.process_pull_outputs(outputs, out);
     }
 
@@ -340,13 +342,13 @@ impl MetadataPlane {
             has_checkpoint: self.storage.saved().is_some(),
         });
         let mut outputs = Vec::new();
-        if let Some(ticket) = self
-            .provider
-            .on_request(from, frame.header(), &gate, &mut outputs)
+        if let Some(ticket) =
+            self.transfer_provider
+                .on_request(from, frame.header(), &gate, &mut outputs)
         {
             match self.offer_spec() {
-                Some(spec) => self.provider.offer(ticket, spec, &mut outputs),
-                None => self.provider.refuse(&ticket, false, &mut outputs),
+                Some(spec) => self.transfer_provider.offer(ticket, spec, &mut outputs),
+                None => self.transfer_provider.refuse(&ticket, false, &mut outputs),
             }
         }
         process_provider_outputs(outputs, out);
@@ -370,7 +372,7 @@ impl MetadataPlane {
             kind: artifact_kind::CLIENT_TABLE,
             frontier: status.commit_min.0,
             source: ArtifactSource::Memory {
-                bytes: self.machine.table.encode().into(),
+                bytes: self.machine.client_table.encode().into(),
                 checksum: None,
             },
         };
@@ -397,7 +399,7 @@ impl MetadataPlane {
             commit_max: status.commit_max,
         };
         let mut outputs = Vec::new();
-        self.provider
+        self.transfer_provider
             .on_chunk_request(from, frame.header(), view, &mut outputs);
         process_provider_outputs(outputs, out);
     }

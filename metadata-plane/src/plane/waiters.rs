@@ -12,13 +12,13 @@ use biplane_wire::{ClientId, Operation, ReplicaId, RoutedRequestHeader};
 
 /// Where a login or logout came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum ReplyTo {
     /// The host submitted it, with this token.
-    Local(u64),
+    Host(u64),
     /// Another replica forwarded it, with this nonce.
-    Forwarded { replica: ReplicaId, nonce: u128 },
+    ForwardingBackup { replica: ReplicaId, nonce: u128 },
     /// The plane submitted it itself, and needs no answer.
-    Internal,
+    Nobody,
 }
 
 /// The receiver of a request's result.
@@ -27,14 +27,14 @@ pub(crate) enum Waiter {
     /// A client request, with its header for the answer.
     Request {
         token: u64,
-        echo: Box<RoutedRequestHeader>,
+        request_header: Box<RoutedRequestHeader>,
     },
     /// A login.
-    Register { origin: Origin, client: ClientId },
+    Register { reply_to: ReplyTo, client: ClientId },
     /// A logout.
-    Logout { origin: Origin, client: ClientId },
+    Logout { reply_to: ReplyTo, client: ClientId },
     /// A proposal of the plane.
-    Proposal,
+    OwnOpWithoutReply,
 }
 
 /// The waiters, by the number under which the core knows their request.
@@ -68,7 +68,7 @@ impl Waiters {
     /// Returns the operations of the waiting client requests.
     pub(crate) fn operations(&self) -> impl Iterator<Item = Operation> + '_ {
         self.waiting.values().filter_map(|waiter| match waiter {
-            Waiter::Request { echo, .. } => Some(echo.operation()),
+            Waiter::Request { request_header, .. } => Some(request_header.operation()),
             _ => None,
         })
     }

@@ -7,15 +7,15 @@
 use biplane_wire::request::{CreateTopicWithAssignments, UpdateTopic};
 use biplane_wire::{Codec as _, Operation, Options, TlvBuilder, TlvKind};
 
-use crate::options::{PROMPT_RETENTION, Setting};
+use crate::options::{PROMPT_RETENTION_KEY, Setting};
 
 /// Returns the body with the option added, or `None` unless it sets an expiry or a size limit.
-pub(crate) fn marked(operation: Operation, body: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn with_prompt_retention(operation: Operation, body: &[u8]) -> Option<Vec<u8>> {
     match operation {
         Operation::CreateTopicWithAssignments => {
             let creation = CreateTopicWithAssignments::decode(body).ok()?;
-            let block =
-                sets_limit(&creation.request.options).then(|| with_mark(&creation.derived))?;
+            let block = sets_limit(&creation.request.options)
+                .then(|| with_hidden_option(&creation.derived))?;
             let derived = Options::parse(&block).ok()?;
             Some(
                 CreateTopicWithAssignments {
@@ -27,7 +27,7 @@ pub(crate) fn marked(operation: Operation, body: &[u8]) -> Option<Vec<u8>> {
         }
         Operation::UpdateTopic => {
             let update = UpdateTopic::decode(body).ok()?;
-            let block = sets_limit(&update.options).then(|| with_mark(&update.options))?;
+            let block = sets_limit(&update.options).then(|| with_hidden_option(&update.options))?;
             let options = Options::parse(&block).ok()?;
             Some(UpdateTopic { options, ..update }.encode())
         }
@@ -46,8 +46,8 @@ fn sets_limit(options: &Options<'_>) -> bool {
         })
 }
 
-fn with_mark(options: &Options<'_>) -> Vec<u8> {
-    let mut mark = TlvBuilder::new();
-    mark.option(PROMPT_RETENTION, TlvKind::STRING, b"true");
-    [options.bytes(), mark.bytes()].concat()
+fn with_hidden_option(options: &Options<'_>) -> Vec<u8> {
+    let mut hidden_option = TlvBuilder::new();
+    hidden_option.option(PROMPT_RETENTION_KEY, TlvKind::STRING, b"true");
+    [options.bytes(), hidden_option.bytes()].concat()
 }

@@ -12,7 +12,7 @@ use biplane_wire::{
     ClientId, GlobalPermissions, GroupId, Permissions, StreamFlags, StreamPermissions, TopicFlags,
 };
 
-use super::fields::{Bytes, OptionsRecord, Wide};
+use super::fields::{BigEndianU128, Bytes, OptionsRecord};
 use super::records::{
     ClientTableRecord, GroupRecord, MemberRecord, PartitionRecord, PermissionsRecord,
     RevocationRecord, SessionRecord, StatsRecord, StreamPermissionsRecord, StreamRecord,
@@ -302,7 +302,7 @@ fn group_record(group: &Group) -> GroupRecord {
         |entry: &Revocation| RevocationRecord(entry.partition, entry.target, entry.created_at);
     let member = |key: u32, member: &Member| MemberRecord {
         id: key,
-        client: Wide(member.client.0),
+        client: BigEndianU128(member.client.0),
         partitions: member.partitions.clone(),
         pending: member.pending.iter().map(revocation).collect(),
     };
@@ -441,11 +441,11 @@ fn group(record: GroupRecord) -> Decoded<Group> {
 
 pub(super) fn table_record(table: &TableImage) -> ClientTableRecord {
     let record = |image: &SessionImage| SessionRecord {
-        client: Wide(image.client),
+        client: BigEndianU128(image.client),
         epoch: image.epoch,
         user_id: image.user_id,
         watermark: image.watermark,
-        watermark_checksum: Wide(image.watermark_checksum),
+        watermark_checksum: BigEndianU128(image.watermark_checksum),
         reply: Bytes(image.reply.clone()),
     };
     ClientTableRecord {

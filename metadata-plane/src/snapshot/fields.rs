@@ -12,37 +12,37 @@ use biplane_wire::TlvKind;
 
 /// A 128-bit number, written as 16 big-endian bytes. Plain integers are accepted when reading.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Wide(pub(super) u128);
+pub(super) struct BigEndianU128(pub(super) u128);
 
-impl Serialize for Wide {
+impl Serialize for BigEndianU128 {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&self.0.to_be_bytes())
     }
 }
 
-struct WideVisitor;
+struct BigEndianU128Visitor;
 
-impl Visitor<'_> for WideVisitor {
-    type Value = Wide;
+impl Visitor<'_> for BigEndianU128Visitor {
+    type Value = BigEndianU128;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("16 bytes or an integer")
     }
 
-    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Wide, E> {
+    fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<BigEndianU128, E> {
         let bytes =
             <[u8; 16]>::try_from(bytes).map_err(|_| E::invalid_length(bytes.len(), &self))?;
-        Ok(Wide(u128::from_be_bytes(bytes)))
+        Ok(BigEndianU128(u128::from_be_bytes(bytes)))
     }
 
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Wide, E> {
-        Ok(Wide(value.into()))
+    fn visit_u64<E: Error>(self, value: u64) -> Result<BigEndianU128, E> {
+        Ok(BigEndianU128(value.into()))
     }
 }
 
-impl<'de> Deserialize<'de> for Wide {
+impl<'de> Deserialize<'de> for BigEndianU128 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(WideVisitor)
+        deserializer.deserialize_any(BigEndianU128Visitor)
     }
 }
 

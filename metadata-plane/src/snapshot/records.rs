@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::fields::{Bytes, OptionsRecord, Skipped, Wide};
+use super::fields::{BigEndianU128, Bytes, OptionsRecord, Skipped};
 
 /// The outermost record.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -137,7 +137,7 @@ pub(super) struct GroupRecord {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct MemberRecord {
     pub(super) id: u32,
-    pub(super) client: Wide,
+    pub(super) client: BigEndianU128,
     pub(super) partitions: Vec<u32>,
     pub(super) pending: Vec<RevocationRecord>,
 }
@@ -157,10 +157,10 @@ pub(super) struct ClientTableRecord {
 /// A session or a fence, with its newest reply; a fence may have none.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct SessionRecord {
-    pub(super) client: Wide,
+    pub(super) client: BigEndianU128,
     pub(super) epoch: u64,
     pub(super) user_id: u32,
     pub(super) watermark: u64,
-    pub(super) watermark_checksum: Wide,
+    pub(super) watermark_checksum: BigEndianU128,
     pub(super) reply: Bytes,
 }

@@ -9,7 +9,7 @@ use super::ids::lowest_free;
 use super::streams::Stream;
 use super::topology::deletions;
 use super::{Applied, MetadataState, replies};
-use crate::options::{OptionsMap, check_readable};
+use crate::options::{OptionsMap, check_value_widths};
 
 impl MetadataState {
     pub(super) fn create_stream(
@@ -20,7 +20,7 @@ impl MetadataState {
         if self.streams.names.contains_key(body.name.as_str()) {
             return Err(ErrorCode::StreamNameAlreadyExists);
         }
-        check_readable(&body.options)?;
+        check_value_widths(&body.options)?;
         let id = lowest_free(&self.streams.by_id);
         if id >= GroupId::STREAM_COUNT_MAX {
             return Err(ErrorCode::TooManyStreams);
@@ -52,7 +52,7 @@ impl MetadataState {
         {
             return Err(ErrorCode::StreamNameAlreadyExists);
         }
-        check_readable(&body.options)?;
+        check_value_widths(&body.options)?;
         let stream = self.streams.stream_mut(&Identifier::Numeric(id))?;
         let old = std::mem::replace(&mut stream.name, body.name.as_str().to_owned());
         stream.options.overlay(&body.options, true);

@@ -19,7 +19,7 @@ use super::ids::lowest_free;
 use super::streams::{Partition, Topic};
 use super::topology::{TopologyChange, deletions, partition_spec};
 use super::{Applied, MetadataState, replies};
-use crate::options::{HeaderSettings, OptionsMap, check_readable};
+use crate::options::{OptionsMap, TopicFieldOptions, check_value_widths};
 
 /// Returns the ids of new partitions, which the assignments give relative to `base`. Refuses an id
 /// that is too large or occurs twice.
@@ -106,9 +106,9 @@ impl MetadataState {
             return Err(ErrorCode::TooManyTopics);
         }
         let ids = partition_ids(body.assignments.entries, 0)?;
-        check_readable(&request.options)?;
-        check_readable(&body.derived)?;
-        let (options, header) = OptionsMap::for_new_topic(&request.options, &body.derived);
+        check_value_widths(&request.options)?;
+        check_value_widths(&body.derived)?;
+        let (options, topic_fields) = OptionsMap::for_new_topic(&request.options, &body.derived);
         // All checks have passed, so the state may change from here on.
         let created_revision = self.streams.raise_revision();
         let stream = self.streams.stream_mut(&request.stream)?;
@@ -116,9 +116,9 @@ impl MetadataState {
             id,
             name: request.name.as_str().to_owned(),
             created_at: now,
-            message_expiry: header.message_expiry,
-            compression: header.compression,
-            max_topic_size: header.max_topic_size,
+            message_expiry: topic_fields.message_expiry,
+            compression: topic_fields.compression,
+            max_topic_size: topic_fields.max_topic_size,
             options,
             partitions: Vec::new(),
             groups: Default::default(),
@@ -149,7 +149,7 @@ impl MetadataState {
         {
             return Err(ErrorCode::TopicNameAlreadyExists);
         }
-        check_readable(&body.options)?;
+        check_value_widths(&body.options)?;
         let stream_id = stream.id;
         let topic = stream
             .topics
@@ -161,16 +161,16 @@ impl MetadataState {
             |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
         let before = effective_options(topic);
         let old = std::mem::replace(&mut topic.name, body.name.as_str().to_owned());
-        let mut header = HeaderSettings {
+        let mut topic_fields = TopicFieldOptions {
             compression: topic.compression,
             message_expiry: topic.message_expiry,
             max_topic_size: topic.max_topic_size,
         };
         // `false`: a zero, which asks for the default, leaves the field as it is.
-        header.overlay(body.options.iter(), false);
-        topic.compression = header.compression;
-        topic.message_expiry = header.message_expiry;
-        topic.max_topic_size = header.max_topic_size;
+        topic_fields.overlay(body.options.iter(), false);
+        topic.compression = topic_fields.compression;
+        topic.message_expiry = topic_fields.message_expiry;
+        topic.max_topic_size = topic_fields.max_topic_size;
         topic.options.overlay(&body.options, true);
         let mut topology = Vec::new();
         if effective_options(topic) != before {

@@ -10,7 +10,7 @@ use biplane_wire::request::{
 use super::ids::lowest_free;
 use super::users::{ROOT_USER_ID, User, UserStatus};
 use super::{Applied, MetadataState, replies};
-use crate::options::{OptionsMap, check_readable};
+use crate::options::{OptionsMap, check_value_widths};
 
 /// Legal lengths of a username in bytes.
 const USERNAME_BYTES: std::ops::RangeInclusive<usize> = 3..=50;
@@ -33,7 +33,7 @@ impl MetadataState {
         if self.users.names.contains_key(body.username.as_str()) {
             return Err(ErrorCode::UserAlreadyExists);
         }
-        check_readable(&body.options)?;
+        check_value_widths(&body.options)?;
         let id = lowest_free(&self.users.by_id);
         let mut options = OptionsMap::default();
         // `true` marks the options as set by the client, and not as defaults.
@@ -58,7 +58,7 @@ impl MetadataState {
     pub(super) fn update_user(&mut self, body: &UpdateUser<'_>) -> Result<Applied, ErrorCode> {
         let id = self.users.user_mut(&body.user)?.id;
         let username = body.username.map(|name| name.as_str());
-        check_readable(&body.options)?;
+        check_value_widths(&body.options)?;
         if let Some(username) = username {
             check_username(username)?;
             if self

@@ -19,18 +19,18 @@ use crate::node::io::Output;
 
 /// The write that a reply waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum AwaitedWrite {
     /// The segments must end at or after this offset.
     Flush(u64),
     /// The offset file of this key must be written.
-    Store(ConsumerKey),
+    OffsetFile(ConsumerKey),
     /// That offset file is being written, by the disk request with this token.
-    Storing(ConsumerKey, u64),
+    OffsetFileStarted(ConsumerKey, u64),
 }
 
 /// A success reply that has not been sent yet.
 #[derive(Debug)]
-pub(super) struct Confirmation {
+pub(super) struct PendingReply {
     pub(super) token: u64,
     pub(super) request: RoutedRequestHeader,
     pub(super) reply: Message,
@@ -39,7 +39,7 @@ pub(super) struct Confirmation {
     pub(super) is_durable: bool,
 }
 
-impl Confirmation {
+impl PendingReply {
     fn is_send(&self) -> bool {
         self.request.operation() == Operation::SendMessages
     }
@@ -54,18 +54,23 @@ impl Confirmation {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Confirmations {
-    waiting: VecDeque<(Wait, Confirmation)>,
+pub(crate) struct PendingReplies {
+    waiting: VecDeque<(AwaitedWrite, PendingReply)>,
     /// Replies that wait for the node's write backlog to shrink.
-    withheld: VecDeque<Confirmation>,
+    withheld: VecDeque<PendingReply>,
     /// The flush for which a send last got `NOT_COMMITTED`. Its retry must wait for that flush too.
-    given_up: Option<Wait>,
+    failed_flush: Option<AwaitedWrite>,
 }
 
-impl Confirmations {
+impl PendingReplies {
     /// Sends the reply, or queues it if it has to wait for a write or for the write backlog.
-    pub(super) fn confirm(&mut self, wait: Option<Wait>, answer: Confirmation, cx: &mut Context) {
-        match wait.or(self.given_up.filter(|_| answer.is_send())) {
+    pub(super) fn send_or_queue(
+        &mut self,
+        wait: Option<AwaitedWrite>,
+        answer: PendingReply,
+        cx: &mut Context,
+    ) {
+        match wait.or(self.failed_flush.filter(|_| answer.is_send())) {
             Some(wait) => self.waiting.push_back((wait, answer)),
             None if answer.must_wait(cx) => self.withheld.push_back(answer),
             None => cx.out.push(Output::reply(answer.token, 0, answer.reply)),
@@ -74,65 +79,71 @@ impl Confirmations {
 
     /// Returns the write that the reply to a first attempt waits for, so that its retry can wait
     /// too.
-    pub(super) fn wait_of(&self, is_first: impl Fn(&Confirmation) -> bool) -> Option<Wait> {
+    pub(super) fn wait_of(&self, is_first: impl Fn(&PendingReply) -> bool) -> Option<AwaitedWrite> {
         let first = self.waiting.iter().find(|(_, answer)| is_first(answer));
         first.map(|(wait, _)| *wait)
     }
 
     /// Returns the latest running write of this key's offset file that a reply waits for.
-    pub(super) fn storing(&self, key: ConsumerKey) -> Option<Wait> {
-        self.waits()
-            .rfind(|wait| matches!(wait, Wait::Storing(other, _) if *other == key))
+    pub(super) fn storing(&self, key: ConsumerKey) -> Option<AwaitedWrite> {
+        self.waits().rfind(
+            |wait| matches!(wait, AwaitedWrite::OffsetFileStarted(other, _) if *other == key),
+        )
     }
 
-    fn waits(&self) -> impl DoubleEndedIterator<Item = Wait> {
+    fn waits(&self) -> impl DoubleEndedIterator<Item = AwaitedWrite> {
         self.waiting.iter().map(|(wait, _)| *wait)
     }
 
     pub(crate) fn awaits_flush(&self) -> bool {
-        self.waits().any(|wait| matches!(wait, Wait::Flush(_)))
+        self.waits()
+            .any(|wait| matches!(wait, AwaitedWrite::Flush(_)))
     }
 
-    pub(crate) fn awaits_store(&self) -> bool {
-        self.waits().any(|wait| matches!(wait, Wait::Store(_)))
+    pub(crate) fn awaits_offset_file(&self) -> bool {
+        self.waits()
+            .any(|wait| matches!(wait, AwaitedWrite::OffsetFile(_)))
     }
 
-    pub(crate) fn awaits_disk(&self) -> bool {
+    pub(crate) fn awaits_backlog(&self) -> bool {
         !self.withheld.is_empty()
     }
 
     pub(crate) fn on_flushed(&mut self, on_disk: u64, cx: &mut Context) {
         self.release(
             cx,
-            |wait| matches!(wait, Wait::Flush(next) if next <= on_disk),
+            |wait| matches!(wait, AwaitedWrite::Flush(next) if next <= on_disk),
         );
     }
 
     pub(crate) fn on_store_started(&mut self, key: ConsumerKey, token: u64) {
-        self.replace(Wait::Store(key), Wait::Storing(key, token));
+        self.replace(
+            AwaitedWrite::OffsetFile(key),
+            AwaitedWrite::OffsetFileStarted(key, token),
+        );
     }
 
     /// Handles a completed write of an offset file. If it failed, its replies wait for the next
     /// write.
     pub(crate) fn on_stored(&mut self, key: ConsumerKey, done: &DiskCompletion, cx: &mut Context) {
-        let storing = Wait::Storing(key, done.token);
+        let storing = AwaitedWrite::OffsetFileStarted(key, done.token);
         match done.result {
             Ok(_) => self.release(cx, |wait| wait == storing),
-            Err(_) => self.replace(storing, Wait::Store(key)),
+            Err(_) => self.replace(storing, AwaitedWrite::OffsetFile(key)),
         }
     }
 
-    fn replace(&mut self, old: Wait, new: Wait) {
+    fn replace(&mut self, old: AwaitedWrite, new: AwaitedWrite) {
         for (wait, _) in self.waiting.iter_mut().filter(|(wait, _)| *wait == old) {
             *wait = new;
         }
     }
 
-    pub(super) fn release(&mut self, cx: &mut Context, is_ready: impl Fn(Wait) -> bool) {
-        self.given_up.take_if(|wait| is_ready(*wait));
+    pub(super) fn release(&mut self, cx: &mut Context, is_ready: impl Fn(AwaitedWrite) -> bool) {
+        self.failed_flush.take_if(|wait| is_ready(*wait));
         for _ in 0..self.waiting.len() {
             if let Some((wait, answer)) = self.waiting.pop_front() {
-                self.confirm(Some(wait).filter(|wait| !is_ready(*wait)), answer, cx);
+                self.send_or_queue(Some(wait).filter(|wait| !is_ready(*wait)), answer, cx);
             }
         }
     }
@@ -141,28 +152,29 @@ impl Confirmations {
     pub(super) fn release_withheld(&mut self, cx: &mut Context) {
         for _ in 0..self.withheld.len() {
             if let Some(answer) = self.withheld.pop_front() {
-                self.confirm(None, answer, cx);
+                self.send_or_queue(None, answer, cx);
             }
         }
     }
 
-    pub(super) fn take_withheld(&mut self) -> VecDeque<Confirmation> {
+    pub(super) fn take_withheld(&mut self) -> VecDeque<PendingReply> {
         std::mem::take(&mut self.withheld)
     }
 
     /// Removes and returns the replies that wait for a flush. Later sends wait until the flush has
     /// reached offset `end`.
-    pub(super) fn give_up_flush(&mut self, end: u64) -> Vec<Confirmation> {
-        let is_flush = |(wait, _): &(Wait, Confirmation)| matches!(wait, Wait::Flush(_));
+    pub(super) fn take_flush_waiters(&mut self, end: u64) -> Vec<PendingReply> {
+        let is_flush =
+            |(wait, _): &(AwaitedWrite, PendingReply)| matches!(wait, AwaitedWrite::Flush(_));
         let (sends, others): (VecDeque<_>, _) = self.waiting.drain(..).partition(is_flush);
         self.waiting = others;
         if !sends.is_empty() {
-            self.given_up = Some(Wait::Flush(end));
+            self.failed_flush = Some(AwaitedWrite::Flush(end));
         }
         sends.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    pub(super) fn take_all(&mut self) -> Vec<Confirmation> {
+    pub(super) fn take_all(&mut self) -> Vec<PendingReply> {
         let waiting = self.waiting.drain(..).map(|(_, answer)| answer);
         self.withheld.drain(..).chain(waiting).collect()
     }

@@ -46,7 +46,7 @@ fn compare(
     offsets: &ConsumerOffsets,
 ) -> StoreDecision {
     // The highest value that the offset can reach through the stores in flight, if there are any.
-    let ceiling = offsets.ceiling(key);
+    let ceiling = offsets.max_offset_after_pending(key);
     match mode {
         StoreMode::Overwrite => StoreDecision::Write,
         StoreMode::Discard => StoreDecision::Skip(key),
@@ -69,7 +69,7 @@ mod tests {
     const SKIP: StoreDecision = StoreDecision::Skip(KEY);
 
     #[test]
-    fn a_store_is_compared_with_the_committed_offset_and_with_those_under_way() {
+    fn a_store_is_compared_with_the_committed_offset_and_with_stores_in_flight() {
         for (mode, under_way, expected) in [
             (Raise, None, [SKIP, SKIP, Write, Write, Write]),
             (Raise, Some(2), [SKIP, Write, Write, Write, Write]),
@@ -82,7 +82,7 @@ mod tests {
             offsets.store(KEY, 5);
             if let Some(offset) = under_way {
                 // Records a store that is admitted and not yet committed.
-                offsets.promise_offset(KEY, offset);
+                offsets.record_pending_store(KEY, offset);
             }
             let decisions = [4, 5, 6, 7, 8].map(|offset| compare(KEY, offset, mode, &offsets));
             assert_eq!(decisions, expected, "{mode:?} behind {under_way:?}");

@@ -98,7 +98,7 @@ impl PollJob {
         let mut selection = Selection::new(start, query.count, committed, limits.poll_bytes_max);
         if let Some(bytes) = terms.bytes_max {
             // One message may exceed the limit, unless this poll adds to a reply that has some.
-            selection.cut_at(bytes, (!terms.is_addition).into());
+            selection.strict_limit(bytes, (!terms.is_addition).into());
         }
         Self {
             token,
@@ -141,7 +141,7 @@ impl PollJob {
     /// stored.
     pub(super) fn cipher<'a>(&self, cx: &'a Context) -> Option<&'a dyn Cipher> {
         let cipher = cx.options.cipher.as_ref()?;
-        (self.query.key != gap::BACKUP_READER).then(|| cipher.get())
+        (self.query.key != gap::BACKUP_COMMAND_KEY).then(|| cipher.get())
     }
 
     /// Decrypts one piece of a job that has all its messages.
@@ -173,7 +173,7 @@ impl PollJob {
                 Start::Nothing => return JobStep::Finished,
                 Start::Offset(offset) if state.resident_offsets().contains(&offset) => None,
                 Start::Offset(offset) => segments.locate(offset),
-                Start::Timestamp(wanted) if state.is_time_resident(wanted) => None,
+                Start::Timestamp(wanted) if state.has_timestamp_in_memory(wanted) => None,
                 Start::Timestamp(wanted) => segments.locate_timestamp(wanted),
             };
             if let Some(location) = location {
@@ -251,17 +251,17 @@ impl PollJob {
         } else {
             0
         };
-        match self.take(&rest, verified, cx) {
-            Walk::Full { consumed } => {
+        match self.select_from(&rest, verified, cx) {
+            BatchScan::Full { consumed } => {
                 self.stop(location, (&rest, bookmark.memory), consumed, part, cx)
             }
-            Walk::Through { consumed, wanted } => {
+            BatchScan::NeedsMore { consumed, wanted } => {
                 location.position += consumed as u64;
                 location.span = wanted;
                 self.continue_at(location, part, cx)
             }
             // The file may have been repaired since these bytes were cached, so read it again.
-            Walk::Broken => {
+            BatchScan::Damaged => {
                 self.sought = None;
                 self.advance(part, cx)
             }
@@ -319,7 +319,7 @@ impl PollJob {
         for hole in part.faults.holes_in(location.start) {
             let is_before = match self.selection.looking_for() {
                 Start::Offset(offset) => hole.offsets.end <= offset,
-                Start::Timestamp(wanted) => hole.times.1 < wanted,
+                Start::Timestamp(wanted) => hole.neighbour_timestamps.1 < wanted,
                 Start::Nothing => false,
             };
             if hole.bytes.end <= location.position {
@@ -333,8 +333,8 @@ impl PollJob {
         let left = end.saturating_sub(location.position);
         let needed = self.bytes_needed(location, part).unwrap_or(u64::MAX);
         self.between = None;
-        let chunk = needed.min(cx.limits.read_chunk_bytes as u64);
-        let len = location.span.max(chunk).min(left).min(READ_BYTES_MAX);
+        let read_len = needed.min(cx.limits.read_chunk_bytes as u64);
+        let len = location.span.max(read_len).min(left).min(READ_BYTES_MAX);
         let len = u32::try_from(len).unwrap_or(u32::MAX);
         if len == 0 {
             self.is_blocked = end < location.size;
@@ -374,14 +374,14 @@ impl PollJob {
             .or(self.between.map(|(before, _)| before.offset))?;
         let first = match (self.selection.looking_for(), self.between) {
             (Start::Offset(offset), _) => offset.max(from),
-            (_, Some((_, behind))) => behind.offset,
+            (_, Some((_, after))) => after.offset,
             (_, None) => from,
         };
         let end = first.saturating_add((self.query.count - self.selection.count()).into());
         let (bytes, messages) = match self.between {
-            Some((before, behind)) => (
-                behind.position - before.position,
-                behind.offset - before.offset,
+            Some((before, after)) => (
+                after.position - before.position,
+                after.offset - before.offset,
             ),
             None => (segment.size, segment.messages),
         };
@@ -398,7 +398,7 @@ impl PollJob {
         let needed = match self.between {
             // The poll wants only the first message of the batch at this position.
             _ if end.saturating_sub(from) == 1 => least,
-            Some((_, behind)) if end <= behind.offset && first > from => bytes,
+            Some((_, after)) if end <= after.offset && first > from => bytes,
             _ => estimate.max(least),
         };
         Some(needed.saturating_add(BATCH_HEADER as u64))
@@ -426,8 +426,8 @@ impl PollJob {
             Some((_, Read::Index(mut search))) => {
                 search.feed(bytes.map_or(&[], ReadBytes::as_bytes));
                 // Have the segment verified if its index is damaged or lacks entries.
-                if search.is_bad || part.faults.coarse.contains(&search.segment) {
-                    part.faults.unchecked.insert(search.segment);
+                if search.is_file_invalid || part.faults.sparse_indexes.contains(&search.segment) {
+                    part.faults.to_verify.insert(search.segment);
                 }
                 return self.search(search, part, cx);
             }
@@ -435,15 +435,15 @@ impl PollJob {
         };
         let is_whole = bytes.is_some_and(|bytes| bytes.len() == len as usize);
         let left = end - location.position;
-        let walk = bytes.map_or(Walk::Broken, |bytes| self.take(bytes, 0, cx));
-        if let (Walk::Full { consumed }, Some(bytes)) = (&walk, bytes) {
+        let walk = bytes.map_or(BatchScan::Damaged, |bytes| self.select_from(bytes, 0, cx));
+        if let (BatchScan::Full { consumed }, Some(bytes)) = (&walk, bytes) {
             cx.record_loaded(part.id(), bytes.len());
             return self.stop(location, (bytes, bytes.len()), *consumed, part, cx);
         }
         match walk {
             // If a batch is longer than the read, read again with the length from its header. A
             // length beyond the end of the segment means damage.
-            Walk::Through { consumed, wanted }
+            BatchScan::NeedsMore { consumed, wanted }
                 if consumed > 0 || is_whole && wanted > u64::from(len) && wanted <= left =>
             {
                 let location = Location {
@@ -516,7 +516,7 @@ impl PollJob {
 
     /// Adds the whole batches of a read to the selection. The first `verified` bytes need no
     /// checksum verification.
-    fn take(&mut self, bytes: &ReadBytes, verified: u64, cx: &Context) -> Walk {
+    fn select_from(&mut self, bytes: &ReadBytes, verified: u64, cx: &Context) -> BatchScan {
         let mut at = 0;
         let mut wanted = 0;
         while let Some(rest) = bytes.as_bytes().get(at..).filter(|rest| !rest.is_empty()) {
@@ -527,7 +527,7 @@ impl PollJob {
                     wanted = BatchHeader::read(rest).map_or(0, |header| header.length);
                     break;
                 }
-                _ => return Walk::Broken,
+                _ => return BatchScan::Damaged,
             };
             let length = usize::try_from(header.length).unwrap_or(usize::MAX);
             let (end, meta) = (at.saturating_add(length), header.meta());
@@ -535,18 +535,18 @@ impl PollJob {
                 break;
             };
             self.expected = Some(meta.next_offset());
-            if gap::is_gap(rest) && self.query.key != gap::BACKUP_READER {
+            if gap::is_gap(rest) && self.query.key != gap::BACKUP_COMMAND_KEY {
                 self.selection.skip_to(meta.next_offset());
             } else if self.selection.offer(&meta, &ReadSource(batch)) == Taken::Done {
                 if self.selection.next_offset() == self.expected {
-                    return Walk::Full { consumed: end };
+                    return BatchScan::Full { consumed: end };
                 }
                 self.expected = Some(meta.base_offset);
-                return Walk::Full { consumed: at };
+                return BatchScan::Full { consumed: at };
             }
             at = end;
         }
-        Walk::Through {
+        BatchScan::NeedsMore {
             consumed: at,
             wanted,
         }
@@ -554,15 +554,15 @@ impl PollJob {
 }
 
 /// The result of scanning the batches of one read.
-enum Walk {
+enum BatchScan {
     /// The selection is complete. The first message that it did not take is in the batch at byte
     /// `consumed`.
     Full { consumed: usize },
     /// A batch is damaged.
-    Broken,
+    Damaged,
     /// The poll needs more than the whole batches up to byte `consumed`. The next batch has
     /// `wanted` bytes, or 0 if that is unknown.
-    Through { consumed: usize, wanted: u64 },
+    NeedsMore { consumed: usize, wanted: u64 },
 }
 
 fn read_header(bytes: &[u8], verify: bool) -> Result<BatchHeader, BatchError> {

@@ -46,9 +46,9 @@ pub(crate) struct Polls {
 }
 
 /// A poll that has its messages, for [`Polls::answer`].
-pub(crate) struct Polled(PollJob);
+pub(crate) struct FinishedPoll(PollJob);
 
-impl Polled {
+impl FinishedPoll {
     /// Returns the possibly duplicate send, if the messages were read for it and not for a
     /// consumer.
     pub(crate) fn take_possible_duplicate(&mut self) -> Option<Box<PossibleDuplicate>> {
@@ -95,7 +95,7 @@ impl Polls {
         terms: &Terms,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<Polled> {
+    ) -> Option<FinishedPoll> {
         // The `visible` consumer offset includes an auto-commit that has not committed yet.
         let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
         let start = part.poll_start(&query, committed);
@@ -115,7 +115,7 @@ impl Polls {
         if let Start::Offset(offset) = start {
             job.bookmark = self.bookmarks.take(offset);
         }
-        self.follow(job.advance(part, cx), job, part, cx)
+        self.finish_or_keep(job.advance(part, cx), job, part, cx)
     }
 
     /// Reads the stored batch that a send may duplicate, even if consumers cannot see it yet.
@@ -124,7 +124,7 @@ impl Polls {
         possible_duplicate: Box<PossibleDuplicate>,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<Polled> {
+    ) -> Option<FinishedPoll> {
         let query = possible_duplicate.query();
         let first = possible_duplicate.location.base_offset;
         let last = first + u64::from(query.count.saturating_sub(1));
@@ -144,24 +144,24 @@ impl Polls {
         );
         job.may_read = self.overdue.len() < OVERDUE_READS_MAX && comparisons < COMPARISONS_MAX;
         job.possible_duplicate = Some(possible_duplicate);
-        self.follow(job.advance(part, cx), job, part, cx)
+        self.finish_or_keep(job.advance(part, cx), job, part, cx)
     }
 
     /// Returns the job if it has its messages and has decrypted them, and otherwise keeps it
     /// waiting.
-    fn follow(
+    fn finish_or_keep(
         &mut self,
         step: JobStep,
         mut job: PollJob,
         part: &Partition,
         cx: &mut Context,
-    ) -> Option<Polled> {
+    ) -> Option<FinishedPoll> {
         if step == JobStep::Finished {
             if let Some(bookmark) = job.stopped_at.take() {
                 self.bookmarks.put(bookmark);
             }
             if job.decrypt(part, cx) == JobStep::Finished {
-                return Some(Polled(job));
+                return Some(FinishedPoll(job));
             }
         }
         self.jobs.push(job);
@@ -174,29 +174,29 @@ impl Polls {
         done: &DiskCompletion,
         part: &mut Partition,
         cx: &mut Context,
-    ) -> Option<Polled> {
+    ) -> Option<FinishedPoll> {
         self.overdue.retain(|token| *token != done.token);
         let is_awaiting = |job: &PollJob| job.awaited() == Some(done.token);
         let at = self.jobs.iter().position(is_awaiting)?;
         let mut job = self.jobs.swap_remove(at);
-        self.follow(job.on_read(&done.result, part, cx), job, part, cx)
+        self.finish_or_keep(job.on_read(&done.result, part, cx), job, part, cx)
     }
 
     /// Removes and returns a poll that has passed its deadline. It is answered with the messages
     /// that it has, or refused.
-    pub(crate) fn take_late(&mut self, now: u64) -> Option<Polled> {
+    pub(crate) fn take_timed_out(&mut self, now: u64) -> Option<FinishedPoll> {
         self.bookmarks.expire(now);
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
         let mut job = self.jobs.swap_remove(at);
         job.is_blocked = true;
         self.overdue.extend(job.awaited());
-        Some(Polled(job))
+        Some(FinishedPoll(job))
     }
 
     /// Builds the reply of a poll: its decrypted messages, or a refusal.
     pub(crate) fn finish(
         &mut self,
-        Polled(job): Polled,
+        FinishedPoll(job): FinishedPoll,
         key: PartitionKey,
         cx: &Context,
     ) -> PollReply {
@@ -231,7 +231,7 @@ impl Polls {
     /// or returns the status that refuses the poll.
     pub(crate) fn answer(
         &mut self,
-        polled: Polled,
+        polled: FinishedPoll,
         key: PartitionKey,
         cx: &mut Context,
         commit: impl FnOnce((ConsumerKey, u64), &mut Context) -> Result<(), u32>,
@@ -278,7 +278,7 @@ impl Polls {
     }
 
     /// Whether a consumer group has committed the offset of every message that this node served it.
-    pub(crate) fn is_drained(&self, group: u32, part: &Partition) -> bool {
+    pub(crate) fn has_committed_all_served(&self, group: u32, part: &Partition) -> bool {
         part.state.offsets.committed(ConsumerKey::Group(group))
             >= self.last_served.get(&group).copied()
     }
@@ -318,7 +318,7 @@ mod tests {
         assert!(matches!(&cx.out[..], [Output::PollReply { reply, .. }] if reply.count == 0));
         let written = part.segments.plan(vec![part.state.resident[0].meta()]);
         part.segments.apply(written);
-        let Polled(job) = polls
+        let FinishedPoll(job) = polls
             .start(2, query, &Terms::default(), &part, &mut cx)
             .unwrap();
         assert_eq!(job.selection.count(), 1);

@@ -14,25 +14,25 @@ use biplane_wire::{
     FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader,
 };
 
-use super::confirmations::{Confirmation, Confirmations, Wait};
+use super::confirmations::{AwaitedWrite, PendingReplies, PendingReply};
 use super::offset_stores::StoreDecision;
 use super::possible_duplicate::PossibleDuplicate;
-use super::retries::{self, Repeat};
-use super::segment_roll::Roller;
+use super::retries::{self, RetryDecision};
+use super::segment_roll::RollState;
 use super::write_queues::WriteKind;
 use crate::format::cipher;
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::fingerprint::Digest;
+use crate::format::fingerprint::ContentDigest;
 use crate::format::offset_request::OffsetRequest;
-use crate::format::own_request::OWN_TOKEN;
+use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::poll_reply::PollReply;
-use crate::format::reply::{self, Origin};
+use crate::format::reply::{self, ReplyingReplica};
 use crate::format::status;
 use crate::log::admission::{self, AdmissionCheck, LogSpace};
 use crate::log::commit::Applied;
 use crate::log::dedup::Verdict;
 use crate::log::partition::Partition;
-use crate::log::receipts::{BatchLocation, DuplicateCheck, Original};
+use crate::log::receipts::{BatchLocation, DuplicateCheck, StoredCopy};
 use crate::node::context::Context;
 use crate::node::io::Output;
 use crate::node::requests::preconditions::Terms;
@@ -52,7 +52,7 @@ pub(crate) enum Submitted {
 }
 
 /// The inputs to admission that come from the group's other state machines.
-pub(crate) struct Gate {
+pub(crate) struct AdmissionInputs {
     /// The status that refuses any request right now, if there is one.
     pub(crate) refusal: Option<u32>,
     /// The limits of the prepare log, if there is one.
@@ -61,7 +61,7 @@ pub(crate) struct Gate {
     /// A tick before which no node can have seen the request, if the host knows one.
     pub(crate) created_after: Option<u64>,
     /// Whether the host knows that no node has admitted an attempt of the request.
-    pub(crate) is_unadmitted: bool,
+    pub(crate) was_never_admitted: bool,
 }
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ struct Admitted {
     /// The header as the client sent it. The reply echoes it.
     header: RoutedRequestHeader,
     /// The digest of the request. `None` if an earlier login has used its number.
-    first_content: Option<Digest>,
+    first_content: Option<ContentDigest>,
 }
 
 /// The admitted requests and the unsent replies of one group.
@@ -79,11 +79,11 @@ pub(crate) struct Clients {
     admitted: VecDeque<Admitted>,
     /// The number of admitted requests of each [`WriteKind`].
     admitted_counts: [usize; 2],
-    pub(crate) confirmations: Confirmations,
+    pub(crate) pending_replies: PendingReplies,
     /// The keys with an auto-commit in flight, each with the newest offset to store after it.
     auto_commits: BTreeMap<ConsumerKey, Option<u64>>,
     /// Decides when to seal the active segment early.
-    roller: Roller,
+    rolls: RollState,
 }
 
 impl Clients {
@@ -105,7 +105,7 @@ impl Clients {
     pub(crate) fn submit(
         &mut self,
         (token, mut request): (u64, FrameBuffer),
-        gate: Gate,
+        inputs: AdmissionInputs,
         part: &mut Partition,
         cx: &mut Context,
     ) -> Submitted {
@@ -119,23 +119,23 @@ impl Clients {
         let cipher = cx.cipher_for(header.operation());
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
-        let space = gate.space.map(|space| space.less(growth));
-        let check = match converted.and(gate.refusal.map_or(Ok(()), Err)) {
+        let space = inputs.space.map(|space| space.less(growth));
+        let check = match converted.and(inputs.refusal.map_or(Ok(()), Err)) {
             Err(status) => AdmissionCheck::Refuse(status),
             Ok(()) if lacks_space || lacks_key => AdmissionCheck::Refuse(status::NOT_ACCEPTED),
             // Encryption would make the prepare larger than peers accept.
             Ok(()) if growth > 0 && request.size() + growth > cx.limits.message_bytes_max => {
                 AdmissionCheck::Refuse(status::INVALID_MESSAGES_SIZE)
             }
-            Ok(()) => match self.find_copy(&header, request.body(), growth, &gate, part, cx) {
+            Ok(()) => match self.find_copy(&header, request.body(), growth, &inputs, part, cx) {
                 Err(status) => AdmissionCheck::Refuse(status),
-                Ok(Some(Original::Possible(location))) => {
+                Ok(Some(StoredCopy::Possible(location))) => {
                     return Submitted::PossibleDuplicate(PossibleDuplicate::new(
                         token, request, location,
                     ));
                 }
-                Ok(Some(Original::Certain(location))) => {
-                    self.confirm_copy(token, header, location, part, cx);
+                Ok(Some(StoredCopy::Certain(location))) => {
+                    self.answer_with_first_copy(token, header, location, part, cx);
                     return Submitted::Answered;
                 }
                 Ok(None) => admission::check(&part.state, &header, request.body(), space),
@@ -147,15 +147,17 @@ impl Clients {
             retries::classify(
                 &header,
                 request.body(),
-                gate.is_unadmitted,
+                inputs.was_never_admitted,
                 &part.state.dedup,
                 cx,
             )
         });
         let check = match repeat {
-            None | Some(Repeat::Retry) => check,
-            Some(Repeat::New) => admission::check_new(&part.state, &header, request.body(), space),
-            Some(Repeat::Refused(status)) => AdmissionCheck::Refuse(status),
+            None | Some(RetryDecision::Retry) => check,
+            Some(RetryDecision::New) => {
+                admission::check_new(&part.state, &header, request.body(), space)
+            }
+            Some(RetryDecision::Refused(status)) => AdmissionCheck::Refuse(status),
         };
         // A store that produces no op need not pass the checks of its offset and of the key limit.
         let is_new = matches!(
@@ -163,7 +165,7 @@ impl Clients {
             AdmissionCheck::Admit
                 | AdmissionCheck::Refuse(status::INVALID_OFFSET | status::TOO_MANY_OFFSETS)
         );
-        let check = match gate.store {
+        let check = match inputs.store {
             StoreDecision::Skip(key) if is_new => {
                 return self.skip_store(token, header, key, part, cx);
             }
@@ -175,7 +177,9 @@ impl Clients {
             AdmissionCheck::Refuse(status) => reject(token, &header, status, part, cx),
             AdmissionCheck::Duplicate => {
                 match retries::find_first_copy(&header, request.body(), &part.state, cx) {
-                    Some(location) => self.confirm_copy(token, header, location, part, cx),
+                    Some(location) => {
+                        self.answer_with_first_copy(token, header, location, part, cx)
+                    }
                     None => self.answer_retry(token, header, part, cx),
                 }
             }
@@ -196,8 +200,7 @@ impl Clients {
                 };
                 let preceded = match header.operation() {
                     Operation::SendMessages => {
-                        self.roller
-                            .roll_before_batch(request.body().len(), part, cx)
+                        self.rolls.roll_before_batch(request.body().len(), part, cx)
                     }
                     _ => Ok(()),
                 };
@@ -226,7 +229,7 @@ impl Clients {
         header: &RoutedRequestHeader,
         batch: &[u8],
         growth: usize,
-        gate: &Gate,
+        inputs: &AdmissionInputs,
         part: &mut Partition,
         cx: &mut Context,
     ) -> DuplicateCheck {
@@ -236,7 +239,7 @@ impl Clients {
         }
         let copy = state
             .receipts
-            .check_session(header, gate.created_after, &state.dedup)?;
+            .check_session(header, inputs.created_after, &state.dedup)?;
         if copy.is_some() {
             retries::check_receipt(header, batch, &state.dedup, cx)?;
         }
@@ -279,13 +282,13 @@ impl Clients {
     ) {
         let header = send.request.header();
         match send.compare(stored) {
-            Ok(()) => self.confirm_copy(send.token, *header, send.location, part, cx),
+            Ok(()) => self.answer_with_first_copy(send.token, *header, send.location, part, cx),
             Err(status) => reject(send.token, header, status, part, cx),
         }
     }
 
     /// Answers a retried send with the offset of its first copy.
-    fn confirm_copy(
+    fn answer_with_first_copy(
         &mut self,
         token: u64,
         request: RoutedRequestHeader,
@@ -293,11 +296,17 @@ impl Clients {
         part: &Partition,
         cx: &mut Context,
     ) {
-        let reply = reply::repeated(&request, &origin(part, cx), part.key, op, base_offset);
-        let is_first = |first: &Confirmation| first.reply.header::<ReplyHeader>().op() == op;
-        let wait = self.confirmations.wait_of(is_first);
-        let answer = confirmation(token, request, reply, part);
-        self.confirmations.confirm(wait, answer, cx);
+        let reply = reply::duplicate_with_offset(
+            &request,
+            &replica_fields(part, cx),
+            part.key,
+            op,
+            base_offset,
+        );
+        let is_first = |first: &PendingReply| first.reply.header::<ReplyHeader>().op() == op;
+        let wait = self.pending_replies.wait_of(is_first);
+        let answer = pending_reply(token, request, reply, part);
+        self.pending_replies.send_or_queue(wait, answer, cx);
     }
 
     /// Answers a request that must not be executed again.
@@ -308,12 +317,12 @@ impl Clients {
         part: &Partition,
         cx: &mut Context,
     ) {
-        let name = |it: &RoutedRequestHeader| (it.client().0, it.request().0);
-        let reply = reply::duplicate(&request, &origin(part, cx));
-        let is_first = |first: &Confirmation| name(&first.request) == name(&request);
-        let wait = self.confirmations.wait_of(is_first);
-        let answer = confirmation(token, request, reply, part);
-        self.confirmations.confirm(wait, answer, cx);
+        let request_id = |it: &RoutedRequestHeader| (it.client().0, it.request().0);
+        let reply = reply::duplicate(&request, &replica_fields(part, cx));
+        let is_first = |first: &PendingReply| request_id(&first.request) == request_id(&request);
+        let wait = self.pending_replies.wait_of(is_first);
+        let answer = pending_reply(token, request, reply, part);
+        self.pending_replies.send_or_queue(wait, answer, cx);
     }
 
     /// Replies with success to an offset store that produces no op.
@@ -325,16 +334,16 @@ impl Clients {
         part: &mut Partition,
         cx: &mut Context,
     ) -> Submitted {
-        let reply = reply::duplicate(&request, &origin(part, cx));
-        let answer = confirmation(token, request, reply, part);
+        let reply = reply::duplicate(&request, &replica_fields(part, cx));
+        let answer = pending_reply(token, request, reply, part);
         if cx.is_replicated() || part.state.offsets.committed(key).is_none() {
-            self.confirmations.confirm(None, answer, cx);
+            self.pending_replies.send_or_queue(None, answer, cx);
             return Submitted::Answered;
         }
         // The committed offset may come from an auto-commit, whose file may not be written yet.
         part.state.offsets.mark_dirty(key);
-        self.confirmations
-            .confirm(Some(Wait::Store(key)), answer, cx);
+        self.pending_replies
+            .send_or_queue(Some(AwaitedWrite::OffsetFile(key)), answer, cx);
         Submitted::Proposed
     }
 
@@ -352,28 +361,28 @@ impl Clients {
             cipher.on_committed(newest.message.body());
         }
         // An op with `OWN_TOKEN` was proposed by the primary itself, and gets no reply.
-        let Some(token) = applied.token.filter(|token| *token != OWN_TOKEN) else {
+        let Some(token) = applied.token.filter(|token| *token != SERVER_REQUEST_TOKEN) else {
             return;
         };
         // These are reusable buffers for replies.
         let confirmations = &mut cx.scratch.confirmations;
         let request = self.take_admitted(token).map(|admitted| admitted.header);
-        let mut echoed = *prepare;
+        let mut reply_header = *prepare;
         if let Some(request) = &request {
-            echoed.set_request_checksum(request.request_checksum());
+            reply_header.set_request_checksum(request.request_checksum());
         }
-        let reply = reply::committed(&echoed, part.key, applied.base_offset, confirmations);
+        let reply = reply::committed(&reply_header, part.key, applied.base_offset, confirmations);
         let wait = if cx.is_replicated() {
             None
         } else if prepare.operation() == Operation::SendMessages {
-            (!part.is_flushed()).then_some(Wait::Flush(part.state.committed_next))
+            (!part.is_flushed()).then_some(AwaitedWrite::Flush(part.state.committed_next))
         } else {
             applied_key(prepare, part).and_then(|key| self.pending_store(key, part))
         };
         match (wait, request) {
             (_, Some(request)) => {
-                let answer = confirmation(token, request, reply, part);
-                self.confirmations.confirm(wait, answer, cx);
+                let answer = pending_reply(token, request, reply, part);
+                self.pending_replies.send_or_queue(wait, answer, cx);
             }
             (None, None) => cx.out.push(Output::reply(token, 0, reply)),
             // The request got its reply when it was removed from `admitted`.
@@ -383,12 +392,13 @@ impl Clients {
 
     /// Returns the write that brings the offset file of `key` up to date. An op that changes
     /// nothing, such as a second delete, depends on the write for the op before it.
-    fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<Wait> {
+    fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<AwaitedWrite> {
         // A consumer group has two keys, "last read" and "nothing read". The file of the other one
         // (`counterpart`) is removed last, so wait for that.
-        let keys = || key.counterpart().into_iter().chain([key]);
-        let behind = keys().find(|key| part.state.offsets.is_behind(*key));
-        (behind.map(Wait::Store)).or_else(|| keys().find_map(|key| self.confirmations.storing(key)))
+        let keys = || key.mutually_exclusive_key().into_iter().chain([key]);
+        let outdated = keys().find(|key| part.state.offsets.is_behind(*key));
+        (outdated.map(AwaitedWrite::OffsetFile))
+            .or_else(|| keys().find_map(|key| self.pending_replies.storing(key)))
     }
 
     fn take_admitted(&mut self, token: u64) -> Option<Admitted> {
@@ -415,11 +425,11 @@ impl Clients {
         if let Some(key) = admission::stored_key(header.operation(), request.body()) {
             // A promise is the record of a store that is admitted and not yet committed.
             part.state.offsets.release_promise(key);
-            if token == OWN_TOKEN {
+            if token == SERVER_REQUEST_TOKEN {
                 self.auto_commits.remove(&key);
             }
         }
-        if token != OWN_TOKEN {
+        if token != SERVER_REQUEST_TOKEN {
             let sent = self
                 .take_admitted(token)
                 .map_or(*header, |admitted| admitted.header);
@@ -449,8 +459,8 @@ impl Clients {
         let Partition { replica, state, .. } = part;
         state.dedup.forget_in_flight();
         state.offsets.forget_promises();
-        state.drops.proposed = 0;
-        self.roller = Roller::default();
+        state.drop_markers.proposed = 0;
+        self.rolls = RollState::default();
         self.auto_commits.clear();
         if !is_primary {
             return;
@@ -459,7 +469,7 @@ impl Clients {
             let header = prepare.header::<PrepareHeader>();
             state.dedup.began(header.client().0, header.request().0);
             if let Some((key, offset)) = admission::stored(header.operation(), prepare.body()) {
-                state.offsets.promise_offset(key, offset);
+                state.offsets.record_pending_store(key, offset);
             }
         }
     }
@@ -467,25 +477,27 @@ impl Clients {
     /// Sends the replies that no longer wait for the write backlog. If the node is cut off or its
     /// disk is full, the others get `NOT_COMMITTED`, so that their clients retry or find the next
     /// primary.
-    pub(crate) fn follow_disk(&mut self, part: &Partition, cx: &mut Context) {
-        self.confirmations.release_withheld(cx);
+    pub(crate) fn release_withheld_replies(&mut self, part: &Partition, cx: &mut Context) {
+        self.pending_replies.release_withheld(cx);
         if cx.is_cut_off || cx.disk.is_full {
-            reject_as_uncertain(self.confirmations.take_withheld(), part, cx);
+            reject_as_uncertain(self.pending_replies.take_withheld(), part, cx);
         }
     }
 
     /// Replies `NOT_COMMITTED` to the sends whose flush fails on a full disk. Their messages are
     /// written once there is space, unless the process ends first.
     pub(crate) fn on_flush_without_space(&mut self, part: &Partition, cx: &mut Context) {
-        let unwritten = self.confirmations.give_up_flush(part.state.committed_next);
+        let unwritten = self
+            .pending_replies
+            .take_flush_waiters(part.state.committed_next);
         reject_as_uncertain(unwritten, part, cx);
     }
 
     /// Sends the replies that waited for writes, because a purge has removed the files.
-    pub(crate) fn on_files_gone(&mut self, cx: &mut Context) {
+    pub(crate) fn on_purged(&mut self, cx: &mut Context) {
         self.auto_commits.clear();
-        self.roller = Roller::default();
-        self.confirmations.release(cx, |_| true);
+        self.rolls = RollState::default();
+        self.pending_replies.release(cx, |_| true);
     }
 
     /// Answers every request because the group closes, including those that were `queued` before
@@ -497,7 +509,7 @@ impl Clients {
         cx: &mut Context,
     ) {
         self.auto_commits.clear();
-        reject_as_uncertain(self.confirmations.take_all(), part, cx);
+        reject_as_uncertain(self.pending_replies.take_all(), part, cx);
         for (token, request, _) in queued {
             reject(token, request.header(), status::NOT_ACCEPTED, part, cx);
         }
@@ -508,13 +520,13 @@ impl Clients {
     }
 }
 
-fn confirmation(
+fn pending_reply(
     token: u64,
     request: RoutedRequestHeader,
     reply: Message,
     part: &Partition,
-) -> Confirmation {
-    Confirmation {
+) -> PendingReply {
+    PendingReply {
         token,
         request,
         reply,
@@ -539,8 +551,8 @@ fn applied_key(prepare: &PrepareHeader, part: &Partition) -> Option<ConsumerKey>
 }
 
 /// Returns the fields of a reply's header that describe this replica.
-fn origin(part: &Partition, cx: &Context) -> Origin {
-    Origin {
+fn replica_fields(part: &Partition, cx: &Context) -> ReplyingReplica {
+    ReplyingReplica {
         cluster: cx.identity.cluster,
         view: part.replica.view(),
         replica: cx.identity.replica,
@@ -550,11 +562,11 @@ fn origin(part: &Partition, cx: &Context) -> Origin {
 
 /// Replies `NOT_COMMITTED` to requests whose ops are committed but may not survive a crash.
 fn reject_as_uncertain(
-    answers: impl IntoIterator<Item = Confirmation>,
+    answers: impl IntoIterator<Item = PendingReply>,
     part: &Partition,
     cx: &mut Context,
 ) {
-    for Confirmation { token, request, .. } in answers {
+    for PendingReply { token, request, .. } in answers {
         reject(token, &request, status::NOT_COMMITTED, part, cx);
     }
 }
@@ -569,9 +581,9 @@ pub(crate) fn reject(
     cx: &mut Context,
 ) {
     if status == status::NOT_ACCEPTED {
-        cx.refused.record(token);
+        cx.refused_writes.record(token);
     }
-    let message = reply::refused(header, &origin(part, cx), status);
+    let message = reply::refused(header, &replica_fields(part, cx), status);
     cx.out.push(Output::reply(token, status, message));
 }
 

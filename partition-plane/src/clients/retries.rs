@@ -9,7 +9,7 @@ use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::{self, Producer};
 use biplane_wire::{FrameBuffer, Operation, PrepareHeader, RoutedRequestHeader};
 
-use crate::format::fingerprint::{Digest, Fingerprint};
+use crate::format::fingerprint::{ContentDigest, Fingerprint};
 use crate::format::status;
 use crate::log::dedup::Dedup;
 use crate::log::receipts::BatchLocation;
@@ -25,7 +25,7 @@ const SEARCHED_OPS_MAX: usize = 4096;
 
 /// The decision on a request whose number the deduplication table reports as used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Repeat {
+pub(super) enum RetryDecision {
     Retry,
     /// A new request, from a login that has restarted its numbers.
     New,
@@ -49,7 +49,7 @@ enum Comparison {
 /// the fingerprint into the header, so that the prepare carries it to the backups.
 pub(super) fn add_fingerprint(request: &mut FrameBuffer, cx: &Context) -> Fingerprint {
     let mut header = *request.header::<RoutedRequestHeader>();
-    let plain = Digest::of_request(header.operation(), request.body());
+    let plain = ContentDigest::of_request(header.operation(), request.body());
     // With encryption only a keyed digest may be stored, or it would reveal the content.
     let storable = plain.storable(cx.cipher_for(header.operation()));
     let fingerprint = Fingerprint {
@@ -58,7 +58,7 @@ pub(super) fn add_fingerprint(request: &mut FrameBuffer, cx: &Context) -> Finger
     };
     // An idempotent producer uses the same header field for its id and sequence number.
     let is_field_free = Producer::unpack(header.request_checksum()).is_none();
-    if cx.fingerprints.are_logged && storable.is_some() && is_field_free {
+    if cx.fingerprints.are_in_prepares && storable.is_some() && is_field_free {
         header.set_request_checksum(fingerprint.pack());
         request.set_header(&header);
     }
@@ -67,7 +67,11 @@ pub(super) fn add_fingerprint(request: &mut FrameBuffer, cx: &Context) -> Finger
 
 /// Remembers the content of a request that a view change canceled. The request may still commit in
 /// a view in which this replica does not see its content, and its login may then retry it.
-pub(super) fn record_canceled(header: &RoutedRequestHeader, content: Digest, cx: &mut Context) {
+pub(super) fn record_canceled(
+    header: &RoutedRequestHeader,
+    content: ContentDigest,
+    cx: &mut Context,
+) {
     cx.fingerprints.record(canceled_key(header), Some(content));
 }
 
@@ -81,10 +85,10 @@ fn canceled_key(header: &RoutedRequestHeader) -> RequestKey {
 pub(super) fn classify(
     header: &RoutedRequestHeader,
     body: &[u8],
-    is_unadmitted: bool,
+    was_never_admitted: bool,
     dedup: &Dedup,
     cx: &mut Context,
-) -> Repeat {
+) -> RetryDecision {
     let client = header.client().0;
     let number = header.request().0;
     // The table's window has the client's last 128 numbers over all logins. The login window has
@@ -98,24 +102,24 @@ pub(super) fn classify(
         _ if v12::is_key(header.client()) => is_in_window.then_some(true),
         true => login_window
             .has_used(number)
-            .or(is_unadmitted.then_some(false)),
+            .or(was_never_admitted.then_some(false)),
         false => Some(false),
     };
     if is_own_number == Some(false) && is_latest_login && login_window.has_restarted_numbers {
-        return Repeat::New;
+        return RetryDecision::New;
     }
     match (is_own_number, compare(header, body, dedup, cx)) {
         (None | Some(true), Comparison::Different | Comparison::PartlyUnseen) => {
-            Repeat::Refused(refuse(header, cx))
+            RetryDecision::Refused(refuse(header, cx))
         }
-        (_, Comparison::Same) => Repeat::Retry,
+        (_, Comparison::Same) => RetryDecision::Retry,
         // The first attempt may have been refused, so success cannot be confirmed.
-        (None, _) => Repeat::Refused(status::NOT_COMMITTED),
-        (Some(true), _) => Repeat::Retry,
-        (_, Comparison::Different) => Repeat::New,
+        (None, _) => RetryDecision::Refused(status::NOT_COMMITTED),
+        (Some(true), _) => RetryDecision::Retry,
+        (_, Comparison::Different) => RetryDecision::New,
         // A new login does not begin with a retry of a request that is a whole window old.
-        (_, Comparison::Forgotten) if !is_in_window => Repeat::New,
-        _ => Repeat::Refused(refuse(header, cx)),
+        (_, Comparison::Forgotten) if !is_in_window => RetryDecision::New,
+        _ => RetryDecision::Refused(refuse(header, cx)),
     }
 }
 
@@ -130,13 +134,13 @@ pub(super) fn find_first_copy(
     if operation != Operation::SendMessages {
         return None;
     }
-    let sent = Digest::of_request(operation, body);
+    let sent = ContentDigest::of_request(operation, body);
     let is_copy = |entry: &&Resident| {
         let prepare = entry.message.header::<PrepareHeader>();
         // Another login of the client may have used the number for other messages.
         let content = || match Fingerprint::unpack(prepare.request_checksum()) {
             Some(fingerprint) => Some(fingerprint.content),
-            None => Digest::recomputed(operation, entry.message.body()),
+            None => ContentDigest::recomputed(operation, entry.message.body()),
         };
         prepare.client() == header.client()
             && prepare.request() == header.request()
@@ -150,7 +154,7 @@ pub(super) fn find_first_copy(
         .take(SEARCHED_OPS_MAX)
         .find(is_copy)?;
     // A purge or a state transfer has made the offsets of earlier ops meaningless.
-    (copy.op > state.void_through).then_some(BatchLocation {
+    (copy.op > state.no_effect_through).then_some(BatchLocation {
         op: copy.op,
         base_offset: copy.base_offset,
     })
@@ -173,18 +177,19 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     let operation = header.operation();
     let client = header.client().0;
     let number = header.request().0;
-    let plain = Digest::of_request(operation, body);
+    let plain = ContentDigest::of_request(operation, body);
     let is_sent = |known| plain.is_stored_as(known, cx.cipher_for(operation));
     // `recomputed` differs if the client has filled in fields of the batch that the server
     // overwrites.
-    let is_same = |known| is_sent(known) || Some(known) == Digest::recomputed(operation, body);
+    let is_same =
+        |known| is_sent(known) || Some(known) == ContentDigest::recomputed(operation, body);
     let login_window = dedup.login_window(client);
-    let key = dedup.key(client, header.user_id(), number);
+    let key = dedup.fingerprint_key(client, header.user_id(), number);
     let remembered = key
         .into_iter()
         .flat_map(|key| cx.fingerprints.contents(key));
     let latest = login_window.content_of(number).map(Some);
-    let mut is_unseen = number <= login_window.unseen_through;
+    let mut is_unseen = number <= login_window.content_unknown_through;
     let mut has_other = false;
     for content in latest.into_iter().chain(remembered) {
         match content {
@@ -208,8 +213,8 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
 
 /// Logs a warning, and returns the status for a number that is or may be used for other content.
 fn refuse(header: &RoutedRequestHeader, cx: &mut Context) -> u32 {
-    if cx.now >= cx.fingerprints.quiet_until {
-        cx.fingerprints.quiet_until = cx.now + REUSE_WARNING_TICKS;
+    if cx.now >= cx.fingerprints.next_warning_at {
+        cx.fingerprints.next_warning_at = cx.now + REUSE_WARNING_TICKS;
         tracing::warn!(
             group = %header.group(), user = header.user_id(), request = header.request().0,
             "refused a request whose number the client may have used for other content; \
@@ -224,7 +229,7 @@ mod tests {
     use biplane_wire::{Checksum, ReplyHeader};
 
     use super::*;
-    use crate::clients::requests::{Clients, Gate, Submitted};
+    use crate::clients::requests::{AdmissionInputs, Clients, Submitted};
     use crate::format::batch;
     use crate::format::testing::{PARTITION, producer_batch};
     use crate::log::partition::Partition;
@@ -243,14 +248,14 @@ mod tests {
         /// writes have evicted since.
         fn busy(logs_fingerprints: bool) -> Self {
             let (part, mut cx) = partition(1);
-            cx.fingerprints.are_logged = logs_fingerprints;
+            cx.fingerprints.are_in_prepares = logs_fingerprints;
             let mut primary = Self {
                 part,
                 cx,
                 clients: Clients::default(),
             };
             for number in 1..=200 {
-                assert_eq!(primary.send(1, number, false), Repeat::New);
+                assert_eq!(primary.send(1, number, false), RetryDecision::New);
             }
             for _ in 0..REMEMBERED_MAX {
                 primary
@@ -261,31 +266,31 @@ mod tests {
             primary
         }
 
-        fn send(&mut self, login: u64, number: u64, is_other: bool) -> Repeat {
+        fn send(&mut self, login: u64, number: u64, has_other_content: bool) -> RetryDecision {
             let Self { part, cx, clients } = self;
-            let mut body = producer_batch(if is_other { &[0, 1] } else { &[0] }, 1);
+            let mut body = producer_batch(if has_other_content { &[0, 1] } else { &[0] }, 1);
             body[..4].copy_from_slice(&PARTITION.partition.to_le_bytes());
             batch::stamp(&mut body, 0, 0);
             let mut frame = request(Operation::SendMessages, number, &body);
             let mut header = *frame.header::<RoutedRequestHeader>();
             header.set_session(login);
             frame.set_header(&header);
-            let gate = Gate {
+            let inputs = AdmissionInputs {
                 refusal: None,
                 space: None,
                 store: crate::clients::offset_stores::StoreDecision::Write,
                 created_after: None,
-                is_unadmitted: false,
+                was_never_admitted: false,
             };
-            let submitted = clients.submit((5, frame), gate, part, cx);
+            let submitted = clients.submit((5, frame), inputs, part, cx);
             if matches!(submitted, Submitted::Proposed) {
                 let (prepare, applied) = apply_next(part, cx);
                 assert_ne!(
                     prepare.request_checksum().is_zero(),
-                    cx.fingerprints.are_logged
+                    cx.fingerprints.are_in_prepares
                 );
                 clients.on_applied(&prepare, &applied, part, cx);
-                clients.confirmations.on_flushed(u64::MAX, cx);
+                clients.pending_replies.on_flushed(u64::MAX, cx);
             }
             let Some(Output::Reply {
                 status, message, ..
@@ -298,30 +303,30 @@ mod tests {
                 Checksum::ZERO
             );
             match (status, submitted) {
-                (0, Submitted::Proposed) => Repeat::New,
-                (0, Submitted::Answered) => Repeat::Retry,
-                _ => Repeat::Refused(status),
+                (0, Submitted::Proposed) => RetryDecision::New,
+                (0, Submitted::Answered) => RetryDecision::Retry,
+                _ => RetryDecision::Refused(status),
             }
         }
     }
 
     #[test]
-    fn forgotten_content_is_taken_on_trust_only_within_its_login() {
-        let refused = Repeat::Refused(status::INVALID_COMMAND);
+    fn a_request_with_a_forgotten_digest_counts_as_a_retry_only_within_its_login() {
+        let refused = RetryDecision::Refused(status::INVALID_COMMAND);
         for logs_fingerprints in [false, true] {
             let mut primary = Primary::busy(logs_fingerprints);
-            for (login, number, is_other, expected) in [
-                (1, 199, false, Repeat::Retry),
+            for (login, number, has_other_content, expected) in [
+                (1, 199, false, RetryDecision::Retry),
                 (1, 200, true, refused),
-                (1, 1, false, Repeat::Refused(status::NOT_COMMITTED)),
-                (2, 200, false, Repeat::Retry),
+                (1, 1, false, RetryDecision::Refused(status::NOT_COMMITTED)),
+                (2, 200, false, RetryDecision::Retry),
                 (2, 199, true, refused),
-                (2, 1, true, Repeat::New),
-                (2, 1, true, Repeat::Retry),
-                (2, 199, true, Repeat::New),
-                (3, 1, true, Repeat::Retry),
+                (2, 1, true, RetryDecision::New),
+                (2, 1, true, RetryDecision::Retry),
+                (2, 199, true, RetryDecision::New),
+                (3, 1, true, RetryDecision::Retry),
             ] {
-                let found = primary.send(login, number, is_other);
+                let found = primary.send(login, number, has_other_content);
                 assert_eq!(found, expected, "request {number} of login {login}");
             }
         }

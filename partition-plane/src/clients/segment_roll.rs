@@ -7,7 +7,7 @@
 use biplane_vsr::constants::TICK_MICROS;
 
 use crate::format::marker::Marker;
-use crate::format::own_request::OWN_TOKEN;
+use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::storage::retention::rule;
@@ -29,12 +29,12 @@ impl ActiveSegment {
     fn of(part: &Partition, now_micros: u64) -> Self {
         let active = part.segments.active();
         let first = active.index.first().filter(|entry| entry.position == 0);
-        let unwritten = part.unwritten().map(|batch| batch.meta().len);
+        let unwritten = part.unwritten_batches().map(|batch| batch.meta().len);
         Self {
-            bytes: part.segments.gap_runs.counted_bytes(active) + unwritten.sum::<u64>(),
+            bytes: part.segments.gap_runs.bytes_toward_limit(active) + unwritten.sum::<u64>(),
             began_micros: match active.size {
                 0 => part
-                    .unwritten()
+                    .unwritten_batches()
                     .next()
                     .map_or(now_micros, |batch| batch.timestamp),
                 _ => first.map_or(0, |entry| entry.timestamp),
@@ -58,7 +58,7 @@ impl ActiveSegment {
             return false;
         }
         let is_pinned = part.segments.count() >= PINNED_SEGMENTS_MAX
-            && rule::count_below(&part.segments, part.unread_from()) == 0;
+            && rule::count_below(&part.segments, part.first_unread_offset()) == 0;
         // Retention could not delete the new segment either. Check again after another period.
         if is_pinned {
             self.began_micros = cx.stamp_micros();
@@ -69,13 +69,13 @@ impl ActiveSegment {
 
 /// The primary's state for rolls. A role change or a purge resets it.
 #[derive(Debug, Default)]
-pub(super) struct Roller {
+pub(super) struct RollState {
     active_segment: Option<ActiveSegment>,
     /// The next offset when the last marker was proposed.
     rolled_at: u64,
 }
 
-impl Roller {
+impl RollState {
     /// Proposes a roll marker if the batch that is proposed next should begin a segment. The error
     /// is the status that refuses the batch.
     pub(super) fn roll_before_batch(
@@ -92,14 +92,18 @@ impl Roller {
         let next = part.state.next_offset;
         // Retention is dropping all messages. A replica that has yet to delete its last segment
         // must not append to it.
-        let is_emptied =
-            next != self.rolled_at && part.state.drops.highest().max(part.segments.start()) == next;
+        let is_emptied = next != self.rolled_at
+            && part.state.drop_markers.highest().max(part.segments.start()) == next;
         let active_segment = self
             .active_segment
             .get_or_insert_with(|| ActiveSegment::of(part, cx.stamp_micros()));
         if is_emptied || active_segment.is_due(part, cx) {
             // An own request, with `OWN_TOKEN`, has no client and gets no reply.
-            part.propose(OWN_TOKEN, Marker::Roll.frame(part.id()), cx)?;
+            part.propose(
+                SERVER_REQUEST_TOKEN,
+                Marker::Roll.request_frame(part.id()),
+                cx,
+            )?;
             self.rolled_at = next;
             active_segment.bytes = 0;
             active_segment.began_micros = cx.stamp_micros();

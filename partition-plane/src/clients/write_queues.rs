@@ -76,16 +76,16 @@ impl WriteQueues {
         }
     }
 
-    pub(crate) fn first(&self, line: WriteKind) -> Option<&QueuedWrite> {
-        self.0.as_ref()?[line as usize].front()
+    pub(crate) fn first(&self, queue: WriteKind) -> Option<&QueuedWrite> {
+        self.0.as_ref()?[queue as usize].front()
     }
 
-    pub(crate) fn push(&mut self, line: WriteKind, write: QueuedWrite) {
-        self.0.get_or_insert_default()[line as usize].push_back(write);
+    pub(crate) fn push(&mut self, queue: WriteKind, write: QueuedWrite) {
+        self.0.get_or_insert_default()[queue as usize].push_back(write);
     }
 
-    pub(crate) fn pop(&mut self, line: WriteKind) -> Option<QueuedWrite> {
-        let write = self.0.as_mut()?[line as usize].pop_front();
+    pub(crate) fn pop(&mut self, queue: WriteKind) -> Option<QueuedWrite> {
+        let write = self.0.as_mut()?[queue as usize].pop_front();
         self.0
             .take_if(|queues| queues.iter().all(VecDeque::is_empty));
         write
@@ -97,11 +97,11 @@ impl WriteQueues {
         mut is_selected: impl FnMut(&QueuedWrite) -> bool,
     ) -> Vec<QueuedWrite> {
         let mut taken = Vec::new();
-        for line in self.0.iter_mut().flat_map(|queues| queues.iter_mut()) {
+        for queue in self.0.iter_mut().flat_map(|queues| queues.iter_mut()) {
             let mut at = 0;
-            while at < line.len() {
-                if is_selected(&line[at]) {
-                    taken.extend(line.remove(at));
+            while at < queue.len() {
+                if is_selected(&queue[at]) {
+                    taken.extend(queue.remove(at));
                 } else {
                     at += 1;
                 }
@@ -138,7 +138,7 @@ mod tests {
     use crate::log::testing::batch_request;
 
     #[test]
-    fn a_write_expires_with_its_followers_behind_one_that_waits_longer() {
+    fn a_write_expires_with_its_dependents_even_after_one_that_waits_longer() {
         let mut queues = WriteQueues::default();
         let mut refused = RefusedWrites::default();
         for (token, deadline, follows) in [(1, 20, None), (2, 8, None), (3, 20, Some(2))] {

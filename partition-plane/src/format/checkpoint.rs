@@ -25,8 +25,8 @@ const FULL: u32 = 1;
 const HAS_HEADER: u32 = 1 << 1;
 const MEMBER: u32 = 1 << 2;
 // Older builds ignore the next three flags.
-const DROP: u32 = 1 << 3;
-const INVALIDATES_RECORDS: u32 = 1 << 4;
+const IS_DROP_MARKER: u32 = 1 << 3;
+const INVALIDATES_TAIL_LOG: u32 = 1 << 4;
 const USES_TAIL_LOG: u32 = 1 << 5;
 
 // Flags in an encoded consumer key, above its 32-bit id.
@@ -48,16 +48,16 @@ pub(crate) struct Checkpoint {
     /// happen after this checkpoint is written.
     pub(crate) dropped_below: Option<u64>,
     /// The purge generation.
-    pub(crate) generation: u64,
+    pub(crate) purge_generation: u64,
     pub(crate) next_offset: u64,
-    pub(crate) offsets: BTreeMap<ConsumerKey, u64>,
+    pub(crate) consumer_offsets: BTreeMap<ConsumerKey, u64>,
     /// The prepares above the op. Only the checkpoint of a clean stop has any.
     pub(crate) prepares: Vec<Message>,
     /// Set by a clean stop if the replica has acknowledged no op that this checkpoint lacks.
     pub(crate) is_member: bool,
     /// Set when an install has replaced state that contradicted the group's log: no record of the
     /// tail log may continue this state.
-    pub(crate) invalidates_records: bool,
+    pub(crate) invalidates_tail_log: bool,
     /// Whether the tail log may have later ops, so that the folder is not complete by itself. A
     /// clean stop clears it.
     pub(crate) uses_tail_log: bool,
@@ -95,8 +95,8 @@ pub(crate) struct Entry {
 impl Checkpoint {
     /// Whether the checkpoint can serve as the replica's position. Op 0 can only if the partition
     /// has never had a message or a purge.
-    pub(crate) fn is_position(&self) -> bool {
-        self.op > Op::ZERO || self.next_offset == 0 && self.generation == 0
+    pub(crate) fn is_valid_position(&self) -> bool {
+        self.op > Op::ZERO || self.next_offset == 0 && self.purge_generation == 0
     }
 
     /// Advances the checkpoint to the op of this prepare.
@@ -104,7 +104,7 @@ impl Checkpoint {
         (self.op, self.identity) = (header.op(), header.frame.checksum());
         self.header = Some(Box::new(*header));
         self.dropped_below = None;
-        self.invalidates_records = false;
+        self.invalidates_tail_log = false;
     }
 
     pub(crate) fn views(&self) -> OpViews {
@@ -116,13 +116,13 @@ impl Checkpoint {
 
     /// Returns the parent that a tail log record must name to continue this state, or `None` if no
     /// record may continue it.
-    pub(crate) fn parent_of_records(&self) -> Option<Checksum> {
-        (!self.invalidates_records && !self.identity.is_zero()).then_some(self.identity)
+    pub(crate) fn tail_log_parent(&self) -> Option<Checksum> {
+        (!self.invalidates_tail_log && !self.identity.is_zero()).then_some(self.identity)
     }
 
     /// Encodes a full entry, which supersedes all earlier entries.
     pub(crate) fn encode_full(&self, revision: u64) -> Vec<u8> {
-        self.encode(FULL, self.offsets.keys(), revision)
+        self.encode(FULL, self.consumer_offsets.keys(), revision)
     }
 
     /// Encodes an entry that lists only `keys`, the consumer offsets that changed since the
@@ -143,8 +143,8 @@ impl Checkpoint {
     ) -> Vec<u8> {
         let flags = flags
             | (u32::from(self.header.is_some()) * HAS_HEADER)
-            | (u32::from(self.dropped_below.is_some()) * DROP)
-            | (u32::from(self.invalidates_records) * INVALIDATES_RECORDS)
+            | (u32::from(self.dropped_below.is_some()) * IS_DROP_MARKER)
+            | (u32::from(self.invalidates_tail_log) * INVALIDATES_TAIL_LOG)
             | (u32::from(self.uses_tail_log) * USES_TAIL_LOG)
             | (u32::from(self.is_member) * MEMBER);
         let count = u32::try_from(keys.len()).expect("the keys of a partition are bounded");
@@ -156,7 +156,7 @@ impl Checkpoint {
         }
         out.extend(self.op.0.to_le_bytes());
         out.extend(self.identity.0.to_le_bytes());
-        out.extend(self.generation.to_le_bytes());
+        out.extend(self.purge_generation.to_le_bytes());
         out.extend(self.next_offset.to_le_bytes());
         if let Some(header) = &self.header {
             out.extend(header.bytes());
@@ -166,7 +166,7 @@ impl Checkpoint {
                 ConsumerKey::Consumer(id) => u64::from(id),
                 ConsumerKey::Group(id) => GROUP | u64::from(id),
             };
-            let stored = self.offsets.get(key);
+            let stored = self.consumer_offsets.get(key);
             out.extend(stored.map_or(word | DELETED, |_| word).to_le_bytes());
             out.extend(stored.unwrap_or(&0).to_le_bytes());
         }
@@ -182,14 +182,14 @@ impl Checkpoint {
     }
 
     /// Returns the state that results from applying these entries in order.
-    pub(crate) fn after(entries: impl IntoIterator<Item = Entry>) -> Self {
+    pub(crate) fn from_entries(entries: impl IntoIterator<Item = Entry>) -> Self {
         entries.into_iter().fold(Self::default(), |before, entry| {
             let mut now = entry.checkpoint;
             if !entry.is_full {
-                let stored = std::mem::replace(&mut now.offsets, before.offsets);
-                now.offsets.extend(stored);
+                let stored = std::mem::replace(&mut now.consumer_offsets, before.consumer_offsets);
+                now.consumer_offsets.extend(stored);
                 for key in &entry.deleted {
-                    now.offsets.remove(key);
+                    now.consumer_offsets.remove(key);
                 }
             }
             now
@@ -238,16 +238,16 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
         log_view: View(log_view),
         op: Op(u64::from_le_bytes(take(rest)?)),
         identity: Checksum(u128::from_le_bytes(take(rest)?)),
-        generation: u64::from_le_bytes(take(rest)?),
+        purge_generation: u64::from_le_bytes(take(rest)?),
         next_offset: u64::from_le_bytes(take(rest)?),
         is_member: flags & MEMBER != 0,
-        invalidates_records: flags & INVALIDATES_RECORDS != 0,
+        invalidates_tail_log: flags & INVALIDATES_TAIL_LOG != 0,
         uses_tail_log: flags & USES_TAIL_LOG != 0,
         ..Checkpoint::default()
     };
     if flags & HAS_HEADER != 0 {
         let of_op = header(rest)?;
-        checkpoint.dropped_below = (flags & DROP != 0).then_some(of_op.request().0);
+        checkpoint.dropped_below = (flags & IS_DROP_MARKER != 0).then_some(of_op.request().0);
         checkpoint.header = Some(Box::new(of_op));
     }
     let mut deleted = Vec::new();
@@ -258,7 +258,9 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
             _ => ConsumerKey::Group(word as u32),
         };
         if word & DELETED == 0 {
-            checkpoint.offsets.insert(key, u64::from_le_bytes(offset));
+            checkpoint
+                .consumer_offsets
+                .insert(key, u64::from_le_bytes(offset));
         } else {
             deleted.push(key);
         }
@@ -297,12 +299,12 @@ mod tests {
     fn file() -> (Vec<u8>, usize) {
         let mut state = Checkpoint::default();
         state.set_prepare(prepare(4).header());
-        state.offsets = [(KEYS[0], 1), (KEYS[1], 2), (ConsumerKey::Group(9), 3)].into();
+        state.consumer_offsets = [(KEYS[0], 1), (KEYS[1], 2), (ConsumerKey::Group(9), 3)].into();
         let mut file = state.encode_full(5);
         let first = file.len();
         state.set_prepare(prepare(6).header());
-        state.offsets.remove(&KEYS[0]);
-        state.offsets.insert(KEYS[1], 20);
+        state.consumer_offsets.remove(&KEYS[0]);
+        state.consumer_offsets.insert(KEYS[1], 20);
         (state.prepares, state.is_member) = (vec![prepare(7), prepare(8)], true);
         file.extend(state.encode_changes(KEYS.iter(), 5));
         (file, first)
@@ -310,11 +312,11 @@ mod tests {
 
     #[test]
     fn entries_add_up_to_the_state_that_was_written() {
-        let state = Checkpoint::after(decode(&file().0, 5));
+        let state = Checkpoint::from_entries(decode(&file().0, 5));
         assert_eq!((state.op, state.is_member), (Op(6), true));
         assert_eq!(state.header.as_deref(), Some(prepare(6).header()));
         assert_eq!(
-            state.offsets,
+            state.consumer_offsets,
             [(KEYS[1], 20), (ConsumerKey::Group(9), 3)].into()
         );
         let saved: Vec<_> = state.prepares.iter().map(Message::to_vec).collect();

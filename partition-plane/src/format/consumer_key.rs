@@ -95,7 +95,7 @@ impl ConsumerKey {
 
     /// Returns a group's "nothing read" key for its "last read" key, and the reverse. Storing or
     /// deleting either of the two deletes the other.
-    pub(crate) fn counterpart(self) -> Option<Self> {
+    pub(crate) fn mutually_exclusive_key(self) -> Option<Self> {
         match (self, self.meaning()) {
             (Self::Group(id), Meaning::LastRead) => Self::of_group(id, Meaning::NothingRead),
             (_, Meaning::NothingRead) => Some(self.owner()),
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ranges_meet_neither_each_other_nor_the_markers() {
+    fn reserved_ranges_overlap_neither_each_other_nor_the_ids_of_markers() {
         for meaning in [Meaning::LastRead, Meaning::NothingRead, Meaning::External] {
             for id in [0, RANGE_IDS - 1] {
                 let key = ConsumerKey::of_group(id, meaning).unwrap();
@@ -132,7 +132,7 @@ mod tests {
             ConsumerKey::Consumer(EXTERNAL_BASE),
         ] {
             assert_eq!(key.meaning(), Meaning::LastRead);
-            assert_eq!((key.owner(), key.counterpart()), (key, None));
+            assert_eq!((key.owner(), key.mutually_exclusive_key()), (key, None));
         }
     }
 }

@@ -62,7 +62,7 @@ pub struct FileChange {
 struct PendingStores {
     count: u32,
     /// The highest offset among them.
-    ceiling: u64,
+    max_offset: u64,
 }
 
 /// The consumer offsets of one partition.
@@ -101,14 +101,14 @@ impl ConsumerOffsets {
     }
 
     /// Whether a delete of `key` would remove something.
-    pub(crate) fn has(&self, key: ConsumerKey) -> bool {
+    pub(crate) fn is_stored(&self, key: ConsumerKey) -> bool {
         let is_committed = |key| self.committed.contains_key(&key);
-        is_committed(key) || key.counterpart().is_some_and(is_committed)
+        is_committed(key) || key.mutually_exclusive_key().is_some_and(is_committed)
     }
 
     /// Whether a store of `key` stays within the limit of its kind.
     pub fn has_room(&self, key: ConsumerKey) -> bool {
-        if self.has(key) || self.pending.contains_key(&key) {
+        if self.is_stored(key) || self.pending.contains_key(&key) {
             return true;
         }
         let same = |other: &ConsumerKey| key.shares_limit_with(*other);
@@ -120,21 +120,21 @@ impl ConsumerOffsets {
     /// Records that a store of `key` was admitted and has not committed yet. Until then the key
     /// counts against the limit.
     pub fn promise(&mut self, key: ConsumerKey) {
-        self.promise_offset(key, 0);
+        self.record_pending_store(key, 0);
     }
 
     /// Works like [`Self::promise`], and also records the offset of the store.
-    pub(crate) fn promise_offset(&mut self, key: ConsumerKey, offset: u64) {
+    pub(crate) fn record_pending_store(&mut self, key: ConsumerKey, offset: u64) {
         let pending = self.pending.entry(key).or_default();
         pending.count += 1;
-        pending.ceiling = pending.ceiling.max(offset);
+        pending.max_offset = pending.max_offset.max(offset);
     }
 
     /// Returns an upper bound on the offset of `key` after its pending stores, or `None` if it has
     /// none.
-    pub(crate) fn ceiling(&self, key: ConsumerKey) -> Option<u64> {
+    pub(crate) fn max_offset_after_pending(&self, key: ConsumerKey) -> Option<u64> {
         let pending = self.pending.get(&key)?;
-        self.visible(key).max(Some(pending.ceiling))
+        self.visible(key).max(Some(pending.max_offset))
     }
 
     /// Forgets all pending stores and eager offsets. After a view change, nothing that this replica
@@ -224,8 +224,8 @@ impl ConsumerOffsets {
         // A group has either a "last read" key or a "nothing read" key. When it changes from one to
         // the other, write the new file before removing the old one. Otherwise a crash in between
         // would leave the group without an offset.
-        let successor = (first.counterpart()).filter(|counterpart| {
-            self.dirty.contains(counterpart) && self.committed.contains_key(counterpart)
+        let successor = (first.mutually_exclusive_key()).filter(|other_key| {
+            self.dirty.contains(other_key) && self.committed.contains_key(other_key)
         });
         let key = successor.unwrap_or(first);
         self.dirty.remove(&key);
@@ -375,9 +375,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_position_is_written_before_the_old_one_is_removed() {
+    fn the_file_of_a_groups_new_key_is_written_before_the_old_one_is_removed() {
         let read = ConsumerKey::Group(1);
-        let unread = read.counterpart().unwrap();
+        let unread = read.mutually_exclusive_key().unwrap();
         for (old, new) in [(read, unread), (unread, read)] {
             let mut offsets = ConsumerOffsets::new(1);
             offsets.restore(old, 0);

@@ -21,9 +21,9 @@ const LOGIN_MASK: u64 = u64::MAX >> 2;
 
 /// A hash of a write's content, as the client sent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Digest(NonZeroU64);
+pub(crate) struct ContentDigest(NonZeroU64);
 
-impl Digest {
+impl ContentDigest {
     fn new(hash: u64) -> Self {
         Self(NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN))
     }
@@ -73,7 +73,7 @@ impl Digest {
 pub(crate) struct Fingerprint {
     /// The session's number, which every login raises.
     pub(crate) login: u64,
-    pub(crate) content: Digest,
+    pub(crate) content: ContentDigest,
 }
 
 impl Fingerprint {
@@ -87,7 +87,7 @@ impl Fingerprint {
     pub(crate) fn unpack(Checksum(bits): Checksum) -> Option<Self> {
         (bits >> TAG_SHIFT == 1).then(|| Self {
             login: (bits >> 64) as u64 & LOGIN_MASK,
-            content: Digest::new(bits as u64),
+            content: ContentDigest::new(bits as u64),
         })
     }
 }

@@ -16,18 +16,19 @@ use super::consumer_offsets::ConsumerKey;
 
 /// The key with which `biplane backup` polls. Only its polls return gap batches too. No consumer
 /// group has this id.
-pub(crate) const BACKUP_READER: ConsumerKey = ConsumerKey::Group(u32::MAX);
+pub(crate) const BACKUP_COMMAND_KEY: ConsumerKey = ConsumerKey::Group(u32::MAX);
 /// A gap batch has the origin timestamp `base_timestamp ^ MARK`.
-const MARK: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
+const GAP_TAG: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
 /// The target size of one gap batch.
-const BYTES: u64 = 256 << 10;
+const TARGET_BYTES: u64 = 256 << 10;
 const HEADER: u64 = BATCH_HEADER as u64;
 /// The size of a message without a payload.
 const FRAME: u64 = FRAME_HEADER_SIZE as u64;
 
 /// Whether the batch at the start of `bytes` is a gap batch.
 pub fn is_gap(bytes: &[u8]) -> bool {
-    BatchHeader::over(bytes).is_some_and(|it| it.origin_timestamp() == it.base_timestamp() ^ MARK)
+    BatchHeader::over(bytes)
+        .is_some_and(|it| it.origin_timestamp() == it.base_timestamp() ^ GAP_TAG)
 }
 
 /// Returns the smallest gap batches that cover `offsets`, with `timestamp` as their base timestamp.
@@ -43,11 +44,11 @@ pub fn batches(
 /// Returns the number of bytes that [`batches`] needs for `count` offsets.
 pub(crate) fn bytes_for(count: u64) -> u64 {
     let frames = count.saturating_mul(FRAME);
-    frames.saturating_add(frames.div_ceil(BYTES) * HEADER)
+    frames.saturating_add(frames.div_ceil(TARGET_BYTES) * HEADER)
 }
 
 /// Whether batches with `count` messages in total can have exactly `bytes` bytes.
-pub(crate) fn can_contain(bytes: u64, count: u64) -> bool {
+pub(crate) fn can_contain_messages(bytes: u64, count: u64) -> bool {
     match count {
         0 => bytes == 0,
         _ => count.saturating_mul(FRAME).saturating_add(HEADER) <= bytes,
@@ -56,7 +57,7 @@ pub(crate) fn can_contain(bytes: u64, count: u64) -> bool {
 
 /// Whether `bytes` is too small for `count` messages with payloads. Apart from the message headers,
 /// it then covers at most the batch headers of half-full gap batches.
-pub(crate) fn is_payload_free(bytes: u64, count: u64) -> bool {
+pub(crate) fn is_too_small_for_payloads(bytes: u64, count: u64) -> bool {
     let spare = bytes.saturating_sub(count.saturating_mul(FRAME));
     spare <= count.div_ceil(GapSegment::COUNT / 2) * HEADER
 }
@@ -71,17 +72,17 @@ pub(crate) fn batches_with_size(
 ) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
         let count = offsets.end.checked_sub(offsets.start)?;
-        if count == 0 || !can_contain(bytes, count) {
+        if count == 0 || !can_contain_messages(bytes, count) {
             return None;
         }
         let spare = bytes - count * FRAME;
-        let pieces = bytes.div_ceil(BYTES).min(count).min(spare / HEADER);
+        let pieces = bytes.div_ceil(TARGET_BYTES).min(count).min(spare / HEADER);
         let padding = vec![0; usize::try_from(spare / pieces - HEADER).ok()?];
         let (mut builder, taken) = (BatchBuilder::new(), count / pieces);
         for at in 0..taken {
             // The payload of the first message pads the batch to its size.
             let payload = if at == 0 { &padding[..] } else { &[] };
-            builder.push(0, timestamp ^ MARK, payload, &[]).ok()?;
+            builder.push(0, timestamp ^ GAP_TAG, payload, &[]).ok()?;
         }
         let mut batch = builder.finish().ok()?;
         stamp_batch(&mut batch, partition, offsets.start, timestamp).ok()?;
@@ -135,7 +136,7 @@ impl GapSegment {
 mod tests {
     use super::*;
     use crate::format::batch;
-    use crate::format::testing::{T, segment_of_two};
+    use crate::format::testing::{T, two_batch_segment};
 
     #[test]
     fn a_gap_segment_reads_the_same_in_pieces_and_verifies() {
@@ -170,6 +171,6 @@ mod tests {
             }
             assert_eq!((total, next), (bytes, 10 + count));
         }
-        assert!(!is_gap(&segment_of_two()));
+        assert!(!is_gap(&two_batch_segment()));
     }
 }

@@ -27,7 +27,7 @@ impl GapRun {
     /// Whether the run stands for skipped offsets. Any other run replaces lost messages, and has
     /// their size.
     pub(crate) fn covers_skipped_offsets(&self) -> bool {
-        gap::is_payload_free(self.size(), self.count())
+        gap::is_too_small_for_payloads(self.size(), self.count())
     }
 
     fn lies_in(&self, segment: &Segment) -> bool {
@@ -57,7 +57,7 @@ pub(crate) struct GapRuns {
     runs: Vec<GapRun>,
     /// The starts of segments that may begin with gap batches for skipped offsets, and have not
     /// been read completely.
-    unmeasured: BTreeSet<u64>,
+    with_unknown_runs: BTreeSet<u64>,
 }
 
 impl GapRuns {
@@ -66,8 +66,8 @@ impl GapRuns {
     }
 
     /// Returns all runs, or `None` while the runs of some segment are unknown.
-    pub(crate) fn complete(&self) -> Option<Vec<GapRun>> {
-        self.unmeasured.is_empty().then(|| self.runs.clone())
+    pub(crate) fn all_if_known(&self) -> Option<Vec<GapRun>> {
+        self.with_unknown_runs.is_empty().then(|| self.runs.clone())
     }
 
     /// Returns the runs in one segment.
@@ -81,13 +81,13 @@ impl GapRuns {
     }
 
     /// Records that the segment at `start` may have runs that are not known yet.
-    pub(crate) fn mark_unmeasured(&mut self, start: u64) {
-        self.unmeasured.insert(start);
+    pub(crate) fn mark_runs_unknown(&mut self, start: u64) {
+        self.with_unknown_runs.insert(start);
     }
 
     /// Replaces the runs of a segment with those of `runs` that lie in it.
     pub(crate) fn set(&mut self, segment: &Segment, runs: &[GapRun]) {
-        self.unmeasured.remove(&segment.start);
+        self.with_unknown_runs.remove(&segment.start);
         let within = runs.iter().filter(|run| run.lies_in(segment)).cloned();
         self.runs.splice(self.indexes(segment), within);
     }
@@ -96,13 +96,14 @@ impl GapRuns {
     /// by real messages.
     pub(crate) fn copy_from(&mut self, segment: &Segment, other: &Self) {
         self.set(segment, other.of(segment));
-        self.unmeasured.extend(other.unmeasured.get(&segment.start));
+        self.with_unknown_runs
+            .extend(other.with_unknown_runs.get(&segment.start));
     }
 
     /// Returns the bytes of a segment that count towards a size limit. A segment whose runs are
     /// unknown counts as 0, so that retention removes nothing too early.
-    pub(crate) fn counted_bytes(&self, segment: &Segment) -> u64 {
-        if self.unmeasured.contains(&segment.start) {
+    pub(crate) fn bytes_toward_limit(&self, segment: &Segment) -> u64 {
+        if self.with_unknown_runs.contains(&segment.start) {
             return 0;
         }
         let gaps = self.of(segment).iter().map(GapRun::size).sum();
@@ -110,16 +111,16 @@ impl GapRuns {
     }
 
     /// Returns an offset in each segment that has gap runs, or may have some.
-    pub(crate) fn discounted_offsets(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn offsets_of_segments_with_gaps(&self) -> impl Iterator<Item = u64> {
         let runs = self.runs.iter().map(|run| run.offsets.start);
-        runs.chain(self.unmeasured.iter().copied())
+        runs.chain(self.with_unknown_runs.iter().copied())
     }
 
     /// Returns the offset after the last real message that a segment is known to have.
     pub(crate) fn messages_end(&self, segment: &Segment) -> Option<u64> {
         let last = self.of(segment).last();
         let last = last.filter(|run| run.offsets.end == segment.next);
-        (self.counted_bytes(segment) > 0)
+        (self.bytes_toward_limit(segment) > 0)
             .then(|| last.map_or(segment.next, |run| run.offsets.start))
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct IndexSearch {
     left: Range<u64>,
     reads: u32,
     /// Whether the file ends too early, or has an impossible entry.
-    pub(crate) is_bad: bool,
+    pub(crate) is_file_invalid: bool,
 }
 
 impl IndexSearch {
@@ -47,7 +47,7 @@ impl IndexSearch {
             timestamp: segment.max_timestamp,
             position: segment.size,
         };
-        (segment.lacks_index() && location.position == 0).then(|| Self {
+        (segment.has_index_entries_only_on_disk() && location.position == 0).then(|| Self {
             segment: segment.start,
             end,
             wanted,
@@ -55,7 +55,7 @@ impl IndexSearch {
             after: segment.index.first().copied().unwrap_or(end),
             left: 0..segment.index_size / ENTRY_BYTES,
             reads: 0,
-            is_bad: false,
+            is_file_invalid: false,
         })
     }
 
@@ -93,21 +93,21 @@ impl IndexSearch {
         let entries = IndexEntry::decode_all(bytes);
         // Report unsorted entries: one whose offset is too high would end every search for a later
         // offset.
-        self.is_bad |= !entries.is_sorted_by(|entry, next| {
+        self.is_file_invalid |= !entries.is_sorted_by(|entry, next| {
             entry.offset < next.offset && entry.position < next.position
         });
         let mut entries = entries.into_iter();
         self.reads += 1;
         for number in page {
             let Some(entry) = entries.next() else {
-                self.is_bad = true;
+                self.is_file_invalid = true;
                 return self.left.end = number;
             };
             if entry.offset >= self.end.offset
                 || entry.timestamp > self.end.timestamp
                 || entry.position >= self.end.position
             {
-                self.is_bad = true;
+                self.is_file_invalid = true;
                 self.left.start = number + 1;
                 continue;
             }
@@ -124,7 +124,7 @@ impl IndexSearch {
                 (true, false) => self.before = entry,
                 // Neither case is an error: memory also has the last entries, and entry 0 is known.
                 (false, true) => {}
-                (false, false) => self.is_bad |= number > 0,
+                (false, false) => self.is_file_invalid |= number > 0,
             }
             if is_after {
                 return self.left.end = number;
@@ -178,7 +178,7 @@ mod tests {
             ] {
                 let search = find(&segment, &file, wanted);
                 assert_eq!(
-                    (search.before.position, search.is_bad),
+                    (search.before.position, search.is_file_invalid),
                     (entry.position, false)
                 );
             }
@@ -186,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn a_blank_garbled_or_missing_file_gives_the_start_and_is_reported() {
+    fn a_zeroed_garbled_or_missing_file_gives_the_start_and_is_reported() {
         let (segment, file) = uneven();
         for file in [vec![0; file.len()], vec![0xff; file.len()], Vec::new()] {
             let search = find(&segment, &file, Start::Offset(500_000));
-            assert_eq!((search.before.position, search.is_bad), (0, true));
+            assert_eq!((search.before.position, search.is_file_invalid), (0, true));
         }
     }
 }

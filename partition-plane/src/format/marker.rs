@@ -18,7 +18,7 @@ use super::own_request::{self, AUTO_COMMIT_CLIENT};
 // Group ids count up from 1 and are never used again, so no group has one of these.
 const PURGE: ConsumerKey = ConsumerKey::Group(u32::MAX);
 const NO_OP: ConsumerKey = ConsumerKey::Group(u32::MAX - 1);
-const RETENTION: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
+const DROP_OR_ROLL: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
 const JUMP: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 /// The request number that marks a roll.
 const ROLL: u64 = 1 << 63;
@@ -45,13 +45,13 @@ pub(crate) enum Marker {
 impl Marker {
     /// Decodes the marker in a prepare, if it is one.
     pub(crate) fn of(header: &PrepareHeader, body: &[u8]) -> Option<Self> {
-        is_own_delete(header.operation(), header.client())
+        is_delete_by_server(header.operation(), header.client())
             .then(|| Self::decode(header.request(), body))?
     }
 
     /// Decodes the marker in a request, if it is one.
     pub(crate) fn of_request(header: &RoutedRequestHeader, body: &[u8]) -> Option<Self> {
-        is_own_delete(header.operation(), header.client())
+        is_delete_by_server(header.operation(), header.client())
             .then(|| Self::decode(header.request(), body))?
     }
 
@@ -61,19 +61,19 @@ impl Marker {
             PURGE => Some(Self::Purge { generation: number }),
             JUMP => Some(Self::Jump { to: number }),
             _ if number == ROLL => Some(Self::Roll),
-            RETENTION => Some(Self::Drop { below: number }),
+            DROP_OR_ROLL => Some(Self::Drop { below: number }),
             NO_OP => Some(Self::NoOp),
             _ => None,
         }
     }
 
     /// Builds the request that proposes this marker.
-    pub(crate) fn frame(self, group: GroupId) -> FrameBuffer {
+    pub(crate) fn request_frame(self, group: GroupId) -> FrameBuffer {
         let (key, number) = match self {
             Self::Purge { generation } => (PURGE, generation),
             Self::NoOp => (NO_OP, 1),
-            Self::Drop { below } => (RETENTION, below),
-            Self::Roll => (RETENTION, ROLL),
+            Self::Drop { below } => (DROP_OR_ROLL, below),
+            Self::Roll => (DROP_OR_ROLL, ROLL),
             Self::Jump { to } => (JUMP, to),
         };
         own_request::frame(group, number, key, None)
@@ -90,19 +90,19 @@ impl Marker {
     /// Whether a prepare is a roll. It is the only marker that can be recognised by its header
     /// alone.
     pub(crate) fn is_roll(header: &PrepareHeader) -> bool {
-        is_own_delete(header.operation(), header.client()) && header.request().0 == ROLL
+        is_delete_by_server(header.operation(), header.client()) && header.request().0 == ROLL
     }
 
     /// Rebuilds the prepare of a roll from its header, which is all that remains after a restart.
     pub(crate) fn restore_roll(header: &PrepareHeader) -> Option<Message> {
         Self::is_roll(header)
-            .then(|| Message::from_parts(*header, Self::Roll.frame(header.group()).body()))
+            .then(|| Message::from_parts(*header, Self::Roll.request_frame(header.group()).body()))
     }
 }
 
 /// Whether this is a delete of an offset under the client id that the server uses for all its own
 /// requests.
-fn is_own_delete(operation: Operation, client: ClientId) -> bool {
+fn is_delete_by_server(operation: Operation, client: ClientId) -> bool {
     operation == Operation::DeleteConsumerOffset && client.0 == AUTO_COMMIT_CLIENT
 }
 
@@ -126,7 +126,7 @@ mod tests {
     fn each_marker_keeps_its_stored_form() {
         for (marker, id, number) in STORED {
             let stored = own_request::frame(group(), number, ConsumerKey::Group(id), None);
-            let frame = marker.frame(group());
+            let frame = marker.request_frame(group());
             assert_eq!(frame.header_bytes(), stored.header_bytes());
             assert_eq!(frame.body(), stored.body());
             let prepare = PrepareHeader::for_request(stored.header());
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn a_delete_of_a_client_a_store_and_a_delete_of_a_real_offset_are_no_markers() {
         for (marker, id, number) in STORED {
-            let frame = marker.frame(group());
+            let frame = marker.request_frame(group());
             let mut header = *frame.header::<RoutedRequestHeader>();
             header.set_client(ClientId(5));
             assert_eq!(Marker::of_request(&header, frame.body()), None);

@@ -118,7 +118,7 @@ mod tests {
     use crate::format::testing::{PARTITION, hex};
 
     #[test]
-    fn auto_commit_store_is_the_vector() {
+    fn auto_commit_store_matches_the_test_vector() {
         let body = encode(ConsumerKey::Consumer(7), PARTITION, Some(101));
         assert_eq!(
             hex(&body),

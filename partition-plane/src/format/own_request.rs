@@ -14,7 +14,7 @@ use super::offset_request;
 pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
 /// The token of these requests, which shows that no client waits for the reply. Hosts do not use
 /// this value.
-pub(crate) const OWN_TOKEN: u64 = u64::MAX;
+pub(crate) const SERVER_REQUEST_TOKEN: u64 = u64::MAX;
 
 /// Builds a request that stores `offset` under `key` or, without an offset, deletes the key.
 pub(crate) fn frame(

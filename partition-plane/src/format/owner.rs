@@ -21,7 +21,7 @@ pub(crate) const FILE_BYTES: u64 = 32;
 
 /// The content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct OwnerRecord {
     /// The metadata revision that created the partition.
     pub(crate) revision: u64,
     /// The creation time. It distinguishes partitions that two forks of one history have created at
@@ -30,7 +30,7 @@ pub(crate) struct Owner {
     pub(crate) history_id: Option<u64>,
 }
 
-impl Owner {
+impl OwnerRecord {
     /// Compares the owner's cluster history with the one that has this id. The `Kinship` says
     /// whether they are the same, different, or unknown because an id is missing.
     pub(crate) fn compare_history(self, history_id: Option<u64>) -> Kinship {

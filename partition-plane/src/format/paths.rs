@@ -27,11 +27,11 @@ pub(crate) const TOMBSTONE: &str = ".deleted";
 
 /// A file that exists while transferred state is being installed. It tells a restart that the
 /// install did not finish.
-pub(crate) const INSTALL_MARKER: &str = "install.begun";
+pub(crate) const INSTALL_BEGUN_FILE: &str = "install.begun";
 
 /// The file that counts how often the node had replaced the partition's folder when it created this
 /// one.
-pub(crate) const REFILLS: &str = "refills";
+pub(crate) const REPLACEMENT_COUNT_FILE: &str = "refills";
 /// The file in which a clean stop saves what it knew about the sends of protocol 0.12 sessions, to
 /// recognise their retries.
 pub(crate) const RECEIPTS: &str = "receipts";
@@ -41,7 +41,7 @@ pub(crate) const RECEIPTS: &str = "receipts";
 pub(crate) struct Paths {
     dir: DiskPath,
     /// The cached path of `segments.end`, which a single node writes for every send.
-    end: OnceLock<DiskPath>,
+    end_file: OnceLock<DiskPath>,
     /// The cached path of `checkpoints`, which a cluster node writes for every flush.
     checkpoints: OnceLock<DiskPath>,
 }
@@ -57,7 +57,7 @@ impl Paths {
         let dir = format!("streams/{stream}/topics/{topic}/partitions/{partition}");
         Self {
             dir: DiskPath::new(&dir).expect("decimal parts make a path"),
-            end: OnceLock::new(),
+            end_file: OnceLock::new(),
             checkpoints: OnceLock::new(),
         }
     }
@@ -75,7 +75,7 @@ impl Paths {
     }
 
     /// Returns quarantine folder number `n`: a sibling folder that receives damaged content.
-    pub(crate) fn fenced(&self, n: u64) -> DiskPath {
+    pub(crate) fn quarantine_dir(&self, n: u64) -> DiskPath {
         self.dir
             .with_suffix(&format!(".fenced.{n}"))
             .expect("a suffix of allowed characters")
@@ -83,7 +83,7 @@ impl Paths {
 
     /// Returns the folder that replaces a quarantined partition folder. It is complete before the
     /// old one moves, so the persisted views survive a crash in between.
-    pub(crate) fn successor(&self) -> DiskPath {
+    pub(crate) fn replacement_dir(&self) -> DiskPath {
         self.dir
             .with_suffix(".next")
             .expect("a suffix of allowed characters")
@@ -102,8 +102,8 @@ impl Paths {
     }
 
     /// Returns the path of `segments.end`.
-    pub(crate) fn end(&self) -> DiskPath {
-        self.end
+    pub(crate) fn end_file(&self) -> DiskPath {
+        self.end_file
             .get_or_init(|| self.file(segment_manifest::END_NAME))
             .clone()
     }
@@ -190,7 +190,7 @@ impl Paths {
 }
 
 /// Returns the folder of the kept writes of all partitions.
-pub(crate) fn kept_folder() -> DiskPath {
+pub(crate) fn kept_writes_dir() -> DiskPath {
     DiskPath::new("kept-writes").expect("letters and a dash")
 }
 
@@ -198,26 +198,26 @@ pub(crate) fn kept_folder() -> DiskPath {
 /// missing.
 pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
     let name = dir.as_str().replace('/', "-");
-    kept_folder().join(&name).expect("the parts of a path")
+    kept_writes_dir().join(&name).expect("the parts of a path")
 }
 
-pub(crate) const KEPT_MARKER_SUFFIX: &str = ".kept";
+pub(crate) const KEPT_WRITES_FLAG_SUFFIX: &str = ".kept";
 
 /// Returns the file whose presence records that these kept writes exist. It lies outside their
 /// folder, so that the loss of that folder is noticed.
-pub(crate) fn kept_marker(kept_writes: &DiskPath) -> DiskPath {
-    let name = format!("{}{KEPT_MARKER_SUFFIX}", kept_writes.name());
+pub(crate) fn kept_writes_flag_file(kept_writes: &DiskPath) -> DiskPath {
+    let name = format!("{}{KEPT_WRITES_FLAG_SUFFIX}", kept_writes.name());
     DiskPath::new(&name).expect("a part of a path")
 }
 
 /// Whether `path` is the log of a segment in a quarantine folder.
-pub(crate) fn is_fenced_segment(path: &DiskPath) -> bool {
+pub(crate) fn is_quarantined_segment(path: &DiskPath) -> bool {
     path.as_str().contains(".fenced.") && path.name().ends_with(".log")
 }
 
 /// Returns the file in the quarantine folder `fenced` for a copy of the bytes of `file` from
 /// `position` on.
-pub(crate) fn excerpt(fenced: &DiskPath, file: &str, position: u64) -> DiskPath {
+pub(crate) fn quarantined_bytes_file(fenced: &DiskPath, file: &str, position: u64) -> DiskPath {
     let name = format!("{}.{position}", file.replace('/', "-"));
     fenced.join(&name).expect("names of this crate are allowed")
 }

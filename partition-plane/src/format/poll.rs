@@ -132,7 +132,7 @@ pub struct Selection {
     bytes_max: usize,
     /// A strict size limit, which may split a batch, and the number of messages that are returned
     /// regardless of it.
-    cut_at: Option<(usize, u32)>,
+    strict_limit: Option<(usize, u32)>,
     count: u32,
 }
 
@@ -150,20 +150,22 @@ impl Selection {
             parts: Vec::new(),
             bytes: 0,
             bytes_max,
-            cut_at: None,
+            strict_limit: None,
             count: 0,
         }
     }
 
     /// Limits the selection to `bytes`, except that it may always include `count_min` messages.
-    pub(crate) fn cut_at(&mut self, bytes: usize, count_min: u32) {
-        self.cut_at = Some((bytes, count_min));
+    pub(crate) fn strict_limit(&mut self, bytes: usize, count_min: u32) {
+        self.strict_limit = Some((bytes, count_min));
     }
 
     /// Returns how many messages of `batch`, after the first `skip`, fit within the strict limit.
     /// Returns `None` if all do.
     fn fitting(&self, batch: &[u8], skip: u64) -> Option<u32> {
-        let (limit, count_min) = self.cut_at.filter(|it| self.bytes + batch.len() > it.0)?;
+        let (limit, count_min) = self
+            .strict_limit
+            .filter(|it| self.bytes + batch.len() > it.0)?;
         let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
         let mut bytes = self.bytes + batch::BATCH_HEADER;
         let fit = batch.frames().skip(skip as usize).position(|frame| {

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn record_is_the_vector_and_is_keyed_by_the_incarnation() {
+    fn generation_file_matches_the_test_vector_and_names_its_incarnation() {
         let bytes = encode(2, 57);
         let mut want = [0; 16];
         (want[0], want[8]) = (2, 0x39);

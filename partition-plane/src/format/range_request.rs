@@ -15,23 +15,23 @@ pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;
 
 /// The value in place of a segment start that requests the consumer offsets.
-pub(crate) const OFFSETS: u64 = u64::MAX;
+pub(crate) const CONSUMER_OFFSETS_REQUEST: u64 = u64::MAX;
 
 /// The kind of a manifest entry that has no artifact, and announces support for requests by offset.
 /// A requester of an earlier version ignores it.
-pub(crate) const BY_OFFSETS: u8 = u8::MAX;
+pub(crate) const SUPPORTS_OFFSET_REQUESTS: u8 = u8::MAX;
 
 /// The end of a hole from which a request by offset fills it. The answer is whole batches, or
 /// [skipped offsets](encode_skip).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Edge {
+pub(crate) enum HoleEdge {
     /// The batches begin at the requested offset.
     Front,
     /// The batches end just before the requested offset.
     Back,
 }
 
-impl Edge {
+impl HoleEdge {
     /// Returns the reserved artifact number that stands for this edge.
     pub(crate) fn artifact(self) -> u32 {
         match self {

@@ -18,7 +18,7 @@ const DELETED: &str = ".deleted.";
 
 /// Why messages may be removed. The names of the variants appear in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum RemovalReason {
     /// The partition's log has committed a purge.
     Purged,
     /// The partition's log has committed a drop marker.
@@ -55,7 +55,7 @@ pub(crate) enum Reason {
     Covered,
 }
 
-impl Reason {
+impl RemovalReason {
     pub(crate) fn remove_segment(self, paths: &Paths, start: u64) -> [DiskOp; 2] {
         let [log, index] = paths.segment(start);
         [self.remove_file(log), discard(index)]
@@ -121,7 +121,7 @@ pub(crate) fn discard_folder(path: DiskPath) -> DiskOp {
 }
 
 /// Gives a temporary file or folder its final name.
-pub(crate) fn put_in_place(from: DiskPath, to: DiskPath) -> DiskOp {
+pub(crate) fn rename_temporary(from: DiskPath, to: DiskPath) -> DiskOp {
     without_reason(DiskOp::Rename { from, to })
 }
 
@@ -185,7 +185,7 @@ pub(crate) fn begins_folder_removal(op: &DiskOp) -> bool {
 
 /// Whether `op` moves a segment into a quarantine folder.
 pub(crate) fn quarantines_segment(op: &DiskOp) -> bool {
-    matches!(op, DiskOp::Rename { to, .. } if paths::is_fenced_segment(to))
+    matches!(op, DiskOp::Rename { to, .. } if paths::is_quarantined_segment(to))
 }
 
 #[cfg(test)]

@@ -12,22 +12,22 @@ use biplane_wire::{
 /// The body for a committed store or delete of a consumer offset: an empty list of results.
 const OFFSET_OK: [u8; 4] = [0; 4];
 /// The body for a committed send whose offset is not known: an empty list of offsets.
-const NO_CONFIRMATION: [u8; 4] = [0; 4];
+const SEND_WITHOUT_OFFSET: [u8; 4] = [0; 4];
 
 /// The maximum number of buffers in the pool.
-const CONFIRMATIONS_MAX: usize = 64;
-const CONFIRMED_BYTES: usize = 24;
+const POOL_BUFFERS_MAX: usize = 64;
+const SEND_REPLY_BYTES: usize = 24;
 
 /// A pool of buffers for the replies to committed sends. The oldest buffer is reused once its
 /// connection has released it. So the one frame that a primary builds for every batch needs no
 /// allocation.
 #[derive(Debug, Default)]
-pub(crate) struct Confirmations {
+pub(crate) struct SendReplyPool {
     sent: VecDeque<Message>,
 }
 
-impl Confirmations {
-    fn message(&mut self, mut header: ReplyHeader, body: &[u8; CONFIRMED_BYTES]) -> Message {
+impl SendReplyPool {
+    fn message(&mut self, mut header: ReplyHeader, body: &[u8; SEND_REPLY_BYTES]) -> Message {
         header.frame.set_size((HEADER_SIZE + body.len()) as u32);
         if let Some(mut oldest) = self.sent.pop_front() {
             if oldest.reuse_with(&header, body) {
@@ -38,7 +38,7 @@ impl Confirmations {
             self.sent.push_front(oldest);
         }
         let message = Message::from_parts(header, body);
-        if self.sent.len() < CONFIRMATIONS_MAX {
+        if self.sent.len() < POOL_BUFFERS_MAX {
             self.sent.push_back(message.clone());
         }
         message
@@ -47,7 +47,7 @@ impl Confirmations {
 
 /// The header fields that describe the replica, in replies that are not built from a prepare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct ReplyingReplica {
     pub(crate) cluster: ClusterId,
     pub(crate) view: View,
     pub(crate) replica: ReplicaId,
@@ -60,7 +60,7 @@ pub(crate) fn committed(
     prepare: &PrepareHeader,
     partition: PartitionKey,
     base_offset: Option<u64>,
-    confirmations: &mut Confirmations,
+    pool: &mut SendReplyPool,
 ) -> Message {
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.frame.set_cluster(prepare.frame.cluster());
@@ -78,15 +78,15 @@ pub(crate) fn committed(
         return Message::from_parts(reply, &OFFSET_OK);
     }
     match base_offset {
-        Some(base_offset) => confirmations.message(reply, &confirmed(partition, base_offset)),
-        None => Message::from_parts(reply, &NO_CONFIRMATION),
+        Some(base_offset) => pool.message(reply, &send_reply_body(partition, base_offset)),
+        None => Message::from_parts(reply, &SEND_WITHOUT_OFFSET),
     }
 }
 
 /// Encodes the body of the reply to a committed send: a count of 1, the partition, and the base
 /// offset.
-fn confirmed(partition: PartitionKey, base_offset: u64) -> [u8; CONFIRMED_BYTES] {
-    let mut body = [0; CONFIRMED_BYTES];
+fn send_reply_body(partition: PartitionKey, base_offset: u64) -> [u8; SEND_REPLY_BYTES] {
+    let mut body = [0; SEND_REPLY_BYTES];
     let words = [1, partition.stream, partition.topic, partition.partition];
     for (field, word) in body.chunks_exact_mut(4).zip(words) {
         field.copy_from_slice(&word.to_le_bytes());
@@ -96,7 +96,7 @@ fn confirmed(partition: PartitionKey, base_offset: u64) -> [u8; CONFIRMED_BYTES]
 }
 
 /// Starts a reply header with the fields that are copied from the request.
-fn echo(request: &RoutedRequestHeader) -> ReplyHeader {
+fn header_from_request(request: &RoutedRequestHeader) -> ReplyHeader {
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.set_request_checksum(request.request_checksum());
     reply.set_client(request.client());
@@ -107,20 +107,24 @@ fn echo(request: &RoutedRequestHeader) -> ReplyHeader {
 }
 
 /// Builds an error reply from a replica.
-pub(crate) fn refused(request: &RoutedRequestHeader, origin: &Origin, status: u32) -> Message {
-    let mut reply = echo(request);
-    reply.frame.set_cluster(origin.cluster);
-    reply.frame.set_view(origin.view);
-    reply.frame.set_replica(origin.replica);
+pub(crate) fn refused(
+    request: &RoutedRequestHeader,
+    replier: &ReplyingReplica,
+    status: u32,
+) -> Message {
+    let mut reply = header_from_request(request);
+    reply.frame.set_cluster(replier.cluster);
+    reply.frame.set_view(replier.view);
+    reply.frame.set_replica(replier.replica);
     reply.set_op(Op::ZERO);
-    reply.set_commit(origin.commit_max);
+    reply.set_commit(replier.commit_max);
     reply.set_status(status);
     Message::from_parts(reply, &[])
 }
 
 /// Builds an error reply from a node that has no replica of the request's group.
 pub(crate) fn refused_without_group(request: &RoutedRequestHeader, status: u32) -> Message {
-    let mut reply = echo(request);
+    let mut reply = header_from_request(request);
     reply.frame.set_cluster(request.frame.cluster());
     reply.frame.set_view(request.frame.view());
     reply.frame.set_replica(request.frame.replica());
@@ -129,36 +133,36 @@ pub(crate) fn refused_without_group(request: &RoutedRequestHeader, status: u32) 
 }
 
 /// Builds the reply to a retried send whose batch is already at `op` and `base_offset`.
-pub(crate) fn repeated(
+pub(crate) fn duplicate_with_offset(
     request: &RoutedRequestHeader,
-    origin: &Origin,
+    replier: &ReplyingReplica,
     partition: PartitionKey,
     op: Op,
     base_offset: u64,
 ) -> Message {
     let reply = duplicate(
         request,
-        &Origin {
+        &ReplyingReplica {
             commit_max: op,
-            ..*origin
+            ..*replier
         },
     );
     Message::from_parts(
         *reply.header::<ReplyHeader>(),
-        &confirmed(partition, base_offset),
+        &send_reply_body(partition, base_offset),
     )
 }
 
 /// Builds the reply to a request that has already committed. For a send it names no offset.
-pub(crate) fn duplicate(request: &RoutedRequestHeader, origin: &Origin) -> Message {
-    let mut reply = echo(request);
-    reply.frame.set_cluster(origin.cluster);
-    reply.frame.set_view(origin.view);
-    reply.frame.set_replica(origin.replica);
-    reply.set_op(origin.commit_max);
-    reply.set_commit(origin.commit_max);
+pub(crate) fn duplicate(request: &RoutedRequestHeader, replier: &ReplyingReplica) -> Message {
+    let mut reply = header_from_request(request);
+    reply.frame.set_cluster(replier.cluster);
+    reply.frame.set_view(replier.view);
+    reply.frame.set_replica(replier.replica);
+    reply.set_op(replier.commit_max);
+    reply.set_commit(replier.commit_max);
     match request.operation() {
-        Operation::SendMessages => Message::from_parts(reply, &NO_CONFIRMATION),
+        Operation::SendMessages => Message::from_parts(reply, &SEND_WITHOUT_OFFSET),
         _ => Message::from_parts(reply, &OFFSET_OK),
     }
 }
@@ -172,7 +176,7 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10);
 
     #[test]
-    fn reply_to_a_send_is_the_vector() {
+    fn reply_to_a_send_matches_the_test_vector() {
         let mut prepare = PrepareHeader::new(Command::Prepare);
         prepare.frame.set_cluster(CLUSTER);
         prepare.set_client(ClientId(0x77));
@@ -185,7 +189,7 @@ mod tests {
             &prepare,
             PARTITION,
             Some(100),
-            &mut Confirmations::default(),
+            &mut SendReplyPool::default(),
         );
         assert_eq!(reply.size(), 280);
         assert_eq!(
@@ -210,23 +214,23 @@ mod tests {
                 .chain(&bytes[64..160])
                 .all(|byte| *byte == 0)
         );
-        let purged = committed(&prepare, PARTITION, None, &mut Confirmations::default());
+        let purged = committed(&prepare, PARTITION, None, &mut SendReplyPool::default());
         assert_eq!(purged.body(), [0; 4]);
     }
 
     #[test]
-    fn refusal_of_a_store_is_the_vector() {
+    fn refusal_of_a_store_matches_the_test_vector() {
         let mut request = RoutedRequestHeader::new(Command::Request);
         request.set_client(ClientId(0x77));
         request.set_request(RequestNumber(10));
         request.set_operation(Operation::StoreConsumerOffset);
-        let origin = Origin {
+        let replier = ReplyingReplica {
             cluster: CLUSTER,
             view: View(0),
             replica: ReplicaId(0),
             commit_max: Op(1),
         };
-        let bytes = refused(&request, &origin, 4100).to_vec();
+        let bytes = refused(&request, &replier, 4100).to_vec();
         assert_eq!(
             hex(&bytes[32..64]),
             "100f0e0d0c0b0a09080706050403020100010000000000000000000008000000"
@@ -244,7 +248,7 @@ mod tests {
     #[test]
     fn duplicates_have_the_body_of_their_operation() {
         let mut request = RoutedRequestHeader::new(Command::Request);
-        let origin = Origin {
+        let replier = ReplyingReplica {
             cluster: CLUSTER,
             view: View(2),
             replica: ReplicaId(1),
@@ -255,7 +259,7 @@ mod tests {
             (Operation::DeleteConsumerOffset, vec![0; 4]),
         ] {
             request.set_operation(operation);
-            let reply = duplicate(&request, &origin);
+            let reply = duplicate(&request, &replier);
             assert_eq!(reply.body(), body);
             assert_eq!(reply.header::<ReplyHeader>().op(), Op(7));
             assert_eq!(reply.header::<ReplyHeader>().status(), 0);
@@ -263,24 +267,24 @@ mod tests {
     }
 
     #[test]
-    fn a_confirmation_buffer_is_reused_only_after_it_is_released() {
+    fn a_pooled_buffer_is_reused_only_after_it_is_released() {
         let mut prepare = PrepareHeader::new(Command::Prepare);
         prepare.set_operation(Operation::SendMessages);
-        let mut confirmations = Confirmations::default();
+        let mut pool = SendReplyPool::default();
         let mut make = |op: u64| {
             prepare.set_op(Op(op));
-            committed(&prepare, PARTITION, Some(op), &mut confirmations)
+            committed(&prepare, PARTITION, Some(op), &mut pool)
         };
         let first = make(1);
         let address = first.body().as_ptr();
         let second = make(2);
         assert_ne!(second.body().as_ptr(), address);
-        assert_eq!(first.body(), confirmed(PARTITION, 1));
+        assert_eq!(first.body(), send_reply_body(PARTITION, 1));
         drop(first);
         let third = make(3);
         assert_eq!(third.body().as_ptr(), address);
-        assert_eq!(third.body(), confirmed(PARTITION, 3));
+        assert_eq!(third.body(), send_reply_body(PARTITION, 3));
         assert_eq!(third.header::<ReplyHeader>().op(), Op(3));
-        assert_eq!(second.body(), confirmed(PARTITION, 2));
+        assert_eq!(second.body(), send_reply_body(PARTITION, 2));
     }
 }

@@ -30,7 +30,7 @@ impl IndexEntry {
 
     /// Whether a field is zero because it did not reach the disk. `number` is the entry's index in
     /// its file: only the first entry can have offset or position 0.
-    pub(crate) fn is_blank(self, number: usize) -> bool {
+    pub(crate) fn is_unwritten(self, number: usize) -> bool {
         self.timestamp == 0 || number > 0 && (self.offset == 0 || self.position == 0)
     }
 
@@ -172,7 +172,7 @@ impl Segment {
     }
 
     /// Whether some entries of the index file are not in memory.
-    pub(crate) fn lacks_index(&self) -> bool {
+    pub(crate) fn has_index_entries_only_on_disk(&self) -> bool {
         self.size > 0 && self.index.first().is_none_or(|first| first.position > 0)
     }
 

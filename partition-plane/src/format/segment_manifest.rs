@@ -36,10 +36,10 @@ const TABLE_MAGIC: u64 = u64::from_le_bytes(*b"bipltab1");
 /// The tag bit of the words that encode gap runs. One word with only this bit precedes them. They
 /// extend the list of damaged segments, in which an earlier build ignores and drops every word that
 /// names no segment.
-const RUN_MARK: u64 = 1 << 63;
+const RUN_TAG: u64 = 1 << 63;
 /// The tag bit of the two words that each carry half of a sealed segment's sum. They come between
 /// the damaged segments and the gap runs.
-const SUM_MARK: u64 = 1 << 62;
+const SUM_TAG: u64 = 1 << 62;
 /// The bit in such a word that says that the sum is unknown.
 const NO_SUM: u64 = 1 << 32;
 /// The magic number of the extension that follows the record in a slot of the end file. It has the
@@ -51,7 +51,7 @@ const EXTENSION_WORDS: usize = 6;
 const CHECKPOINT_MAGIC: u64 = u64::from_le_bytes(*b"biplchk1");
 const CHECKPOINT_WORDS: usize = 3;
 /// A word after the damaged segments that encodes `offset_files_must_exist`.
-const EXACT_KEYS_MARK: u64 = SUM_MARK - 1;
+const OFFSET_FILES_EXIST_TAG: u64 = SUM_TAG - 1;
 /// The size of a segment's *summary*: its totals and its last index entry.
 pub(super) const SUMMARY_WORDS: usize = 9;
 const END_WORDS: usize = 5 + SUMMARY_WORDS + 1;
@@ -105,7 +105,7 @@ impl EndRecord {
     pub(crate) fn write(&self, paths: &Paths, revision: u64, sync: bool) -> DiskOp {
         let data = vec![Chunk::from(self.encode(revision))];
         let position = self.sequence % 2 * SLOT_BYTES as u64;
-        paths::write(paths.end(), position, data, sync)
+        paths::write(paths.end_file(), position, data, sync)
     }
 
     /// Encodes the content of one slot.
@@ -176,7 +176,7 @@ pub(crate) struct SegmentTable {
     pub(crate) keys: Vec<ConsumerKey>,
     /// Whether every listed key has its file, or a `.deleted` file in its place, even after a
     /// crash. A missing file is then damage.
-    pub(crate) has_exact_keys: bool,
+    pub(crate) offset_files_must_exist: bool,
 }
 
 impl SegmentTable {
@@ -186,12 +186,15 @@ impl SegmentTable {
             ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
         };
         let mut extras = self.damaged.clone();
-        extras.extend(self.has_exact_keys.then_some(EXACT_KEYS_MARK));
+        extras.extend(
+            self.offset_files_must_exist
+                .then_some(OFFSET_FILES_EXIST_TAG),
+        );
         extras.extend(self.sums.iter().copied().flat_map(sum_words));
         if let Some(runs) = &self.gap_runs {
             let ranges = runs.iter().flat_map(|run| [&run.bytes, &run.offsets]);
-            extras.push(RUN_MARK);
-            extras.extend(ranges.flat_map(|range| [range.start | RUN_MARK, range.end | RUN_MARK]));
+            extras.push(RUN_TAG);
+            extras.extend(ranges.flat_map(|range| [range.start | RUN_TAG, range.end | RUN_TAG]));
         }
         let counts = [self.sealed.len() as u64, extras.len() as u64];
         let words = counts
@@ -208,10 +211,10 @@ impl SegmentTable {
         let sealed = usize::try_from(sealed).ok()?.checked_mul(SUMMARY_WORDS)?;
         let (sealed, rest) = rest.split_at_checked(sealed)?;
         let (extras, keys) = rest.split_at_checked(usize::try_from(extras).ok()?)?;
-        let (extras, runs) = extras.split_at(extras.partition_point(|word| *word < RUN_MARK));
-        let (damaged, sums) = extras.split_at(extras.partition_point(|word| *word < SUM_MARK));
-        let unmarked = damaged.strip_suffix(&[EXACT_KEYS_MARK]);
-        let range = |words: &[u64]| (words[0] & !RUN_MARK)..(words[1] & !RUN_MARK);
+        let (extras, runs) = extras.split_at(extras.partition_point(|word| *word < RUN_TAG));
+        let (damaged, sums) = extras.split_at(extras.partition_point(|word| *word < SUM_TAG));
+        let untagged = damaged.strip_suffix(&[OFFSET_FILES_EXIST_TAG]);
+        let range = |words: &[u64]| (words[0] & !RUN_TAG)..(words[1] & !RUN_TAG);
         let run = |words: &[u64]| GapRun {
             bytes: range(words),
             offsets: range(&words[2..]),
@@ -224,17 +227,17 @@ impl SegmentTable {
         Some(Self {
             sealed: sealed.collect::<Option<_>>()?,
             sums: sums.chunks(2).map(sum_of).collect(),
-            damaged: unmarked.unwrap_or(damaged).to_vec(),
+            damaged: untagged.unwrap_or(damaged).to_vec(),
             gap_runs: runs
                 .get(1..)
                 .map(|words| words.chunks_exact(4).map(run).collect()),
             keys: keys.iter().map(key).collect(),
-            has_exact_keys: unmarked.is_some(),
+            offset_files_must_exist: untagged.is_some(),
         })
     }
 
     /// Returns a value that tells one encoded table from another, or 0 for an empty table.
-    pub(crate) fn fingerprint(&self, encoded: &[u8]) -> u64 {
+    pub(crate) fn content_checksum(&self, encoded: &[u8]) -> u64 {
         let checksum = encoded.last_chunk().filter(|_| *self != Self::default());
         checksum.map_or(0, |bytes| u64::from_le_bytes(*bytes))
     }
@@ -245,19 +248,19 @@ impl SegmentTable {
 pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     [
         removal::discard(paths.file(TABLE_NAME)),
-        paths::replace(paths.end(), Vec::new()),
+        paths::replace(paths.end_file(), Vec::new()),
     ]
 }
 
 /// Returns the disk op that creates the empty end file. The next sync of the directory makes its
 /// name durable.
 pub(crate) fn create(paths: &Paths) -> DiskOp {
-    paths::write(paths.end(), 0, Vec::new(), false)
+    paths::write(paths.end_file(), 0, Vec::new(), false)
 }
 
 fn sum_words(sum: Option<u64>) -> [u64; 2] {
     let halves = sum.map_or([NO_SUM; 2], |sum| [sum >> 32, sum & u64::from(u32::MAX)]);
-    halves.map(|half| half | SUM_MARK)
+    halves.map(|half| half | SUM_TAG)
 }
 
 fn sum_of(words: &[u64]) -> Option<u64> {
@@ -365,7 +368,7 @@ mod tests {
                 offsets: 5..7,
             }]),
             keys: vec![ConsumerKey::Consumer(u32::MAX), ConsumerKey::Group(0)],
-            has_exact_keys: true,
+            offset_files_must_exist: true,
         };
         let bytes = table.encode(7);
         assert_eq!(SegmentTable::decode(&bytes, 8), None);

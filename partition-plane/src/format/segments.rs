@@ -72,7 +72,7 @@ impl FlushPlan {
 
     /// Adds an index entry for each stride of a large part, so that the file has every entry that
     /// memory will have.
-    pub(crate) fn index_strides(&mut self, active: &Segment) {
+    pub(crate) fn add_index_entry_per_stride(&mut self, active: &Segment) {
         for part in &mut self.parts {
             let mut segment = if part.creates {
                 Segment::empty(part.start)
@@ -134,7 +134,7 @@ pub struct Segments {
     /// unreliable.
     pinned: BTreeSet<u64>,
     /// A counter that rises whenever a sealed segment may have been added, removed or changed.
-    changes: u64,
+    change_count: u64,
     /// A lower bound on the timestamps on disk. It is 0 after startup, which reads no old batch.
     timestamp_floor: u64,
 }
@@ -156,7 +156,7 @@ impl Segments {
             totals: OnceLock::new(),
             list: list.into(),
             sums: Sums::default(),
-            changes: 0,
+            change_count: 0,
             timestamp_floor: 0,
             gap_runs: GapRuns::default(),
             segment_size: segment_size.max(1),
@@ -173,8 +173,8 @@ impl Segments {
         self.list.iter()
     }
 
-    pub(crate) fn changes(&self) -> u64 {
-        self.changes
+    pub(crate) fn change_count(&self) -> u64 {
+        self.change_count
     }
 
     /// Returns the number of segments.
@@ -223,22 +223,20 @@ impl Segments {
 
     /// Returns the bytes of the first `count` segments that count towards a size limit. Gap batches
     /// do not.
-    pub(crate) fn counted_bytes(&self, count: usize) -> u64 {
+    pub(crate) fn bytes_toward_limit(&self, count: usize) -> u64 {
         let bytes = if count < self.count() {
             self.totals().bytes(count)
         } else {
             self.bytes()
         };
-        let discounted: BTreeSet<_> = self
+        let with_gaps: BTreeSet<_> = self
             .gap_runs
-            .discounted_offsets()
+            .offsets_of_segments_with_gaps()
             .map(|offset| self.count_below(offset))
             .collect();
-        let discounted = discounted
-            .range(..count)
-            .filter_map(|at| self.list.get(*at));
-        discounted.fold(bytes, |bytes, segment| {
-            bytes - segment.size + self.gap_runs.counted_bytes(segment)
+        let with_gaps = with_gaps.range(..count).filter_map(|at| self.list.get(*at));
+        with_gaps.fold(bytes, |bytes, segment| {
+            bytes - segment.size + self.gap_runs.bytes_toward_limit(segment)
         })
     }
 
@@ -334,7 +332,7 @@ impl Segments {
 
     /// Seals the active segment, and begins an empty one at `start`.
     pub(crate) fn begin_at(&mut self, start: u64) {
-        self.changes += 1;
+        self.change_count += 1;
         self.active_mut().sealed = true;
         let sealed = &self.list[self.list.len() - 1];
         if let Some(totals) = self.totals.get_mut() {
@@ -345,16 +343,16 @@ impl Segments {
     }
 
     /// Returns the summary and the sum of the active segment.
-    pub(crate) fn end(&self) -> (Segment, Option<u64>) {
+    pub(crate) fn summary_and_sum(&self) -> (Segment, Option<u64>) {
         (self.active().summary(), self.sums.of(self.active()))
     }
 
     /// Returns what [`Self::summary_and_sum`] will return after `plan` is applied.
-    pub(crate) fn end_after(&self, plan: &FlushPlan) -> (Segment, Option<u64>) {
+    pub(crate) fn summary_and_sum_after(&self, plan: &FlushPlan) -> (Segment, Option<u64>) {
         let mut after = Self::recovered(vec![self.active().summary()], self.segment_size);
         after.sums.set(self.active(), self.sums.of(self.active()));
         after.apply(plan.clone());
-        after.end()
+        after.summary_and_sum()
     }
 
     /// Frees memory by dropping all but the last index entry of each sealed segment. Readers then
@@ -425,7 +423,7 @@ impl Segments {
     }
 
     pub(crate) fn get_mut(&mut self, start: u64) -> Option<&mut Segment> {
-        self.changes += 1;
+        self.change_count += 1;
         let at = self.list.binary_search_by_key(&start, |it| it.start);
         self.totals.take();
         self.untrimmed.push(start);
@@ -441,14 +439,14 @@ impl Segments {
         let Some(segment) = outdated.map(Segment::summary) else {
             return false;
         };
-        self.changes += 1;
+        self.change_count += 1;
         self.sums.set(&segment, Some(sum));
         true
     }
 
     /// Adds a segment that was missing, or that was part of another.
     pub(crate) fn insert(&mut self, segment: Segment) {
-        self.changes += 1;
+        self.change_count += 1;
         let at = self.list.partition_point(|it| it.start < segment.start);
         self.totals.take();
         self.untrimmed.push(segment.start);
@@ -473,7 +471,7 @@ impl Segments {
     }
 
     /// If `offset` lies in such a range, returns the offset at which the next segment begins.
-    pub(crate) fn after_skip(&self, offset: u64) -> Option<u64> {
+    pub(crate) fn end_of_skipped_offsets(&self, offset: u64) -> Option<u64> {
         let after = self.list.partition_point(|segment| segment.next <= offset);
         let start = self.list.get(after).filter(|_| after > 0)?.start;
         (start > offset).then_some(start)
@@ -483,7 +481,7 @@ impl Segments {
     pub fn remove_oldest(&mut self) -> Option<Segment> {
         if self.list.len() > 1 {
             self.gap_runs.set(&self.list[0], &[]);
-            self.changes += 1;
+            self.change_count += 1;
             self.sums.remove(self.list[0].start);
             let oldest = self.list.pop_front()?;
             self.pinned.remove(&oldest.start);

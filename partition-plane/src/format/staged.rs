@@ -29,7 +29,7 @@ pub(crate) struct Prefix {
 
 /// How a staged segment relates to the local segment with the same start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Relation {
+pub(crate) enum RelationToLocal {
     /// The staging file has the segment from its first byte.
     Replaces,
     /// The staging file has only the bytes that follow the local segment.
@@ -46,7 +46,7 @@ pub(crate) struct StagedSegment {
     /// the staged index file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
-    pub(crate) relation: Relation,
+    pub(crate) relation: RelationToLocal,
     /// The runs of consecutive gap batches in it.
     pub(crate) gap_runs: Vec<GapRun>,
 }
@@ -63,8 +63,8 @@ impl StagedSegment {
     /// staging file.
     pub(crate) fn local_bytes(&self) -> u64 {
         match self.relation {
-            Relation::Continues(own) => own.size,
-            Relation::Replaces | Relation::Contradicts(_) => 0,
+            RelationToLocal::Continues(own) => own.size,
+            RelationToLocal::Replaces | RelationToLocal::Contradicts(_) => 0,
         }
     }
 
@@ -75,9 +75,9 @@ impl StagedSegment {
 
     fn encode(&self, revision: u64) -> Vec<u8> {
         let head = match self.relation {
-            Relation::Replaces => [self.sum, 0, 0, 0],
-            Relation::Continues(own) => [self.sum, 1, own.size, own.sum],
-            Relation::Contradicts(own) => [self.sum, 2, own.size, own.sum],
+            RelationToLocal::Replaces => [self.sum, 0, 0, 0],
+            RelationToLocal::Continues(own) => [self.sum, 1, own.size, own.sum],
+            RelationToLocal::Contradicts(own) => [self.sum, 2, own.size, own.sum],
         };
         let ranges = self
             .gap_runs
@@ -108,9 +108,9 @@ impl StagedSegment {
             segment: segment_manifest::summary_of(summary)?,
             sum,
             relation: match relation {
-                0 => Relation::Replaces,
-                1 => Relation::Continues(own),
-                _ => Relation::Contradicts(own),
+                0 => RelationToLocal::Replaces,
+                1 => RelationToLocal::Continues(own),
+                _ => RelationToLocal::Contradicts(own),
             },
             gap_runs: runs.chunks_exact(4).map(run).collect(),
         };
@@ -169,7 +169,7 @@ impl ProgressLog {
     /// Truncates the log at the first record of the segment at `start`, which drops all later
     /// records too. The returned op must precede any write of different bytes to that segment's
     /// staging files.
-    pub(crate) fn retract(&mut self, start: u64, paths: &Paths) -> Option<DiskOp> {
+    pub(crate) fn truncate_at_segment(&mut self, start: u64, paths: &Paths) -> Option<DiskOp> {
         self.bytes = *self.firsts.get(&start)?;
         self.firsts.retain(|_, position| *position < self.bytes);
         Some(removal::trim(paths.file(PROGRESS_LOG_NAME), self.bytes))

@@ -22,7 +22,7 @@ use super::checkpoint::{OpViews, take};
 
 pub(crate) const SUFFIX: &str = ".tail";
 /// The suffix of a quarantined file, which startup does not read.
-pub(crate) const FENCED_SUFFIX: &str = ".tail.fenced";
+pub(crate) const QUARANTINE_SUFFIX: &str = ".tail.fenced";
 const MAGIC: &[u8; 8] = b"bipltal1";
 const BATCH_HEAD_BYTES: usize = 24;
 const RECORD_HEAD_BYTES: usize = 24;
@@ -58,7 +58,7 @@ impl Name {
 
     /// Returns a name for a file with copies of these records, or `None` if there are none. The
     /// same records always get the same name.
-    pub(crate) fn of_copy<'a>(records: impl IntoIterator<Item = &'a Record>) -> Option<Self> {
+    pub(crate) fn for_copy_of<'a>(records: impl IntoIterator<Item = &'a Record>) -> Option<Self> {
         let identities = records.into_iter().map(|it| it.header().frame.checksum());
         let salt = identities.map(|it| it.0 as u64).reduce(u64::wrapping_add)?;
         Some(Self { number: 0, salt })
@@ -69,8 +69,8 @@ impl Name {
     }
 
     /// Returns the path that the file has in quarantine.
-    pub(crate) fn fenced(self) -> DiskPath {
-        self.path_with(FENCED_SUFFIX)
+    pub(crate) fn quarantine_path(self) -> DiskPath {
+        self.path_with(QUARANTINE_SUFFIX)
     }
 
     fn path_with(self, suffix: &str) -> DiskPath {
@@ -83,7 +83,7 @@ impl Name {
     }
 
     /// Encodes a batch of already encoded `records` for `position` in this file.
-    pub(crate) fn batch(self, position: u64, synced_len: u64, records: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode_batch(self, position: u64, synced_len: u64, records: &[u8]) -> Vec<u8> {
         let mut batch = Vec::with_capacity(BATCH_HEAD_BYTES + records.len() + CHECKSUM_BYTES);
         batch.extend(MAGIC);
         batch.extend((records.len() as u64).to_le_bytes());
@@ -95,11 +95,11 @@ impl Name {
 
     /// Encodes a whole file. The caller must sync it before giving it this name, because each batch
     /// claims that all earlier bytes are synced.
-    pub(crate) fn whole<'a>(self, records: impl IntoIterator<Item = &'a Record>) -> Vec<u8> {
+    pub(crate) fn encode_file<'a>(self, records: impl IntoIterator<Item = &'a Record>) -> Vec<u8> {
         let mut file = Vec::new();
         let mut append = |encoded: &[u8]| {
             let position = file.len() as u64;
-            file.extend(self.batch(position, position, encoded));
+            file.extend(self.encode_batch(position, position, encoded));
         };
         let mut encoded = Vec::new();
         for record in records {
@@ -260,10 +260,14 @@ mod tests {
 
     #[test]
     fn a_defect_costs_its_batch_and_is_damage_only_where_the_file_was_synced() {
-        let mut file = NAME.batch(0, 0, &encoded(0, b"first"));
+        let mut file = NAME.encode_batch(0, 0, &encoded(0, b"first"));
         let size = file.len();
         for serial in [1, 2] {
-            file.extend(NAME.batch(file.len() as u64, size as u64, &encoded(serial, b"later")));
+            file.extend(NAME.encode_batch(
+                file.len() as u64,
+                size as u64,
+                &encoded(serial, b"later"),
+            ));
         }
         for position in 0..file.len() {
             let mut changed = file.clone();
@@ -284,14 +288,14 @@ mod tests {
 
     #[test]
     fn a_batch_is_valid_only_at_its_position_in_its_file() {
-        let batch = NAME.batch(0, 0, &encoded(1, b"inner"));
+        let batch = NAME.encode_batch(0, 0, &encoded(1, b"inner"));
         assert!(
             Name { salt: 10, ..NAME }
                 .decode(&batch, 0)
                 .records
                 .is_empty()
         );
-        let mut outer = NAME.batch(0, 0, &encoded(2, &batch));
+        let mut outer = NAME.encode_batch(0, 0, &encoded(2, &batch));
         outer[0] = 0;
         assert!(NAME.decode(&outer, 0).records.is_empty());
     }

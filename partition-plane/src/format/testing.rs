@@ -68,19 +68,19 @@ pub(crate) fn producer_batch(frames: &[usize], origin_timestamp: u64) -> Vec<u8>
 /// Builds a stamped batch from the messages with these indexes in `FRAMES`.
 pub(crate) fn stamped(
     frames: &[usize],
-    origin: u64,
+    origin_timestamp: u64,
     partition: u64,
     base_offset: u64,
     base_timestamp: u64,
 ) -> Vec<u8> {
-    let mut batch = producer_batch(frames, origin);
+    let mut batch = producer_batch(frames, origin_timestamp);
     batch[..8].copy_from_slice(&partition.to_le_bytes());
     stamp(&mut batch, base_offset, base_timestamp);
     batch
 }
 
 /// Returns the segment of section 23.8, which has the two batches A and B.
-pub(crate) fn segment_of_two() -> Vec<u8> {
+pub(crate) fn two_batch_segment() -> Vec<u8> {
     let mut bytes = stamped(&[0, 1], T, 3, 0, T + 100);
     bytes.extend(stamped(&[2], T + 150, 3, 2, T + 200));
     bytes

@@ -24,24 +24,24 @@ pub(crate) struct Hole {
     pub(crate) bytes: Range<u64>,
     pub(crate) offsets: Range<u64>,
     /// The base timestamps of the good batches before and after it.
-    pub(crate) times: (u64, u64),
+    pub(crate) neighbour_timestamps: (u64, u64),
 }
 
 impl Hole {
     /// Returns the part of the segment `whole` that follows its good prefix, if there is one.
-    pub(crate) fn after(good: &Segment, whole: &Segment) -> Option<Self> {
+    pub(crate) fn after_good_prefix(good: &Segment, whole: &Segment) -> Option<Self> {
         let (earliest, latest) = (good.max_timestamp, whole.max_timestamp);
         (good.size < whole.size && good.next < whole.next).then_some(Self {
             segment: whole.start,
             bytes: good.size..whole.size,
             offsets: good.next..whole.next,
-            times: (earliest, if latest > earliest { latest } else { u64::MAX }),
+            neighbour_timestamps: (earliest, if latest > earliest { latest } else { u64::MAX }),
         })
     }
 
     /// Whether the hole is too small to have contained messages with payloads.
-    pub(crate) fn is_payload_free(&self) -> bool {
-        gap::is_payload_free(
+    pub(crate) fn is_too_small_for_payloads(&self) -> bool {
+        gap::is_too_small_for_payloads(
             self.bytes.end - self.bytes.start,
             self.offsets.end - self.offsets.start,
         )
@@ -49,7 +49,7 @@ impl Hole {
 
     /// Returns gap batches that fill the hole exactly.
     pub(crate) fn gap_batches(&self, partition: u32) -> impl Iterator<Item = Vec<u8>> + use<> {
-        let (earliest, latest) = self.times;
+        let (earliest, latest) = self.neighbour_timestamps;
         let timestamp = if latest < u64::MAX { latest } else { earliest };
         let bytes = self.bytes.end - self.bytes.start;
         gap::batches_with_size(partition, self.offsets.clone(), bytes, timestamp)
@@ -107,9 +107,9 @@ impl Walk {
     }
 
     /// Returns the position and length of the next read, or `None` at the end.
-    pub(crate) fn next_read(&self, chunk: usize) -> Option<(u64, u64)> {
+    pub(crate) fn next_read(&self, read_size: usize) -> Option<(u64, u64)> {
         let left = self.limit.0.checked_sub(self.at).filter(|left| *left > 0)?;
-        let len = self.needed.max(chunk.max(2 * BATCH_HEADER) as u64);
+        let len = self.needed.max(read_size.max(2 * BATCH_HEADER) as u64);
         Some((self.at, len.min(left)))
     }
 
@@ -162,10 +162,11 @@ impl Walk {
         let next = header.base_offset.checked_add(u64::from(header.count));
         header.partition_id == self.partition
             && header.count > 0
-            && gap::can_contain(header.length, u64::from(header.count))
+            && gap::can_contain_messages(header.length, u64::from(header.count))
             && header.length <= BATCH_BYTES_MAX.min(self.limit.0 - self.at)
             && next.is_some_and(|next| next <= self.limit.1)
-            && skipped.is_some_and(|count| gap::can_contain(self.at - self.segment.size, count))
+            && skipped
+                .is_some_and(|count| gap::can_contain_messages(self.at - self.segment.size, count))
     }
 
     /// Adds a verified batch, and records a hole if bytes were skipped before it.
@@ -176,7 +177,7 @@ impl Walk {
                 segment: segment.start,
                 bytes: segment.size..self.at,
                 offsets: segment.next..header.base_offset,
-                times: (segment.max_timestamp, header.base_timestamp),
+                neighbour_timestamps: (segment.max_timestamp, header.base_timestamp),
             });
             segment.extend_to(self.at, header.base_offset);
             (self.digest, self.fallback) = (None, None);
@@ -227,7 +228,7 @@ pub(crate) struct IndexCheck {
     matched: usize,
     /// Whether some batch begins `INDEX_STRIDE` bytes or more after the entry before it, as in the
     /// files of older builds.
-    pub(crate) is_coarse: bool,
+    pub(crate) is_too_sparse: bool,
 }
 
 impl IndexCheck {
@@ -235,7 +236,7 @@ impl IndexCheck {
         Self {
             entries: IndexEntry::decode_all(bytes),
             matched: 0,
-            is_coarse: false,
+            is_too_sparse: false,
         }
     }
 
@@ -247,11 +248,11 @@ impl IndexCheck {
         };
         self.matched += usize::from(self.entries.get(self.matched) == Some(&entry));
         let last = self.entries[..self.matched].last();
-        self.is_coarse |= position >= last.map_or(0, |last| last.position) + INDEX_STRIDE;
+        self.is_too_sparse |= position >= last.map_or(0, |last| last.position) + INDEX_STRIDE;
     }
 
     /// Returns the last entry before a byte position.
-    pub(crate) fn before(&self, position: u64) -> Option<IndexEntry> {
+    pub(crate) fn entry_before(&self, position: u64) -> Option<IndexEntry> {
         self.entries
             .iter()
             .copied()
@@ -261,7 +262,7 @@ impl IndexCheck {
 
     /// Returns the entries that plausibly continue `segment` beyond its end. It stops at the first
     /// implausible one.
-    pub(crate) fn beyond(&self, segment: &Segment) -> &[IndexEntry] {
+    pub(crate) fn entries_beyond(&self, segment: &Segment) -> &[IndexEntry] {
         let rest = &self.entries[self.matched..];
         let mut last = (segment.size, segment.next);
         let continues = |entry: &&IndexEntry| {
@@ -272,7 +273,7 @@ impl IndexCheck {
             last = (entry.position, entry.offset);
             bytes
                 .zip(count)
-                .is_some_and(|it| it.0 <= BATCH_BYTES_MAX && gap::can_contain(it.0, it.1))
+                .is_some_and(|it| it.0 <= BATCH_BYTES_MAX && gap::can_contain_messages(it.0, it.1))
         };
         &rest[..rest.iter().take_while(continues).count()]
     }
@@ -282,7 +283,7 @@ impl IndexCheck {
     pub(crate) fn is_good_as_far_as_written(&self) -> bool {
         self.entries
             .get(self.matched)
-            .is_none_or(|entry| entry.is_blank(self.matched))
+            .is_none_or(|entry| entry.is_unwritten(self.matched))
     }
 
     /// Returns the total size of the entries, if each of them matches a batch.
@@ -301,11 +302,11 @@ mod tests {
     fn a_flipped_bit_costs_its_batch_alone_whatever_the_size_of_the_reads() {
         let batches = [0, 2, 4].map(|base| stamped(&[0, 1], T, 3, base, T + base));
         let (log, len) = (batches.concat(), batches[0].len() as u64);
-        for (at, chunk) in (0..2 * len).flat_map(|at| [(at, 1), (at, 4096)]) {
+        for (at, read_size) in (0..2 * len).flat_map(|at| [(at, 1), (at, 4096)]) {
             let mut bytes = log.clone();
             bytes[at as usize] ^= 1 << (at % 8);
             let mut walk = Walk::new(3, Segment::empty(0), 3 * len, u64::MAX);
-            while let Some((from, asked)) = walk.next_read(chunk) {
+            while let Some((from, asked)) = walk.next_read(read_size) {
                 walk.feed(&bytes[from as usize..][..asked as usize], asked, |_, _| {});
             }
             let ((segment, holes), hit) = (walk.finish(), at / len);

@@ -10,14 +10,14 @@ use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader, StateTransferTarge
 
 use super::Group;
 use crate::format::marker::Marker;
-use crate::format::own_request::OWN_TOKEN;
+use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::repair::{Escalation, RepairStep};
 use crate::transfer::checksum_scheme::ChecksumScheme;
 use crate::transfer::install::{InstallEvent, Installed};
 use crate::transfer::offers::Offers;
-use crate::transfer::pull::Pull;
+use crate::transfer::pull::PullCommand;
 
 /// After this many flush failures in a row, a peer that waits for the flush is told that it failed.
 const FLUSH_FAILURES_MAX: u32 = 3;
@@ -27,29 +27,30 @@ impl Group {
         let others = (&self.purge, &self.transfer);
         let mut outputs = self.repair.step(step, &self.part, others, cx);
         for output in outputs.drain(..) {
-            let remedy = self.repair.carry_out(output, &self.part, cx);
-            self.remedy(remedy, cx);
+            let escalation = self.repair.carry_out(output, &self.part, cx);
+            self.escalate(escalation, cx);
         }
         cx.scratch.repair = outputs;
     }
 
     /// Carries out what journal repair asks for when it cannot continue.
-    pub(super) fn remedy(&mut self, remedy: Option<Escalation>, cx: &mut Context) {
-        match remedy {
-            Some(Escalation::Transfer(from)) => self.pull(Pull::Start(from), cx),
-            Some(Escalation::GiveUp(reason)) => self.on_divergence(Some(reason), cx),
+    pub(super) fn escalate(&mut self, escalation: Option<Escalation>, cx: &mut Context) {
+        match escalation {
+            Some(Escalation::Transfer(from)) => self.step_transfer(PullCommand::Start(from), cx),
+            Some(Escalation::Diverged(reason)) => self.on_divergence(Some(reason), cx),
             None => {}
         }
     }
 
     /// Passes a command to the receiving side of state transfer, and starts the install once it
     /// can.
-    pub(super) fn pull(&mut self, command: Pull<'_>, cx: &mut Context) {
+    pub(super) fn step_transfer(&mut self, command: PullCommand<'_>, cx: &mut Context) {
         self.transfer.pull(command, &mut self.part, cx);
         self.report_transfers();
         // The prepare log will continue from the installed state, so segments that stay must be
         // synced first.
-        let is_synced = !(self.part.state.is_persisted() && self.part.manifest.has_unsynced);
+        let is_synced =
+            !(self.part.state.has_prepare_log() && self.part.manifest.has_uncertain_bytes);
         if self.are_files_idle() && is_synced {
             self.transfer
                 .check_and_install(self.purge.applied(), &mut self.part, cx);
@@ -68,14 +69,15 @@ impl Group {
 
     /// Handles a `StateTransferTarget` frame, which answers either a peer query or a request for
     /// state.
-    pub(super) fn on_target(
+    pub(super) fn on_transfer_target(
         &mut self,
         from: ReplicaId,
         target: &Typed<StateTransferTargetHeader>,
         cx: &mut Context,
     ) {
-        if !self.take_answer(target.header(), cx) && !self.awaits_digests(from, target) {
-            self.pull(Pull::Target(from, target), cx);
+        if !self.on_query_answer(target.header(), cx) && !self.delay_offer_for_digests(from, target)
+        {
+            self.step_transfer(PullCommand::Target(from, target), cx);
         }
     }
 
@@ -84,7 +86,7 @@ impl Group {
             && let Some(event) = install.advance(&mut self.part, &mut self.storage, cx)
         {
             match event {
-                InstallEvent::HistoryDropped => self.polls.abandon(&self.part, cx),
+                InstallEvent::OldMessagesDropped => self.polls.abandon(&self.part, cx),
                 InstallEvent::Published(generation) => {
                     self.purge.on_installed(generation, &mut self.part)
                 }
@@ -98,7 +100,7 @@ impl Group {
         let (part, syncer) = (&mut self.part, &mut self.storage.syncer);
         // The replica now has a primary's state, so it need not ask an older primary what its log
         // began with.
-        self.older.on_base_known();
+        self.older_primary.on_base_known();
         syncer.schedule_now(cx);
         for key in part.state.offsets.keys() {
             syncer.on_written(Some(key), part, cx);
@@ -108,14 +110,14 @@ impl Group {
         // Move the replica to the installed op: by applying ops where possible, else by skipping.
         if self.part.replica.commit_min() < end.op {
             if let Some(prepare) = end.prepare {
-                self.part.ingest(prepare, cx);
+                self.part.ingest_repaired(prepare, cx);
             }
             self.apply_committed(cx);
         }
         if self.part.replica.commit_min() < end.op {
-            self.part.skip_to(end.op, end.checksum, cx);
+            self.part.skip_to_op(end.op, end.checksum, cx);
         }
-        self.report_loaded(cx);
+        self.report_loaded_memory(cx);
     }
 
     /// Answers a `RequestStateTransfer`, which is either a query for this replica's status or a
@@ -128,7 +130,7 @@ impl Group {
     ) {
         let Partition { replica, state, .. } = &self.part;
         if vsr::PeerQuery::is_for_positions(request) {
-            cx.peers.mark_current(from);
+            cx.peers.mark_current_release(from);
         }
         // No answer keeps the primary from handing over to a replica that is not ready.
         if vsr::PeerQuery::is_for_handover(request) && self.unready().is_some() {
@@ -140,28 +142,31 @@ impl Group {
         self.offers.on_peer_behind(cx);
         // An offer lists segments, so deferred ops must be flushed first.
         self.storage.deferred.release();
-        if self.lacks_applied_prepare() && self.part.has_applied_log() && self.accepts_requests() {
-            let no_op = Marker::NoOp.frame(self.part.id());
+        if self.lacks_applied_prepare()
+            && self.part.has_applied_whole_log()
+            && self.accepts_requests()
+        {
+            let no_op = Marker::NoOp.request_frame(self.part.id());
             // If this is refused, it is proposed again when the peer repeats its request.
-            let _ = self.part.propose(OWN_TOKEN, no_op, cx);
+            let _ = self.part.propose(SERVER_REQUEST_TOKEN, no_op, cx);
         }
         // The offer identifies segments by sums or by digests. Missing sums are computed now.
-        ChecksumScheme::for_peer(request, &self.part, cx).prepare(&mut self.part);
-        let gate = self.gate(from, request, cx);
+        ChecksumScheme::for_peer(request, &self.part, cx).schedule_missing_sums(&mut self.part);
+        let gate = self.offer_conditions(from, request, cx);
         if gate.flush == Flush::Pending && self.offers.queue_peer(from, request, cx) {
-            return self.release_offers(cx);
+            return self.answer_waiting_peers(cx);
         }
         self.offers.answer((from, request), gate, &self.part, cx);
     }
 
     /// Once the flush is done, answers the peers that waited for an offer, and then submits the
     /// client requests that were queued meanwhile.
-    pub(super) fn release_offers(&mut self, cx: &mut Context) {
+    pub(super) fn answer_waiting_peers(&mut self, cx: &mut Context) {
         if let Some(queued) = self.offers.release(&self.part, cx) {
             for (from, request) in &queued.peers {
                 self.offers.answer(
                     (*from, request),
-                    self.gate(*from, request, cx),
+                    self.offer_conditions(*from, request, cx),
                     &self.part,
                     cx,
                 );
@@ -169,7 +174,7 @@ impl Group {
             for (token, request, terms) in queued.requests {
                 self.submit(token, request, terms, cx);
             }
-        } else if self.offers.is_queueing() {
+        } else if self.offers.is_queueing_writes() {
             self.storage.flusher.force();
         }
     }
@@ -179,14 +184,14 @@ impl Group {
     /// commits one more op.
     fn lacks_applied_prepare(&self) -> bool {
         let (replica, applied) = (&self.part.replica, self.part.replica.commit_min());
-        self.part.state.is_persisted()
+        self.part.state.has_prepare_log()
             && replica.is_primary()
             && applied > Op::ZERO
             && !replica.log().contains(applied)
     }
 
     /// Collects the facts from which the provider decides whether a peer gets an offer.
-    fn gate(
+    fn offer_conditions(
         &self,
         peer: ReplicaId,
         request: &RequestStateTransferHeader,
@@ -198,21 +203,21 @@ impl Group {
         let may_offer = replica.is_normal()
             && replica.commit_min() == replica.commit_max()
             && replica.transfer_stage() == vsr::TransferStage::Idle
-            && !part.needs_state();
+            && !part.needs_state_transfer();
         let is_empty = replica.commit_max() == Op::ZERO && part.state.committed_next == 0;
-        let is_whole = part.faults.lost_offsets.is_empty()
+        let has_offerable_files = part.faults.lost_consumer_offsets.is_empty()
             && ChecksumScheme::for_peer(request, part, cx).can_offer(part);
         PartitionGate {
             view: replica.view(),
             commit_max: replica.commit_max(),
-            caught_up_primary: may_offer && is_whole,
+            caught_up_primary: may_offer && has_offerable_files,
             // An older peer keeps asking a primary with an empty log until it gets a permanent
             // refusal.
-            has_directory: !is_empty || cx.peers.current().contains(peer),
+            has_directory: !is_empty || cx.peers.current_release().contains(peer),
             repairing: self.repair.requester().has_session(),
             // The provider refuses for now while a purge, an install or a split uses the files. The
             // next offset (the frontier) is always known here.
-            purge_deferred: self.is_moving_files(),
+            purge_deferred: self.are_files_locked(),
             frontier_installed: true,
             segments: u32::try_from(part.stored_segments().count()).unwrap_or(u32::MAX),
             next_offset: part.state.committed_next,
@@ -227,7 +232,7 @@ impl Group {
     }
 
     /// Runs `serve` on the serving side of state transfer, for work that no frame has triggered.
-    pub(crate) fn serve(&mut self, serve: impl FnOnce(&mut Offers, &Partition)) {
+    pub(crate) fn with_offers(&mut self, serve: impl FnOnce(&mut Offers, &Partition)) {
         serve(&mut self.offers, &self.part);
     }
 

@@ -7,20 +7,20 @@ use biplane_vsr as vsr;
 use biplane_wire::Message;
 
 use super::Group;
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::log::acks::WithholdReason;
 use crate::log::state::LogStorage;
 use crate::node::context::Context;
 use crate::node::shared_files::rows::RegistryRow;
 use crate::purge::PurgeEvent;
 use crate::recovery::Views;
-use crate::storage::retention::Generation;
+use crate::storage::retention::PurgeGeneration;
 use crate::storage::segment_splitter::SplitProgress;
-use crate::transfer::pull::Pull;
+use crate::transfer::pull::PullCommand;
 
 impl Group {
     /// Whether a purge, an install or the splitting of a segment has exclusive use of the files.
-    pub(super) fn is_moving_files(&self) -> bool {
+    pub(super) fn are_files_locked(&self) -> bool {
         self.purge.is_running()
             || self.transfer.is_installing()
             || self.storage.splitter.locks_files()
@@ -28,7 +28,7 @@ impl Group {
 
     /// Whether no state machine is writing or moving segments or offset files.
     pub(super) fn are_files_idle(&self) -> bool {
-        self.storage.is_idle() && !self.is_moving_files()
+        self.storage.is_idle() && !self.are_files_locked()
     }
 
     /// Applies the node's conditions; every call of the group begins with this.
@@ -38,21 +38,23 @@ impl Group {
     pub(crate) fn apply_node_conditions(&mut self, cx: &Context) {
         let state = &mut self.part.state;
         let is_slow = cx.disk.withholds_send_acks() && !cx.disk.is_full;
-        let is_behind = is_slow && state.is_in_memory() && !self.part.replica.leads();
-        let lacks_files = state.is_in_memory() && !self.storage.superblock.has_files();
+        let must_withhold = is_slow && state.has_memory_log() && !self.part.replica.leads();
+        let lacks_files = state.has_memory_log() && !self.storage.superblock.has_files();
         state
-            .acks
-            .withhold_if(WithholdReason::Disk, is_behind || lacks_files);
+            .withheld_acks
+            .withhold_if(WithholdReason::Disk, must_withhold || lacks_files);
         // A clean stop of a release without checkpoints has lost nothing, so it needs no jump.
         let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;
-        state.lease.allow_jumps(cx.peers.know_jumps && !is_upgrade);
+        state
+            .lease
+            .allow_jumps(cx.peers.all_support_jumps && !is_upgrade);
     }
 
     /// Reports the group's write backlog to the node. Files that an install or a purge is about to
     /// replace do not count. Both may wait for peers, and a node whose disk counts as stalled falls
     /// silent.
     pub(super) fn report_backlog(&mut self, cx: &mut Context) {
-        if self.transfer.is_installing() || self.purge.is_reached() {
+        if self.transfer.is_installing() || self.purge.has_reached_marker() {
             self.storage.clear_backlog(cx)
         } else {
             self.storage.report_backlog(&self.part, cx)
@@ -84,11 +86,11 @@ impl Group {
     }
 
     fn on_shared_queue(&mut self, mut done: DiskCompletion, cx: &mut Context) {
-        let is_locked = self.is_moving_files();
+        let is_locked = self.are_files_locked();
         let (part, storage) = (&mut self.part, &mut self.storage);
         match storage.splitter.complete(&done, part, cx) {
             SplitProgress::NotMine => {}
-            SplitProgress::Step => return,
+            SplitProgress::Continued => return,
             SplitProgress::Moved => return self.polls.abandon(&self.part, cx),
         }
         storage.checkpoints.complete(&done, part);
@@ -97,7 +99,7 @@ impl Group {
         self.torn_folders.complete(&done);
         storage.retention.remover.complete(&done, part, cx);
         // The disk space that is preallocated for the active segment.
-        storage.reservation.complete(&done, part);
+        storage.preallocation.complete(&done, part);
         if storage
             .syncer
             .complete(&done, is_locked, &mut storage.checkpoints, part, cx)
@@ -105,16 +107,16 @@ impl Group {
             return;
         }
         if self.transfer.awaits(&done) {
-            self.pull(Pull::Staged(&done), cx);
+            self.step_transfer(PullCommand::SpoolCompletion(&done), cx);
         } else if done.queue == part.queues.files() {
-            self.on_file(&done, cx);
+            self.on_file_queue(&done, cx);
         } else if done.queue == part.queues.offsets() {
             if let Some(key) = storage.offsets.complete(&mut done, part, cx) {
                 if done.result.is_ok() {
                     storage.syncer.on_written(Some(key), part, cx);
                     storage.on_offset_written(part, cx);
                 }
-                self.clients.confirmations.on_stored(key, &done, cx);
+                self.clients.pending_replies.on_stored(key, &done, cx);
             }
         } else if let Some(polled) = self.polls.on_read(&done, part, cx) {
             self.answer_poll(polled, cx);
@@ -123,13 +125,13 @@ impl Group {
         }
     }
 
-    fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) {
+    fn on_file_queue(&mut self, done: &DiskCompletion, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
         if let Some(written) = storage.flusher.complete(done, part, cx) {
             storage.on_flushed(written, part, cx);
             return self
                 .clients
-                .confirmations
+                .pending_replies
                 .on_flushed(part.segments.next_offset(), cx);
         }
         storage.superblock.on_file(done, part, cx);
@@ -161,12 +163,12 @@ impl Group {
         }
         let part = &mut self.part;
         self.storage.log.drain(record.checkpoint_op, part, cx);
-        part.step(Views::of(0, &record).persisted(), cx);
+        part.step(Views::of(0, &record).persisted_input(), cx);
     }
 
     /// Handles the removal of a dormant group's row from the shared file. Returns whether the group
     /// now has its own files.
-    pub(crate) fn on_row_removed(&mut self, cx: &mut Context) -> bool {
+    pub(crate) fn on_dormant_row_removed(&mut self, cx: &mut Context) -> bool {
         let has_files = self.storage.superblock.on_row_removed(&mut self.part, cx);
         if has_files {
             self.apply_node_conditions(cx);
@@ -176,8 +178,8 @@ impl Group {
     }
 
     /// Handles a durable registry entry that records this replica as a member.
-    pub(crate) fn on_registered(&mut self, known: RegistryRow, cx: &mut Context) {
-        if self.membership.on_registered(known) {
+    pub(crate) fn on_registered(&mut self, registry_row: RegistryRow, cx: &mut Context) {
+        if self.membership.on_registered(registry_row) {
             let part = &mut self.part;
             part.replica
                 .end_amnesia(&mut part.state, &mut cx.scratch.vsr);
@@ -186,11 +188,11 @@ impl Group {
     }
 
     pub(super) fn write_offsets(&mut self, cx: &mut Context) {
-        while !self.is_moving_files()
+        while !self.are_files_locked()
             && !self.storage.deferred.is_waiting()
             && let Some((token, key)) = self.storage.offsets.write_next(&mut self.part, cx)
         {
-            self.clients.confirmations.on_store_started(key, token);
+            self.clients.pending_replies.on_store_started(key, token);
         }
     }
 
@@ -211,12 +213,12 @@ impl Group {
     /// Whether flushes may be deferred now. Purges, state transfers and segment repair read only
     /// the partition's files, so those must be complete for them.
     fn may_defer(&self, cx: &Context) -> bool {
-        !self.is_moving_files()
+        !self.are_files_locked()
             && self.storage.may_defer(cx)
             && !self.purge.is_due()
-            && !self.transfer.is_busy()
-            && !self.offers.is_queueing()
-            && !self.part.needs_state()
+            && !self.transfer.is_active()
+            && !self.offers.is_queueing_writes()
+            && !self.part.needs_state_transfer()
             && !self.part.faults.is_damaged()
     }
 
@@ -232,7 +234,7 @@ impl Group {
         self.storage.advance_deferral(&self.part, cx);
         if self.storage.deferred.awaits_flush(&self.part)
             && self.storage.flusher.is_due(&self.part, true, cx)
-            && !self.is_moving_files()
+            && !self.are_files_locked()
         {
             self.storage.start_flush(&mut self.part, cx);
         }
@@ -247,7 +249,7 @@ impl Group {
     pub(crate) fn flush_all(&mut self, cx: &mut Context) {
         if self.storage.superblock.has_files() {
             // An install that began after this would invalidate the saved log.
-            self.pull(Pull::Cancel, cx);
+            self.step_transfer(PullCommand::Cancel, cx);
             self.storage.begin_stop();
         }
         self.sync_committed(cx);
@@ -263,25 +265,25 @@ impl Group {
 
     /// Whether all committed data is written, and also synced if the node is about to stop.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.storage.is_flushed(&self.part) && !self.is_moving_files()
+        self.storage.is_flushed(&self.part) && !self.are_files_locked()
     }
 
     /// Deletes the segments that have expired, or that a client asked to delete. It runs before a
     /// flush starts, because under load it can run only between two flushes.
     pub(super) fn remove_segments(&mut self, cx: &mut Context) {
-        if self.is_moving_files() || self.storage.flusher.is_busy() {
+        if self.are_files_locked() || self.storage.flusher.is_busy() {
             return;
         }
         if cx.disk.is_full && self.purge.awaits_marker() {
-            self.free_space(Reason::Purged, cx);
+            self.remove_segments_for_space(RemovalReason::Purged, cx);
         }
         // An offset means the same message to metadata and to the log only in one purge generation.
         let is_current = self.purge.allows_offsets(&self.part)
             && self.purge.applied() == self.part.spec.purge_generation;
         let generation = if is_current {
-            Generation::Current
+            PurgeGeneration::Current
         } else {
-            Generation::Changing
+            PurgeGeneration::Changing
         };
         if self
             .storage
@@ -295,11 +297,15 @@ impl Group {
     /// On a full disk, removes the segments early for a committed purge or deletion. The purge
     /// marker and the folder's removal both wait for the prepare log, which may be waiting for that
     /// space.
-    pub(crate) fn free_space(&mut self, reason: Reason, cx: &mut Context) {
+    pub(crate) fn remove_segments_for_space(&mut self, reason: RemovalReason, cx: &mut Context) {
         let part = &self.part;
         // An unfinished install may have left messages from after the purge.
-        let is_unknown = part.needs_state() || part.state.message_status.is_incomplete();
-        if !cx.disk.is_full || !part.state.is_persisted() || is_unknown || self.is_moving_files() {
+        let is_unknown = part.needs_state_transfer() || part.state.stored_messages.is_incomplete();
+        if !cx.disk.is_full
+            || !part.state.has_prepare_log()
+            || is_unknown
+            || self.are_files_locked()
+        {
             return;
         }
         let (part, storage) = (&mut self.part, &mut self.storage);
@@ -315,7 +321,7 @@ impl Group {
     pub(super) fn split_at_gap_batches(&mut self, cx: &mut Context) {
         if self.storage.splitter.is_due(&self.part, cx) {
             let is_replacing =
-                self.purge.is_running() || self.transfer.is_busy() || self.is_unreliable();
+                self.purge.is_running() || self.transfer.is_active() || self.has_unreliable_data();
             self.storage.advance_split(is_replacing, &mut self.part, cx);
         }
     }
@@ -325,8 +331,8 @@ impl Group {
     pub(super) fn remove_torn_folders(&mut self, cx: &mut Context) {
         if self.torn_folders.is_waiting()
             && self.part.replica.is_normal()
-            && !self.is_unreliable()
-            && !self.is_moving_files()
+            && !self.has_unreliable_data()
+            && !self.are_files_locked()
         {
             self.torn_folders.advance(&self.part, cx);
         }
@@ -335,25 +341,25 @@ impl Group {
     pub(super) fn on_purge(&mut self, event: Option<PurgeEvent>, cx: &mut Context) {
         match event {
             Some(PurgeEvent::Due(target)) if self.are_files_idle() => {
-                self.pull(Pull::Cancel, cx);
+                self.step_transfer(PullCommand::Cancel, cx);
                 let event = self
                     .purge
                     .begin(target, &mut self.part, &mut self.storage, cx);
                 self.on_purge(event, cx);
             }
             Some(PurgeEvent::Emptied) => {
-                cx.provider.forget(self.part.id());
+                cx.transfer_provider.forget(self.part.id());
                 self.polls.abandon(&self.part, cx);
                 self.polls.forget_served(None);
-                self.clients.on_files_gone(cx);
+                self.clients.on_purged(cx);
                 let flusher = &mut self.storage.flusher;
-                flusher.remove_unfinished(Reason::Purged, &self.part, cx);
+                flusher.remove_unfinished(RemovalReason::Purged, &self.part, cx);
                 flusher.abandon();
                 // Forget any batch that was refused for its offsets, which now restart at 0.
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);
             }
-            Some(PurgeEvent::NeedsTransfer) => self.pull_state(cx),
+            Some(PurgeEvent::NeedsTransfer) => self.request_state_transfer(cx),
             // The files name a purge that metadata lacks, and would ignore the next real one.
             Some(PurgeEvent::Uncommitted) if self.are_files_idle() => {
                 let (part, storage) = (&mut self.part, &mut self.storage);

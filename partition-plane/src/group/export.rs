@@ -54,8 +54,8 @@ pub enum SyncProgress {
 
 impl Group {
     /// Whether the replica has all messages of its applied ops, in this purge generation.
-    fn is_whole(&self, generation: u64) -> bool {
-        !self.is_unreliable()
+    fn has_all_messages(&self, generation: u64) -> bool {
+        !self.has_unreliable_data()
             && !self.may_lack_messages()
             && self.purge.applied() == generation
             && !self.purge.is_running()
@@ -70,11 +70,11 @@ impl Group {
         cx: &mut Context,
     ) -> SyncProgress {
         // With a prepare log an op commits only once a quorum has synced it.
-        if self.part.state.is_persisted() {
+        if self.part.state.has_prepare_log() {
             return SyncProgress::Synced;
         }
         let replica = &self.part.replica;
-        let has_applied = self.is_whole(generation)
+        let has_applied = self.has_all_messages(generation)
             && replica.is_normal()
             && replica.view() == view
             && replica.commit_min() >= op
@@ -97,8 +97,8 @@ impl Group {
     pub(crate) fn export_status(&self, generation: u64, cx: &Context) -> Option<Standing> {
         let part = &self.part;
         let is_complete = part.replica.is_primary()
-            && self.is_whole(generation)
-            && part.faults.lost_offsets.is_empty();
+            && self.has_all_messages(generation)
+            && part.faults.lost_consumer_offsets.is_empty();
         let segments = &part.segments;
         // A single node acknowledges and serves only what it has written.
         let end = if cx.is_replicated() {

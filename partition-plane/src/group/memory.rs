@@ -6,7 +6,7 @@ use biplane_wire::{Message, Operation, PrepareHeader};
 use super::Group;
 use crate::clients::decryption;
 use crate::format::marker::Marker;
-use crate::format::own_request::OWN_TOKEN;
+use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::poll::Start;
 use crate::node::context::Context;
 use crate::node::io::PollQuery;
@@ -68,7 +68,7 @@ impl Group {
     pub(crate) fn poll_source(&self, query: &PollQuery, cx: &Context) -> PollSource {
         let state = &self.part.state;
         let is_encrypted = cx.options.cipher.is_some();
-        match self.part.poll_start(query, state.committed()) {
+        match self.part.poll_start(query, state.last_committed_offset()) {
             Start::Nothing => PollSource::Nothing,
             start
                 if is_encrypted && decryption::needs_several_pieces(state, start, query.count) =>
@@ -76,7 +76,7 @@ impl Group {
                 PollSource::Disk
             }
             Start::Offset(at) if state.resident_offsets().contains(&at) => PollSource::Memory,
-            Start::Timestamp(at) if state.is_time_resident(at) => PollSource::Memory,
+            Start::Timestamp(at) if state.has_timestamp_in_memory(at) => PollSource::Memory,
             _ => PollSource::Disk,
         }
     }
@@ -118,7 +118,7 @@ impl Group {
     }
 
     /// Reports to the host the memory that a start or an install has loaded from disk.
-    pub(super) fn report_loaded(&self, cx: &mut Context) {
+    pub(super) fn report_loaded_memory(&self, cx: &mut Context) {
         let held = self.memory_use();
         let bytes = held.uncommitted + held.held + held.last + held.logged + held.for_polls;
         if bytes > 0 {
@@ -126,7 +126,7 @@ impl Group {
         }
     }
 
-    pub(crate) fn release(&mut self, kept: Kept, cx: &mut Context) {
+    pub(crate) fn free_memory(&mut self, kept: Kept, cx: &mut Context) {
         match kept {
             Kept::Logged if self.memory_use().held > self.storage.log.memory(&self.part) => {
                 self.storage.deferred.release()
@@ -136,9 +136,11 @@ impl Group {
             Kept::Last if self.may_commit_no_op(cx) => {
                 // If this is refused, it is proposed again when the host asks again. With
                 // `OWN_TOKEN` it gets no reply.
-                let _ = self
-                    .part
-                    .admit(OWN_TOKEN, Marker::NoOp.frame(self.part.id()), cx);
+                let _ = self.part.admit(
+                    SERVER_REQUEST_TOKEN,
+                    Marker::NoOp.request_frame(self.part.id()),
+                    cx,
+                );
             }
             Kept::Last => return,
             Kept::ForPolls => {
@@ -159,10 +161,10 @@ impl Group {
         let is_batch =
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;
         // Peers understand a no-op marker if they understand drop markers (`is_logged`).
-        (cx.retention.is_logged || !cx.is_replicated())
+        (cx.retention.uses_drop_markers || !cx.is_replicated())
             && self.accepts_requests()
-            && !self.offers.is_queueing()
-            && self.part.has_applied_log()
+            && !self.offers.is_queueing_writes()
+            && self.part.has_applied_whole_log()
             && self.last_applied().is_some_and(is_batch)
     }
 

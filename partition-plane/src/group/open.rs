@@ -12,8 +12,8 @@ use biplane_vsr as vsr;
 use biplane_wire::{Op, PrepareHeader};
 
 use super::Group;
-use super::recency::Contact;
-use super::waking::Clock;
+use super::recency::Freshness;
+use super::waking::WakeState;
 use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
 use crate::clients::write_queues::WriteQueues;
@@ -25,7 +25,7 @@ use crate::format::segment_manifest::ScrubPosition;
 use crate::format::tail_log::Record;
 use crate::log::acks::WithholdReason;
 use crate::log::lease::Lease;
-use crate::log::message_status::{MessageStatus, Replay};
+use crate::log::message_status::{SegmentOverlap, StoredMessageStatus};
 use crate::log::partition::Partition;
 use crate::log::state::{LogState, LogStorage};
 use crate::node::context::Context;
@@ -35,13 +35,13 @@ use crate::node::shared_files::rows::RegistryRow;
 use crate::purge::Purge;
 use crate::recovery::{Recovered, prepare_log};
 use crate::repair::Repair;
-use crate::restart::divergence::ForkDetector;
+use crate::restart::divergence::DivergenceDetector;
 use crate::restart::membership::Membership;
-use crate::restart::older_primary::OlderPrimaryProbe;
+use crate::restart::older_primary::OlderPrimaryQuery;
 use crate::segment_repair::SegmentRepair;
 use crate::storage::Storage;
 use crate::storage::checkpoints::Checkpoints;
-use crate::storage::opening::{self, Begin, Opening};
+use crate::storage::opening::{self, Opening, StartKind};
 use crate::storage::retention::rule;
 use crate::storage::superblock::Superblock;
 use crate::storage::torn_folders::TornFolders;
@@ -54,14 +54,14 @@ impl Group {
     /// new (`Fresh`) or may have run before (`Used`).
     pub(crate) fn open(
         opening: Opening,
-        known: RegistryRow,
+        registry_row: RegistryRow,
         cx: &mut Context,
     ) -> Result<Self, Unusable> {
-        let (spec, queues, mut found) = (opening.spec, opening.queues, opening.recovered);
+        let (spec, queues, mut recovered) = (opening.spec, opening.queues, opening.recovered);
         let (mut wal, mut wal_out) = (None, Vec::new());
         if cx.is_replicated() && spec.options.needs_prepare_log() {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
-            wal = Some(found.log.open(config, &cx.options, &mut wal_out)?);
+            wal = Some(recovered.log.open(config, &cx.options, &mut wal_out)?);
         }
         let log_storage = match wal {
             Some(_) => LogStorage::PrepareLog,
@@ -69,45 +69,49 @@ impl Group {
             None => LogStorage::SingleNode,
         };
         let in_memory = log_storage == LogStorage::Memory;
-        let mut boot = boot_of(&spec, &found, opening.begin, cx);
-        let superblock = Superblock::new(opening.superblock, opening.row, &found, boot.commit_min);
-        if let Some(checkpoint) = found.checkpoint.as_ref().filter(|_| in_memory) {
+        let mut boot = boot_state(&spec, &recovered, opening.start_kind, cx);
+        let superblock =
+            Superblock::new(opening.superblock, opening.row, &recovered, boot.commit_min);
+        if let Some(checkpoint) = recovered.checkpoint.as_ref().filter(|_| in_memory) {
             boot.commit_min = checkpoint.op;
             boot.commit_min_checksum = Some(checkpoint.identity).filter(|it| !it.is_zero());
         }
         // The tail log may have applied ops after the checkpoint. The replica starts after those.
-        let records =
-            cx.files
-                .tail
-                .continue_partition(&spec, &mut found, &cx.options, &mut cx.findings);
+        let records = cx.files.tail_log.continue_partition(
+            &spec,
+            &mut recovered,
+            &cx.options,
+            &mut cx.findings,
+        );
         if let Some(last) = records.last() {
             boot.commit_min = last.header().op();
             boot.commit_min_checksum = Some(last.header().frame.checksum());
         }
-        let mut state = state_of(&found, boot.commit_min, log_storage, cx);
+        let mut state = state_of(&recovered, boot.commit_min, log_storage, cx);
         let is_log_open = wal.as_ref().is_none_or(Wal::is_open);
         state
-            .acks
+            .withheld_acks
             .withhold_if(WithholdReason::OpeningLog, !is_log_open);
-        let data = (state, std::mem::take(&mut found.segments));
-        let mut part = Partition::open(spec, queues, (boot, !known.is_amnesic), data, cx)?;
+        let data = (state, std::mem::take(&mut recovered.segments));
+        let mut part = Partition::open(spec, queues, (boot, !registry_row.is_amnesic), data, cx)?;
 
-        let messages = part.messages_identity();
-        part.state.receipts.restore(&found.receipts, messages);
-        part.manifest = found.manifest.clone();
-        part.segments.gap_runs = std::mem::take(&mut found.gap_runs);
-        part.segments.sums = std::mem::take(&mut found.sums);
+        let messages = part.messages_hash();
+        part.state.receipts.restore(&recovered.receipts, messages);
+        part.manifest = recovered.manifest.clone();
+        part.segments.gap_runs = std::mem::take(&mut recovered.gap_runs);
+        part.segments.sums = std::mem::take(&mut recovered.sums);
         if part.segments.first_offset().is_none() {
-            part.manifest.scrubbed = ScrubPosition::finished(cx.wall_micros);
+            part.manifest.scrub_position = ScrubPosition::finished(cx.wall_micros);
         }
-        part.faults = std::mem::take(&mut found.faults);
-        report_damage(&found, &part, cx);
+        part.faults = std::mem::take(&mut recovered.faults);
+        report_damage(&recovered, &part, cx);
         let mut checkpoints = Checkpoints::default();
         if in_memory {
-            checkpoints = resume(&mut part, &mut found, records.last(), known, cx);
+            checkpoints = resume(&mut part, &mut recovered, records.last(), registry_row, cx);
         }
         let is_accepting = cx.options.accept_damage.includes(part.spec.group);
-        let segment_repair = is_accepting.then(|| Box::new(SegmentRepair::accepting(&mut part)));
+        let segment_repair =
+            is_accepting.then(|| Box::new(SegmentRepair::accepting_loss(&mut part)));
 
         let replica = &mut part.replica;
         // Otherwise thousands of groups would send their heartbeats on one tick, and overflow the
@@ -118,33 +122,34 @@ impl Group {
         replica.hear_all_first();
         replica.set_linked_elsewhere(cx.peers.linked_elsewhere);
         // A partial replica, whose install was interrupted, votes but starts no view.
-        replica.set_partial(found.is_partial && part.state.is_persisted());
+        replica.set_partial(recovered.is_install_unfinished && part.state.has_prepare_log());
         // An older primary may have had messages at op 0 (its base), which this replica may lack.
-        let may_lack_base =
-            in_memory && opening.begin == Begin::Used && replica.commit_min() == Op::ZERO;
+        let may_lack_base = in_memory
+            && opening.start_kind == StartKind::MayHaveRun
+            && replica.commit_min() == Op::ZERO;
         if cx.options.force_lead.includes(part.spec.group) {
             replica.force_lead();
         }
-        if known.is_amnesic {
+        if registry_row.is_amnesic {
             replica.amnesia_marked(&mut part.state, &mut cx.scratch.vsr);
         }
         let mut storage = Storage::new(superblock, PrepareLog::new(wal, &part), checkpoints, cx);
         // A tombstone marks a deleted consumer offset, so that its missing file is not damage.
-        storage.offsets.adopt_tombstones(&found.tombstones);
+        storage.offsets.take_over_tombstones(&recovered.tombstones);
         storage.replay(&records, &mut part, cx);
         // Unsynced writes of the previous process are readable, but a power cut could still lose
         // them.
-        let is_urgent = part.manifest.lacks_end || part.spec.options.needs_prepare_log();
-        if part.manifest.has_unsynced && is_urgent {
+        let is_urgent = part.manifest.lacks_end_file || part.spec.options.needs_prepare_log();
+        if part.manifest.has_uncertain_bytes && is_urgent {
             storage.syncer.schedule_now(cx);
-        } else if part.manifest.has_unsynced {
+        } else if part.manifest.has_uncertain_bytes {
             storage.syncer.on_written(None, &part, cx);
         }
-        if found.views.is_some()
-            || !found.damaged_files.is_empty()
+        if recovered.views.is_some()
+            || !recovered.damaged_files.is_empty()
             || storage.checkpoints.needs_sync()
-            || found.has_outdated_keys
-            || found.lacks_gap_runs
+            || recovered.has_outdated_offset_list
+            || recovered.lacks_gap_runs
         {
             storage.syncer.schedule(&part, cx);
         }
@@ -154,23 +159,23 @@ impl Group {
             write_queues: WriteQueues::default(),
             polls: Polls::default(),
             purge: Purge::new(
-                found.applied_generation,
-                found.is_generation_unverified,
+                recovered.purge_generation,
+                recovered.is_generation_unverified,
                 &mut part,
                 cx.now,
             ),
-            transfer: Transfer::new(&part, cx).resume(&mut found),
+            transfer: Transfer::new(&part, cx).resume(&mut recovered),
             offers: Offers::default(),
-            older: OlderPrimaryProbe::new(may_lack_base),
-            inheritance: ForkDetector::recovered(&found, &part),
-            membership: Membership::new(known),
+            older_primary: OlderPrimaryQuery::new(may_lack_base),
+            fork_detector: DivergenceDetector::recovered(&recovered, &part),
+            membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),
             segment_repair,
             pending_offer: None,
             // Folders with segments that were quarantined after a torn write.
-            torn_folders: TornFolders::new(found.torn_folders, cx),
-            contact: Contact::None,
-            clock: Clock::new(cx.now),
+            torn_folders: TornFolders::new(recovered.torn_folders, cx),
+            freshness: Freshness::Unknown,
+            wake_state: WakeState::new(cx.now),
             part,
         };
         for output in wal_out {
@@ -178,7 +183,7 @@ impl Group {
                 cx.out.push(Output::Disk(request));
             }
         }
-        group.report_loaded(cx);
+        group.report_loaded_memory(cx);
         group.publish_role(cx);
         group.settle(cx);
         Ok(group)
@@ -186,24 +191,29 @@ impl Group {
 }
 
 /// Logs and counts the damaged files that the start has found.
-fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
+fn report_damage(recovered: &Recovered, part: &Partition, cx: &mut Context) {
     let group = part.id();
-    let replaced = found.damaged_files.iter().map(String::as_str);
-    for file in replaced.chain(found.redundant_files.iter().copied()) {
+    let replaced = recovered.damaged_files.iter().map(String::as_str);
+    for file in replaced.chain(recovered.redundant_files.iter().copied()) {
         tracing::warn!(%group, file, "a damaged or missing file is rebuilt");
         cx.findings.scrub.found += 1;
     }
-    for file in part.faults.lost_offsets.iter().map(|key| key.file()) {
+    for file in part
+        .faults
+        .lost_consumer_offsets
+        .iter()
+        .map(|key| key.file())
+    {
         tracing::warn!(%group, file, "the file of a consumer offset is damaged or missing");
     }
-    if found.has_damaged_prepares() {
+    if recovered.has_damaged_prepares() {
         let file = format!(
             "{}/prepares.wal",
             crate::recovery::prepare_log::directory(&part.spec)
         );
         tracing::warn!(%group, file, "damaged or missing prepares are fetched from the peers");
     }
-    for name in &found.lost_files {
+    for name in &recovered.lost_files {
         cx.findings.record_loss(Loss {
             group,
             cause: LossCause::FileDamaged,
@@ -211,19 +221,20 @@ fn report_damage(found: &Recovered, part: &Partition, cx: &mut Context) {
             file: Some(part.paths.file(name).to_string()),
         });
     }
-    cx.findings.scrub.found += (part.faults.lost_offsets.len() + found.lost_files.len()) as u64;
+    cx.findings.scrub.found +=
+        (part.faults.lost_consumer_offsets.len() + recovered.lost_files.len()) as u64;
 }
 
 /// Restores the position of a replica whose log is in memory. It also marks the offset files that
 /// differ from the checkpoint, so that they are rewritten.
 fn resume(
     part: &mut Partition,
-    found: &mut Recovered,
+    recovered: &mut Recovered,
     last_record: Option<&Record>,
-    known: RegistryRow,
+    registry_row: RegistryRow,
     cx: &mut Context,
 ) -> Checkpoints {
-    let (mut resume, checkpoint) = (vsr::Resume::default(), found.checkpoint.take());
+    let (mut resume, checkpoint) = (vsr::Resume::default(), recovered.checkpoint.take());
     resume.is_detached = checkpoint.is_none();
     if let Some(checkpoint) = &checkpoint {
         (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
@@ -232,23 +243,23 @@ fn resume(
         // Finish an interrupted retention. If all replicas restarted, no primary repeats its drop
         // marker.
         if let Some(below) = checkpoint.dropped_below
-            && checkpoint.generation == found.applied_generation
+            && checkpoint.purge_generation == recovered.purge_generation
             && rule::count_below(&part.segments, below) > 0
         {
-            part.state.drops.applied = below;
+            part.state.drop_markers.applied = below;
         }
         // An amnesic replica already recovers by stricter rules than one that has only crashed.
-        resume.is_member = checkpoint.is_member || known.is_amnesic;
+        resume.is_member = checkpoint.is_member || registry_row.is_amnesic;
         let (offsets, lost) = (
             &mut part.state.offsets,
-            std::mem::take(&mut part.faults.lost_offsets),
+            std::mem::take(&mut part.faults.lost_consumer_offsets),
         );
         cx.findings.scrub.repaired += lost.len() as u64;
-        let files: BTreeMap<_, _> = found.offsets.iter().copied().collect();
-        let differs = |key: &&ConsumerKey| files.get(key) != checkpoint.offsets.get(key);
+        let files: BTreeMap<_, _> = recovered.offsets.iter().copied().collect();
+        let differs = |key: &&ConsumerKey| files.get(key) != checkpoint.consumer_offsets.get(key);
         let keys = files
             .keys()
-            .chain(checkpoint.offsets.keys())
+            .chain(checkpoint.consumer_offsets.keys())
             .filter(differs);
         keys.chain(&lost).for_each(|key| offsets.mark_dirty(*key));
     }
@@ -258,32 +269,42 @@ fn resume(
         resume.applied = Some(*record.header());
     }
     part.replica.resume(resume);
-    let is_unsynced = found.checkpoints_len > Some(0) && !cx.options.stopped_cleanly;
-    Checkpoints::new(checkpoint, found.checkpoints_len, is_unsynced)
+    let is_unsynced = recovered.checkpoints_len > Some(0) && !cx.options.stopped_cleanly;
+    Checkpoints::new(checkpoint, recovered.checkpoints_len, is_unsynced)
 }
 
 /// Returns the state with which the consensus core starts.
-fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> vsr::Boot {
-    let (view, record) = (spec.created_view, found.superblock.record);
+fn boot_state(
+    spec: &GroupSpec,
+    recovered: &Recovered,
+    begin: StartKind,
+    cx: &Context,
+) -> vsr::Boot {
+    let (view, record) = (spec.created_view, recovered.superblock.record);
     // The shared file may have newer views than the superblock.
-    let record = record.map(|record| found.views.map_or(record, |it| it.over(record)));
+    let record = record.map(|record| recovered.views.map_or(record, |it| it.applied_to(record)));
     let record = record.unwrap_or_else(|| opening::first_record(spec, begin, None, cx));
     let start = match begin {
         _ if !cx.is_replicated() => vsr::Start::Single,
-        Begin::Fresh => vsr::Start::Fresh { view },
-        Begin::Used => vsr::Start::Used {
+        StartKind::NewPartition => vsr::Start::Fresh { view },
+        StartKind::MayHaveRun => vsr::Start::Used {
             await_transfer: false,
             view_floor: view,
         },
     };
     // Without a prepare log, or with one that was quarantined, the log of the last view was lost
     // with the process.
-    let log_lost =
-        begin == Begin::Used && (found.has_lost_log() || !spec.options.needs_prepare_log());
+    let log_lost = begin == StartKind::MayHaveRun
+        && (recovered.has_lost_log() || !spec.options.needs_prepare_log());
     // Ops before a purge need not be applied again.
-    let purged = found.purged.filter(|_| !log_lost && cx.is_replicated());
+    let purged = recovered
+        .purge_floor
+        .filter(|_| !log_lost && cx.is_replicated());
     let purged = purged.map_or(Op::ZERO, |floor| floor.op);
-    let timestamps = found.segments.iter().map(|segment| segment.max_timestamp);
+    let timestamps = recovered
+        .segments
+        .iter()
+        .map(|segment| segment.max_timestamp);
     vsr::Boot {
         log_lost: log_lost && cx.is_replicated(),
         view: record.view,
@@ -297,34 +318,37 @@ fn boot_of(spec: &GroupSpec, found: &Recovered, begin: Begin, cx: &Context) -> v
         } else {
             record.commit_max
         },
-        log: found.log.entries(),
+        log: recovered.log.entries(),
         last_timestamp: timestamps.max().unwrap_or(0),
         ..vsr::Boot::empty(start)
     }
 }
 
 /// Rebuilds the offsets from the segments, the offset files and the unapplied prepares.
-fn state_of(found: &Recovered, applied: Op, log_storage: LogStorage, cx: &Context) -> LogState {
-    let end = found.segments.last().map_or(0, |segment| segment.next);
+fn state_of(recovered: &Recovered, applied: Op, log_storage: LogStorage, cx: &Context) -> LogState {
+    let end = recovered.segments.last().map_or(0, |segment| segment.next);
     let mut state = LogState {
         committed_next: end,
         // Repair may bring the messages of deleted segments back into memory.
-        retained_from: found.segments.first().map_or(0, |segment| segment.start),
-        replay: if end > 0 && log_storage != LogStorage::Memory {
-            Replay::Against(found.batch_ids.clone())
+        retained_from: recovered
+            .segments
+            .first()
+            .map_or(0, |segment| segment.start),
+        segment_overlap: if end > 0 && log_storage != LogStorage::Memory {
+            SegmentOverlap::Possible(recovered.batch_ids.clone())
         } else {
-            Replay::Over
+            SegmentOverlap::Ended
         },
-        message_status: MessageStatus::recovered(found.is_partial),
+        stored_messages: StoredMessageStatus::recovered(recovered.is_install_unfinished),
         log_storage,
         lease: Lease::new(cx.options.jump_lease),
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };
-    for (key, offset) in found.committed_offsets() {
+    for (key, offset) in recovered.committed_offsets() {
         state.offsets.restore(key, offset);
     }
     // Prepares above the applied op have their offsets already, so new batches go after them.
-    for prepare in found.unapplied(applied) {
+    for prepare in recovered.unapplied(applied) {
         let header = prepare.header::<PrepareHeader>();
         match BatchHeader::of_prepare(prepare) {
             Some(batch) => {
@@ -334,6 +358,6 @@ fn state_of(found: &Recovered, applied: Op, log_storage: LogStorage, cx: &Contex
             None => state.record_marker(header, prepare.body()),
         }
     }
-    state.follow_log();
+    state.recompute_next_offset();
     state
 }

@@ -14,19 +14,19 @@ use super::Group;
 use crate::config::options::LossCause;
 use crate::node::context::Context;
 use crate::node::problems::reasons::Divergence;
-use crate::restart::older_primary::ProbeAction;
-use crate::transfer::pull::Pull;
+use crate::restart::older_primary::QueryAction;
+use crate::transfer::pull::PullCommand;
 
 impl Group {
     /// Handles a `StartView`, whose log may lack the op that this replica has applied.
     pub(super) fn on_start_view(&mut self, frame: ReplicaFrame, cx: &mut Context) {
         // A running purge relies on the replica staying at its op. The replica asks for the view
         // again later.
-        if self.part.state.is_in_memory() && self.purge.is_running() {
+        if self.part.state.has_memory_log() && self.purge.is_running() {
             return;
         }
         if let ReplicaFrame::StartView(start_view) = &frame
-            && let Some(reason) = self.inheritance.in_start_view(start_view, &self.part)
+            && let Some(reason) = self.fork_detector.in_start_view(start_view, &self.part)
         {
             return self.on_divergence(Some(reason), cx);
         }
@@ -46,7 +46,7 @@ impl Group {
     /// that no purge has removed them.
     pub(crate) fn may_have_purged_messages(&self, cx: &mut Context) -> bool {
         self.part.replica.commit_min() == Op::ZERO
-            && self.part.state.is_in_memory()
+            && self.part.state.has_memory_log()
             && self.part.state.committed_next > 0
             && !cx.options.force_lead.includes(self.part.id())
             && !cx.read_index.has_confirmed()
@@ -57,7 +57,7 @@ impl Group {
     /// quarantined, and the replica is refilled from its peers.
     pub(super) fn on_divergence(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         match reason {
-            Some(reason) if self.part.state.is_persisted() => {
+            Some(reason) if self.part.state.has_prepare_log() => {
                 // Flush the deferred ops, because an operator will search the quarantined segments
                 // for the lost messages.
                 self.storage.deferred.release();
@@ -72,8 +72,8 @@ impl Group {
     /// Detaches a replica whose log is in memory. While files are being moved it does nothing, and
     /// the divergence has to be detected again.
     fn detach(&mut self, reason: Option<Divergence>, cx: &mut Context) {
-        if self.part.state.is_in_memory()
-            && !self.is_moving_files()
+        if self.part.state.has_memory_log()
+            && !self.are_files_locked()
             && !self.part.replica.is_detached()
         {
             let part = &mut self.part;
@@ -87,36 +87,38 @@ impl Group {
         if let Some(reason) = reason {
             tracing::info!(%group, %reason, "diverged; taking the primary's state");
         }
-        state.message_status.on_detached(reason.is_some());
-        state.void_through = Op::ZERO;
-        state.drops = Default::default();
+        state.stored_messages.on_detached(reason.is_some());
+        state.no_effect_through = Op::ZERO;
+        state.drop_markers = Default::default();
         // Forget what the old log has led to: a batch refused for its offsets, and a purge marker.
         self.repair.forget_refusal(&mut self.part);
-        self.purge.forget_reached();
+        self.purge.forget_marker();
         self.storage.flusher.force();
         if cx.has_tail_log {
             // Keep a restart from replaying the lost ops from the tail log.
-            self.storage.checkpoints.void_records();
+            self.storage.checkpoints.invalidate_tail_records();
         }
-        cx.provider.forget(group);
+        cx.transfer_provider.forget(group);
     }
 
     /// Applies the result of an election by position, after a change of role.
     pub(super) fn on_elected(&mut self, cx: &mut Context) {
         let part = &mut self.part;
         if part.replica.leads() {
-            self.older.on_base_known();
+            self.older_primary.on_base_known();
         }
         let Some(elected) = part.replica.take_election() else {
             return;
         };
-        part.state.message_status.confirm();
+        part.state.stored_messages.set_matches_log();
         // The clean stop of an older release wrote all that it had applied, so nothing is lost.
         let is_upgrade = self.storage.checkpoints.is_absent()
             && elected.was_complete
             && cx.options.stopped_cleanly;
         if elected.has_new_base {
-            self.storage.checkpoints.rebase(self.purge.applied(), part);
+            self.storage
+                .checkpoints
+                .restart_at_applied_op(self.purge.applied(), part);
         }
         if elected.may_have_lost && !is_upgrade {
             part.report_loss(LossCause::QuorumRestarted, cx);
@@ -124,7 +126,7 @@ impl Group {
             // fits the new base state, and no backup could fetch that state while it counts as
             // damaged.
             if elected.has_new_base {
-                for key in std::mem::take(&mut part.faults.lost_offsets) {
+                for key in std::mem::take(&mut part.faults.lost_consumer_offsets) {
                     part.state.offsets.mark_dirty(key);
                 }
             }
@@ -133,7 +135,7 @@ impl Group {
 
     /// Handles a `StateTransferTarget` if it answers a peer query of this group. Returns whether it
     /// did.
-    pub(super) fn take_answer(
+    pub(super) fn on_query_answer(
         &mut self,
         header: &StateTransferTargetHeader,
         cx: &mut Context,
@@ -142,50 +144,52 @@ impl Group {
         let action = if part.replica.is_answer(header) {
             part.replica
                 .take_answer(header, &mut part.state, &mut cx.scratch.vsr);
-            Some(ProbeAction::Nothing)
+            Some(QueryAction::Nothing)
         } else {
-            self.older.on_answer(header, part)
+            self.older_primary.on_answer(header, part)
         };
         let Some(action) = action else {
             return false;
         };
         // A peer whose answer has no position is an older peer.
         if vsr::PeerQuery::shows_positions(header) {
-            cx.peers.mark_current(header.frame.replica())
+            cx.peers.mark_current_release(header.frame.replica())
         } else {
             cx.peers.mark_older(header.frame.replica())
         };
         match action {
-            ProbeAction::Nothing => {}
-            ProbeAction::Pull => {
+            QueryAction::Nothing => {}
+            QueryAction::FetchState => {
                 self.detach(None, cx);
-                self.pull_state(cx);
+                self.request_state_transfer(cx);
             }
-            ProbeAction::Attach => self.attach(cx),
+            QueryAction::UseLocalState => self.attach_at_op_zero(cx),
         }
         true
     }
 
     /// Treats the local state as the state at op 0, to follow an older primary. It acts only once
     /// all applied ops are flushed, because they leave memory.
-    fn attach(&mut self, cx: &mut Context) {
+    fn attach_at_op_zero(&mut self, cx: &mut Context) {
         if !self.part.is_flushed() || !self.are_files_idle() || self.is_dormant() {
             return;
         }
-        self.pull(Pull::Cancel, cx);
+        self.step_transfer(PullCommand::Cancel, cx);
         let part = &mut self.part;
         part.evict_all(cx);
         part.replica.attach();
-        part.state.message_status.on_attached();
-        self.storage.checkpoints.rebase(self.purge.applied(), part);
+        part.state.stored_messages.on_attached_at_op_zero();
+        self.storage
+            .checkpoints
+            .restart_at_applied_op(self.purge.applied(), part);
     }
 
     /// Asks the primary for its whole state.
-    pub(super) fn pull_state(&mut self, cx: &mut Context) {
+    pub(super) fn request_state_transfer(&mut self, cx: &mut Context) {
         if !self.storage.superblock.has_files() {
             self.create_files(cx);
-        } else if !self.transfer.is_busy() {
-            self.pull(Pull::Start(self.part.replica.primary()), cx);
+        } else if !self.transfer.is_active() {
+            self.step_transfer(PullCommand::Start(self.part.replica.primary()), cx);
         }
     }
 }

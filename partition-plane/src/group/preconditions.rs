@@ -31,7 +31,7 @@ impl Group {
         knows.then(|| (replica.view(), replica.primary()))
     }
 
-    fn is_elsewhere(&self, preconditions: &Terms, cx: &Context) -> bool {
+    fn needs_other_node(&self, preconditions: &Terms, cx: &Context) -> bool {
         preconditions.needs_primary && (!self.part.replica.is_primary() || cx.is_cut_off)
     }
 
@@ -44,13 +44,13 @@ impl Group {
         let (spec, purge) = (&self.part.spec, &self.purge);
         // A purge can arrive through the partition's log (`is_reached`) before this node's metadata
         // has it (`is_wanted`).
-        let is_ahead =
-            purge.applied() > spec.purge_generation || purge.is_reached() && !purge.is_wanted();
+        let is_ahead = purge.applied() > spec.purge_generation
+            || purge.has_reached_marker() && !purge.has_unapplied();
         let own = (spec.created_revision, spec.purge_generation);
         match preconditions.incarnation {
             Some(wanted) if wanted < own => Err(HISTORY_UNAVAILABLE),
             Some(wanted) if wanted > own || is_ahead => Err(NOT_ACCEPTED),
-            _ if self.is_elsewhere(preconditions, cx) => Err(NOT_ACCEPTED),
+            _ if self.needs_other_node(preconditions, cx) => Err(NOT_ACCEPTED),
             _ => Ok(()),
         }
     }
@@ -66,7 +66,7 @@ impl Group {
         if let Strategy::Offset(offset) = query.strategy
             && offset > end
             && self.part.replica.is_primary()
-            && !self.is_unreliable()
+            && !self.has_unreliable_data()
             && self.check_preconditions(preconditions, cx).is_ok()
         {
             cx.findings
@@ -76,18 +76,18 @@ impl Group {
     }
 
     /// Returns the offsets that a poll would find now, or the status that refuses it.
-    pub(crate) fn prospect(
+    pub(crate) fn poll_range(
         &self,
         query: &PollQuery,
         preconditions: &Terms,
         cx: &Context,
     ) -> Result<Prospect, u32> {
-        if self.is_elsewhere(preconditions, cx) || self.is_unreliable() {
+        if self.needs_other_node(preconditions, cx) || self.has_unreliable_data() {
             return Err(NOT_PRIMARY);
         }
         self.check_preconditions(preconditions, cx)?;
         let after = |last: Option<u64>| {
-            let last = last.filter(|_| !self.purge.is_wanted());
+            let last = last.filter(|_| !self.purge.has_unapplied());
             last.map_or(0, |it| it.saturating_add(1))
         };
         let end = after(self.part.last_visible(cx));

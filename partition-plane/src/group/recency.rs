@@ -22,21 +22,21 @@ pub enum Recency {
 
 /// What a replica has learnt of its lag since it opened.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Contact {
+pub(crate) enum Freshness {
     #[default]
-    None,
+    Unknown,
     /// The first heartbeat named this commit point.
-    Heard(Op),
+    FirstHeartbeat(Op),
     /// The last barrier ended with the replica up to date.
     CaughtUp,
     /// The last barrier ran out of time.
     TimedOut,
 }
 
-impl Contact {
+impl Freshness {
     pub(super) fn on_heartbeat(&mut self, commit: Op) {
-        if *self == Self::None {
-            *self = Self::Heard(commit);
+        if *self == Self::Unknown {
+            *self = Self::FirstHeartbeat(commit);
         }
     }
 }
@@ -46,8 +46,8 @@ impl Contact {
 fn answering_peers(cx: &Context) -> ReplicaSet {
     // Eager peers are those that the host knows to run a recent release, and current peers those
     // that have shown it on their link.
-    let know_queries = cx.peers.eager.union(cx.peers.current());
-    know_queries.minus(cx.peers.absent())
+    let know_queries = cx.peers.quick_to_transfer.union(cx.peers.current_release());
+    know_queries.minus(cx.peers.disconnected())
 }
 
 impl Group {
@@ -57,21 +57,23 @@ impl Group {
         if !cx.is_replicated() || cx.is_cut_off {
             return false;
         }
-        match (recency, self.contact) {
+        match (recency, self.freshness) {
             // A new primary must first apply the ops that its view took over from earlier views.
             _ if replica.is_primary() => recency == Recency::Arrival && !replica.has_applied_view(),
-            (Recency::Start, Contact::Heard(commit)) => !self.has_reached(commit),
-            (Recency::Start, Contact::CaughtUp | Contact::TimedOut) => false,
+            (Recency::Start, Freshness::FirstHeartbeat(commit)) => !self.can_read_through(commit),
+            (Recency::Start, Freshness::CaughtUp | Freshness::TimedOut) => false,
             // After a timeout, do not make every read wait in vain while the cause lasts.
-            (_, Contact::TimedOut) => self.primary_to_ask(cx).is_some() && !self.is_unreliable(),
+            (_, Freshness::TimedOut) => {
+                self.primary_to_ask(cx).is_some() && !self.has_unreliable_data()
+            }
             _ => true,
         }
     }
 
     /// Whether reads here see `op`, and all that the primaries of earlier views acknowledged.
-    pub(crate) fn has_reached(&self, op: Op) -> bool {
+    pub(crate) fn can_read_through(&self, op: Op) -> bool {
         let replica = &self.part.replica;
-        replica.commit_min() >= op && replica.has_applied_view() && !self.is_unreliable()
+        replica.commit_min() >= op && replica.has_applied_view() && !self.has_unreliable_data()
     }
 
     /// Returns the peers that a read barrier queries. A recovering replica asks all of them. The
@@ -92,8 +94,8 @@ impl Group {
         Some(replica.primary()).filter(|primary| is_backup && reachable.contains(*primary))
     }
 
-    pub(crate) fn set_contact(&mut self, contact: Contact) {
-        self.contact = contact;
+    pub(crate) fn set_freshness(&mut self, freshness: Freshness) {
+        self.freshness = freshness;
     }
 
     /// Tells a backup which op its read must wait for, and sends the commit point so that the

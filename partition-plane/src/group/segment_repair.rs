@@ -15,20 +15,20 @@ use super::Group;
 use crate::format::range_request;
 use crate::node::context::{Context, while_busy};
 use crate::segment_repair::{RepairConditions, ScrubMode, ScrubStep, SegmentRepair};
-use crate::transfer::pull::Pull;
+use crate::transfer::pull::PullCommand;
 
 impl Group {
     /// Describes what the group's other state machines are doing, for segment repair.
-    fn repair_context(&self) -> RepairConditions {
+    fn repair_conditions(&self) -> RepairConditions {
         let (part, purge) = (&self.part, &self.purge);
         RepairConditions {
             generation_tag: range_request::generation_tag(
                 part.spec.created_revision,
                 purge.applied(),
             ),
-            is_locked: self.is_moving_files(),
+            is_locked: self.are_files_locked(),
             // `is_wanted` means that a purge is committed and not applied yet.
-            is_superseded: part.replica.is_detached() || purge.is_wanted(),
+            has_obsolete_messages: part.replica.is_detached() || purge.has_unapplied(),
             is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
             is_up_to_date: part.replica.is_normal() && !self.may_lack_messages(),
         }
@@ -43,16 +43,16 @@ impl Group {
         {
             return;
         }
-        let (repair_context, part) = (self.repair_context(), &mut self.part);
+        let (repair_context, part) = (self.repair_conditions(), &mut self.part);
         let segment_repair = self.segment_repair.get_or_insert_default();
         segment_repair.advance(repair_context, part, &mut self.storage, cx);
         self.segment_repair
             .take_if(|segment_repair| segment_repair.is_idle(part));
         // The offer may go on once no segment awaits verification.
-        if part.faults.unchecked.is_empty()
+        if part.faults.to_verify.is_empty()
             && let Some(offer) = self.pending_offer.take()
         {
-            self.pull(Pull::Target(offer.0, &offer.1), cx);
+            self.step_transfer(PullCommand::Target(offer.0, &offer.1), cx);
         }
     }
 
@@ -76,7 +76,7 @@ impl Group {
         cx: &mut Context,
     ) {
         let (repair_context, segment_repair) = (
-            self.repair_context(),
+            self.repair_conditions(),
             self.segment_repair.get_or_insert_default(),
         );
         // A peer may ask for messages whose flush is deferred.
@@ -97,7 +97,10 @@ impl Group {
         done: &DiskCompletion,
         cx: &mut Context,
     ) -> bool {
-        let repair_context = self.segment_repair.is_some().then(|| self.repair_context());
+        let repair_context = self
+            .segment_repair
+            .is_some()
+            .then(|| self.repair_conditions());
         let repair = self.segment_repair.as_mut().zip(repair_context);
         repair.is_some_and(|(it, repair_context)| {
             it.on_disk(done, repair_context, &mut self.part, cx)
@@ -105,14 +108,14 @@ impl Group {
     }
 
     /// Performs one read of the scrub.
-    pub(crate) fn scrub(&mut self, turn: ScrubMode, cx: &mut Context) -> ScrubStep {
-        if self.repair_context().is_locked {
+    pub(crate) fn scrub(&mut self, mode: ScrubMode, cx: &mut Context) -> ScrubStep {
+        if self.repair_conditions().is_locked {
             return ScrubStep::Waiting;
         }
         let scrubbed = self
             .segment_repair
             .get_or_insert_default()
-            .scrub(turn, &mut self.part, cx);
+            .scrub(mode, &mut self.part, cx);
         self.segment_repair
             .take_if(|segment_repair| segment_repair.is_idle(&self.part));
         scrubbed
@@ -121,7 +124,7 @@ impl Group {
     /// Delays a peer's state transfer offer until the local segments that it lists have digests,
     /// and returns whether it did. Segments with equal digests are not fetched again, and for the
     /// last segment only the missing end is fetched.
-    pub(super) fn awaits_digests(
+    pub(super) fn delay_offer_for_digests(
         &mut self,
         from: ReplicaId,
         target: &Typed<StateTransferTargetHeader>,
@@ -139,12 +142,14 @@ impl Group {
             let own = part.segments.get(entry.frontier);
             own.is_some_and(|own| match own.size.cmp(&entry.length) {
                 Ordering::Equal => own.digest.is_none(),
-                Ordering::Less => Some(own.start) == last && part.current_prefix().is_none(),
+                Ordering::Less => {
+                    Some(own.start) == last && part.current_verified_prefix().is_none()
+                }
                 Ordering::Greater => false,
             }) && !part.faults.affects(entry.frontier)
         });
         let starts = listed.iter().map(|entry| entry.frontier);
-        part.faults.unchecked.extend(starts);
+        part.faults.to_verify.extend(starts);
         self.pending_offer = (!listed.is_empty()).then(|| Box::new((from, target.clone())));
         self.pending_offer.is_some()
     }

@@ -40,33 +40,36 @@ impl Group {
 
     /// Whether a consumer group has stored the offset of every message that polls here returned to
     /// it.
-    pub(crate) fn is_drained(&self, consumer_group: u32) -> bool {
-        self.polls.is_drained(consumer_group, &self.part)
+    pub(crate) fn has_committed_all_served(&self, consumer_group: u32) -> bool {
+        self.polls
+            .has_committed_all_served(consumer_group, &self.part)
     }
 
     pub(crate) fn stored_offset(&self, key: ConsumerKey) -> Option<u64> {
         let stored = self.part.state.offsets.committed(key);
-        stored.filter(|_| !self.purge.is_wanted())
+        stored.filter(|_| !self.purge.has_unapplied())
     }
 
     /// Reads a consumer offset from this replica's memory. The outer `None` means that the replica
     /// cannot answer, the inner one that no offset is stored.
     pub(crate) fn get_offset(&self, key: ConsumerKey, cx: &Context) -> Option<Option<[u8; 20]>> {
-        (!self.is_unreliable() && self.knows_offset(key))
-            .then(|| polls::offset_body(key, &self.part, cx).filter(|_| !self.purge.is_wanted()))
+        (!self.has_unreliable_data() && self.knows_offset(key)).then(|| {
+            polls::offset_body(key, &self.part, cx).filter(|_| !self.purge.has_unapplied())
+        })
     }
 
     /// Whether this replica's value for a consumer offset is current: its file was not lost, and
     /// the ops of earlier views are applied.
     pub(super) fn knows_offset(&self, key: ConsumerKey) -> bool {
-        self.part.replica.has_applied_view() && !self.part.faults.lost_offsets.contains(&key)
+        self.part.replica.has_applied_view()
+            && !self.part.faults.lost_consumer_offsets.contains(&key)
     }
 
     /// Returns the statistics for clients. A purge counts once it is committed, and a message once
     /// it is applied, even if the files do not reflect that yet.
     pub(crate) fn stats(&self, cx: &Context) -> PartitionStats {
         let segments_count = u32::try_from(self.part.segments_count()).unwrap_or(u32::MAX);
-        if self.purge.is_wanted() {
+        if self.purge.has_unapplied() {
             PartitionStats {
                 segments_count: 1,
                 ..PartitionStats::default()
@@ -81,23 +84,25 @@ impl Group {
     }
 
     /// Returns the last offset of each sealed segment.
-    pub(crate) fn sealed_ends(&self) -> Vec<u64> {
-        if self.purge.is_wanted() {
+    pub(crate) fn sealed_segment_ends(&self) -> Vec<u64> {
+        if self.purge.has_unapplied() {
             Vec::new()
         } else {
-            self.part.sealed_ends()
+            self.part.sealed_segment_ends()
         }
     }
 
     /// Whether the local data may be incomplete or wrong, so that no read is answered from it.
-    pub(super) fn is_unreliable(&self) -> bool {
-        self.transfer.is_installing() || self.part.needs_state() || !self.part.replica.is_member()
+    pub(super) fn has_unreliable_data(&self) -> bool {
+        self.transfer.is_installing()
+            || self.part.needs_state_transfer()
+            || !self.part.replica.is_member()
     }
 
     /// Whether messages before the log may be missing here. That includes those that an older
     /// primary already had at op 0 (its base).
     pub(super) fn may_lack_messages(&self) -> bool {
-        self.part.state.lacks_messages() || self.older.may_lack_base()
+        self.part.state.lacks_messages() || self.older_primary.may_lack_base_state()
     }
 
     /// Returns why this replica is not ready, which means that it lacks data or a primary. Damage
@@ -119,28 +124,28 @@ impl Group {
                 Unready::DiskFull,
             ),
             (
-                self.part.state.message_status.is_diverged(),
+                self.part.state.stored_messages.is_diverged(),
                 Unready::Diverged,
             ),
             (!self.membership.is_member(), Unready::Refilling),
-            (self.is_queued(), Unready::NoPrimary),
-            (self.part.needs_state(), Unready::Transferring),
+            (self.is_in_election_queue(), Unready::NoPrimary),
+            (self.part.needs_state_transfer(), Unready::Transferring),
             (self.is_behind(), Unready::Lagging),
             (self.may_lack_messages(), Unready::Lagging),
             (self.purge.hides_messages(&self.part), Unready::Lagging),
         ];
-        let own = reasons.into_iter().find(|(holds, _)| *holds);
+        let own = reasons.into_iter().find(|(applies, _)| *applies);
         let core = self
             .part
             .replica
             .unready()
-            .filter(|_| !self.part.state.message_status.is_diverged());
+            .filter(|_| !self.part.state.stored_messages.is_diverged());
         core.or(own.map(|(_, reason)| reason))
     }
 
     /// Whether a backup has waited too long for its files to be created. The frames that would show
     /// its lag are parked meanwhile.
-    pub(crate) fn lacks_files(&self, now: u64) -> bool {
+    pub(crate) fn is_late_creating_files(&self, now: u64) -> bool {
         now >= self.storage.superblock.late_from() && !self.part.replica.leads()
     }
 
@@ -149,7 +154,7 @@ impl Group {
         !self.part.replica.is_normal()
             || self.part.replica.commit_min() < self.part.replica.commit_max()
             || self.repair.requester().has_session()
-            || self.transfer.is_busy()
+            || self.transfer.is_active()
             || self.storage.log.no_space_error().is_some()
     }
 

@@ -50,14 +50,14 @@ use biplane_wire::Op;
 use super::Group;
 use crate::node::context::{Context, while_busy};
 use crate::repair::RepairStep;
-use crate::transfer::pull::Pull;
+use crate::transfer::pull::PullCommand;
 
 /// The longest time between two ticks for the files of a group that waits for its election.
 const QUEUED_WAKE_TICKS_MAX: u64 = vsr::constants::ticks_from_secs(5);
 
 /// The scheduling state of one group.
 #[derive(Debug, Default)]
-pub(super) struct Clock {
+pub(super) struct WakeState {
     activity: Activity,
     /// The tick up to which the replica's timers have advanced.
     ticked_at: u64,
@@ -80,10 +80,10 @@ enum Activity {
     Unchanged,
     /// The next tick would start an election or a probe for the primary, and too many other groups
     /// are doing that. The replica's timers are paused until its turn.
-    Queued,
+    InElectionQueue,
 }
 
-impl Clock {
+impl WakeState {
     pub(super) fn new(now: u64) -> Self {
         Self {
             ticked_at: now,
@@ -117,18 +117,18 @@ impl Group {
             purge,
             transfer,
             offers,
-            older,
+            older_primary: older,
             repair,
             // `segment_repair_wake` covers these two.
             segment_repair: _,
             pending_offer: _,
             // These have no timers. They act only on an input, or in the `settle` after it.
-            inheritance: _,
+            fork_detector: _,
             membership: _,
             torn_folders: _,
-            contact: _,
+            freshness: _,
             // This stores the result.
-            clock: _,
+            wake_state: _,
         } = self;
         let now = cx.now;
         // Under load the log or the storage is busy, so checking them first skips the others.
@@ -139,7 +139,7 @@ impl Group {
         if wake <= now {
             return wake;
         }
-        wake.min(while_busy(clients.confirmations.awaits_disk()))
+        wake.min(while_busy(clients.pending_replies.awaits_backlog()))
             .min(while_busy(!write_queues.is_empty()))
             .min(repair.wake(part, self.is_dormant(), now))
             .min(polls.wake())
@@ -153,53 +153,53 @@ impl Group {
     /// Whether the log needs every tick: a primary watches for late backups, and a backup measures
     /// how long its gaps and its lag last.
     fn is_log_busy(&self) -> bool {
-        !self.part.has_applied_log() && (!self.part.only_awaits_commit() || self.is_behind())
+        !self.part.has_applied_whole_log() && (!self.part.only_awaits_commit() || self.is_behind())
     }
 
     /// Whether only the replica can have work on this tick, so that `settle` can be skipped.
-    pub(super) fn is_quiet(&self, cx: &Context) -> bool {
+    pub(super) fn are_tasks_idle(&self, cx: &Context) -> bool {
         self.next_task_tick(cx) > cx.now && !self.awaits_peers()
     }
 
     /// Whether the replica still needs data or an answer from its peers. Such a group is not idle.
     fn awaits_peers(&self) -> bool {
         // An older primary may have had messages at op 0 (its base), which this replica may lack.
-        self.older.may_lack_base() && self.part.replica.is_normal()
-            || self.transfer.is_busy()
+        self.older_primary.may_lack_base_state() && self.part.replica.is_normal()
+            || self.transfer.is_active()
             || !self.part.replica.is_member()
             || self.part.faults.is_damaged()
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.clock.activity == Activity::Idle
+        self.wake_state.activity == Activity::Idle
     }
 
     /// Whether the group waits in the node's election queue, with its timers paused.
-    pub(crate) fn is_queued(&self) -> bool {
-        self.clock.activity == Activity::Queued
+    pub(crate) fn is_in_election_queue(&self) -> bool {
+        self.wake_state.activity == Activity::InElectionQueue
     }
 
     pub(crate) fn scheduled_at(&self) -> u64 {
-        self.clock.scheduled_at
+        self.wake_state.scheduled_at
     }
 
     pub(super) fn is_behind(&self) -> bool {
-        self.clock.lag.is_behind()
+        self.wake_state.lag.is_behind()
     }
 
     /// Advances the replica's timers to the present. Every call except a tick begins with this.
     ///
     /// A primary with unflushed sends runs the last tick in full. That gives it the current link
     /// delays, by which it routes prepares, and the time by which it detects late backups.
-    pub(crate) fn make_up_ticks(&mut self, cx: &mut Context) {
-        let needs_last_tick = self.clock.ticked_at < cx.now
+    pub(crate) fn advance_missed_ticks(&mut self, cx: &mut Context) {
+        let needs_last_tick = self.wake_state.ticked_at < cx.now
             && self.part.replica.leads()
             && self.storage.flusher.bytes() > 0;
         if !needs_last_tick {
-            return self.skip_to(cx.now);
+            return self.skip_ticks_to(cx.now);
         }
-        self.skip_to(cx.now - 1);
-        self.clock.ticked_at = cx.now;
+        self.skip_ticks_to(cx.now - 1);
+        self.wake_state.ticked_at = cx.now;
         let replica = &mut self.part.replica;
         debug_assert!(replica.ticks_to_wake() > 1, "a skipped tick has no effect");
         // The link delays lengthen the replica's timers and choose the route of prepares.
@@ -223,9 +223,9 @@ impl Group {
 
     /// Advances the replica's timers over the ticks up to `now` on which the group was not called.
     /// None of those ticks could have had an effect.
-    fn skip_to(&mut self, now: u64) {
-        let ticks = now.wrapping_sub(std::mem::replace(&mut self.clock.ticked_at, now));
-        if !self.is_queued() {
+    fn skip_ticks_to(&mut self, now: u64) {
+        let ticks = now.wrapping_sub(std::mem::replace(&mut self.wake_state.ticked_at, now));
+        if !self.is_in_election_queue() {
             self.part.replica.skip_ticks(ticks);
         }
     }
@@ -234,24 +234,24 @@ impl Group {
     /// `None` means that it is already scheduled early enough, or is in the election queue.
     pub(crate) fn next_wake(&mut self, cx: &mut Context) -> Option<u64> {
         let (replica, now) = (&self.part.replica, cx.now);
-        if self.is_queued() {
+        if self.is_in_election_queue() {
             if replica.begins_next_tick().is_some() {
                 // Thousands of elections can take a minute, and acknowledged data must not wait.
                 let wake = self.storage.wake(&self.part, cx);
                 let wake = wake.clamp(now + 1, now + QUEUED_WAKE_TICKS_MAX);
-                return self.clock.schedule(wake, now);
+                return self.wake_state.schedule(wake, now);
             }
             // No election is needed now: the primary was heard, or a peer has started one.
             cx.budgets.elections.forget(self.part.id());
         }
-        let mut is_idle = self.clock.activity == Activity::Unchanged;
+        let mut is_idle = self.wake_state.activity == Activity::Unchanged;
         if !is_idle {
-            self.clock.lag.observe(replica, now);
-            self.clock.next_task_tick = self.next_task_tick(cx);
+            self.wake_state.lag.observe(replica, now);
+            self.wake_state.next_task_tick = self.next_task_tick(cx);
             is_idle =
-                self.clock.next_task_tick > now && replica.is_normal() && !self.awaits_peers();
+                self.wake_state.next_task_tick > now && replica.is_normal() && !self.awaits_peers();
         }
-        let clock = &mut self.clock;
+        let clock = &mut self.wake_state;
         clock.activity = if is_idle {
             Activity::Idle
         } else {
@@ -275,12 +275,12 @@ impl Group {
     pub(super) fn stays_idle(&mut self, input: vsr::Input, cx: &mut Context) -> bool {
         self.part.step(input, cx);
         let stays = self.is_idle()
-            && cx.now < self.clock.next_task_tick
+            && cx.now < self.wake_state.next_task_tick
             && self.part.replica.is_normal()
             && !self.is_log_busy()
             && cx.scratch.vsr.iter().all(vsr::Output::is_send);
         if stays {
-            self.clock.activity = Activity::Unchanged;
+            self.wake_state.activity = Activity::Unchanged;
             self.handle_outputs(cx);
         }
         stays
@@ -290,19 +290,19 @@ impl Group {
     /// the election queue. Its timers are paused there, so it loses nothing if the primary is heard
     /// again.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
-        self.skip_to(cx.now - 1);
+        self.skip_ticks_to(cx.now - 1);
         self.apply_node_conditions(cx);
-        (self.clock.scheduled_at, self.clock.ticked_at) = (0, cx.now);
+        (self.wake_state.scheduled_at, self.wake_state.ticked_at) = (0, cx.now);
         // The reports of the primary's node count as its heartbeats.
         if cx
             .peers
             .coalescing_heartbeats
             .contains(self.part.replica.primary())
-            && !self.is_queued()
+            && !self.is_in_election_queue()
         {
             self.part.replica.postpone_heartbeat();
         }
-        if !self.is_queued() {
+        if !self.is_in_election_queue() {
             self.part
                 .replica
                 .heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
@@ -311,33 +311,33 @@ impl Group {
             if !cx.budgets.elections.admit(
                 self.part.id(),
                 begins,
-                cx.peers.absent().is_empty(),
+                cx.peers.disconnected().is_empty(),
                 cx.now,
             ) {
-                self.clock.activity = Activity::Queued;
+                self.wake_state.activity = Activity::InElectionQueue;
                 if self.storage.wake(&self.part, cx) <= cx.now {
                     self.tick_files(cx);
                     self.settle(cx);
                 }
                 return;
             }
-            if self.is_queued() {
-                self.clock.activity = Activity::Active;
+            if self.is_in_election_queue() {
+                self.wake_state.activity = Activity::Active;
             }
         }
         let wall_micros = cx.tick_micros;
         if self.stays_idle(vsr::Input::Tick { wall_micros }, cx) {
             return;
         }
-        if self.is_quiet(cx) {
+        if self.are_tasks_idle(cx) {
             // The replica may have a heartbeat to send. If nothing else follows, skip `settle`.
             self.handle_outputs(cx);
-            if self.is_quiet(cx) {
+            if self.are_tasks_idle(cx) {
                 return;
             }
         }
         self.tick_files(cx);
-        while let Some(polled) = self.polls.take_late(cx.now) {
+        while let Some(polled) = self.polls.take_timed_out(cx.now) {
             self.answer_poll(polled, cx);
         }
         self.tick_catch_up(cx);
@@ -357,7 +357,7 @@ impl Group {
         self.storage.log.tick(&mut self.part, cx);
         self.write_offsets(cx);
         if self.storage.superblock.has_files() {
-            if !self.is_moving_files() {
+            if !self.are_files_locked() {
                 self.storage.write_checkpoint(&mut self.part, cx);
             }
             let event = self.purge.tick(&mut self.part, &mut self.storage, cx);
@@ -371,25 +371,25 @@ impl Group {
     fn tick_catch_up(&mut self, cx: &mut Context) {
         self.step_repair(RepairStep::Tick, cx);
         self.advance_install(cx);
-        if self.transfer.is_busy() {
-            self.pull(Pull::Tick, cx);
+        if self.transfer.is_active() {
+            self.step_transfer(PullCommand::Tick, cx);
         }
         self.transfer.expire_staged(&self.part, cx);
         if self.part.replica.transfer_stage() == vsr::TransferStage::Idle {
-            self.older.tick(&self.part, cx);
+            self.older_primary.tick(&self.part, cx);
         }
         // A backup that keeps refusing batches for their offsets needs a state transfer, or has
         // diverged.
-        let remedy = self
+        let escalation = self
             .repair
-            .tick_refusals(&mut self.part, &self.transfer, cx);
-        self.remedy(remedy, cx);
+            .check_refused_batches(&mut self.part, &self.transfer, cx);
+        self.escalate(escalation, cx);
         // If the primary's log is empty, a detached replica first asks whether it runs an older
         // release. One whose install was interrupted (`is_partial`) need not ask.
         let replica = &self.part.replica;
         let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
-        if self.part.needs_state() && replica.is_normal() && may_pull {
-            self.pull_state(cx);
+        if self.part.needs_state_transfer() && replica.is_normal() && may_pull {
+            self.request_state_transfer(cx);
         }
     }
 }

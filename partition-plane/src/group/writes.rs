@@ -7,7 +7,7 @@ use biplane_wire::FrameBuffer;
 
 use super::Group;
 use crate::clients::offset_stores::{self, StoreDecision};
-use crate::clients::requests::{Gate, Submitted, reject};
+use crate::clients::requests::{AdmissionInputs, Submitted, reject};
 use crate::clients::write_queues::{QueuedWrite, WriteKind};
 use crate::format::status::NOT_ACCEPTED;
 use crate::node::context::Context;
@@ -42,7 +42,7 @@ impl Group {
     ) {
         // While a peer waits for an offer, no new ops are made. Queue the request unconverted,
         // because it is submitted again later.
-        if let Some(queued) = self.offers.queued() {
+        if let Some(queued) = self.offers.waiting_for_flush() {
             return queued.requests.push((token, request, terms));
         }
         let kind = self.write_queues.choose(request.header());
@@ -66,7 +66,7 @@ impl Group {
             while (self.write_queues.first(kind)).is_some_and(|first| !self.must_wait(first, cx))
                 && let Some(write) = self.write_queues.pop(kind)
             {
-                if cx.is_closed || self.offers.is_queueing() {
+                if cx.is_closed_to_writes || self.offers.is_queueing_writes() {
                     self.refuse_write(&write, cx);
                     continue;
                 }
@@ -79,9 +79,13 @@ impl Group {
     }
 
     /// Refuses the queued writes whose tokens match.
-    pub(crate) fn withdraw(&mut self, is_selected: impl Fn(u64) -> bool, cx: &mut Context) {
+    pub(crate) fn refuse_queued_writes(
+        &mut self,
+        is_selected: impl Fn(u64) -> bool,
+        cx: &mut Context,
+    ) {
         // A write that is queued for an offer must not move to the write queue afterwards.
-        if let Some(queued) = self.offers.queued() {
+        if let Some(queued) = self.offers.waiting_for_flush() {
             for (.., terms) in queued
                 .requests
                 .iter_mut()
@@ -98,7 +102,10 @@ impl Group {
     /// Refuses the queued writes that have timed out. They can be anywhere in a queue, because
     /// timeouts differ.
     pub(super) fn expire_queued_writes(&mut self, cx: &mut Context) {
-        for write in self.write_queues.take_expired(cx.now, &mut cx.refused) {
+        for write in self
+            .write_queues
+            .take_expired(cx.now, &mut cx.refused_writes)
+        {
             self.refuse_write(&write, cx);
         }
     }
@@ -127,7 +134,7 @@ impl Group {
         let awaits_flush = flusher.is_overfull(cx)
             || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
         let is_busy = !self.clients.has_capacity(kind, &self.part)
-            || self.offers.is_queueing()
+            || self.offers.is_queueing_writes()
             || self.decide_store(write) == StoreDecision::Wait
             || awaits_flush && flusher.failures() == 0;
         is_busy
@@ -138,7 +145,7 @@ impl Group {
 
     /// Whether the node expects to accept this kind of write again, so that waiting makes sense.
     pub(crate) fn expects_capacity(&self, kind: WriteKind, cx: &Context) -> bool {
-        !cx.is_closed
+        !cx.is_closed_to_writes
             && !self.part.replica.is_handing_over()
             && cx.disk.pace != DiskPace::Stalled
             && (kind == WriteKind::Offsets || !cx.disk.is_full)
@@ -152,7 +159,8 @@ impl Group {
             cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
         // Until a peer has confirmed the clock, a slow clock could stamp messages as already
         // expired. Nothing can commit before a peer is heard anyway.
-        let lacks_time = cx.clock.is_unchecked() && rule::expiry(&self.part.spec.options).is_some();
+        let lacks_time =
+            cx.clock.awaits_peer_clock() && rule::expiry(&self.part.spec.options).is_some();
         // `follows` names an earlier write that must be accepted before this one.
         let accepts = self.accepts_requests()
             && !lacks_time
@@ -160,7 +168,7 @@ impl Group {
             && !is_stalled
             && terms
                 .follows
-                .is_none_or(|token| !cx.refused.contains(token));
+                .is_none_or(|token| !cx.refused_writes.contains(token));
         let unmet = self.check_preconditions(terms, cx).err();
         unmet.or((!accepts).then_some(NOT_ACCEPTED))
     }
@@ -168,26 +176,26 @@ impl Group {
     /// Admits or answers a write. Returns whether the group has to settle afterwards.
     fn decide(&mut self, write: QueuedWrite, cx: &mut Context) -> bool {
         let overfull = self.storage.flusher.is_overfull(cx).then_some(NOT_ACCEPTED);
-        let gate = Gate {
+        let inputs = AdmissionInputs {
             refusal: self.refusal(&write.terms, cx).or(overfull),
             space: self.storage.log.space(cx),
             store: self.decide_store(&write),
             // These two help to tell a new request from a retry: a tick before which no node can
             // have seen it, and whether no node has admitted an attempt of it.
             created_after: write.terms.created_after,
-            is_unadmitted: write.terms.is_unadmitted,
+            was_never_admitted: write.terms.is_unadmitted,
         };
         // Record the refusal here: a malformed send gets another status, but the writes that follow
         // it must still be refused.
-        if gate.refusal == Some(NOT_ACCEPTED) {
-            cx.refused.record(write.token);
+        if inputs.refusal == Some(NOT_ACCEPTED) {
+            cx.refused_writes.record(write.token);
         }
         let request = (write.token, write.request);
-        match self.clients.submit(request, gate, &mut self.part, cx) {
+        match self.clients.submit(request, inputs, &mut self.part, cx) {
             Submitted::Answered => false,
             Submitted::Proposed => true,
-            Submitted::PossibleDuplicate(rebuilt) => {
-                if let Some(polled) = self.polls.read_original(rebuilt, &self.part, cx) {
+            Submitted::PossibleDuplicate(possible_duplicate) => {
+                if let Some(polled) = self.polls.read_original(possible_duplicate, &self.part, cx) {
                     self.answer_poll(polled, cx);
                 }
                 true

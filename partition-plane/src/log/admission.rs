@@ -159,7 +159,7 @@ pub(crate) fn check_new(
     if log_space.is_some_and(|log_space| size as u64 > log_space.free_bytes) {
         return AdmissionCheck::Refuse(status::NOT_ACCEPTED);
     }
-    match state.recheck(header, body) {
+    match state.check_offset_request(header, body) {
         Ok(()) => AdmissionCheck::Admit,
         Err(status) => AdmissionCheck::Refuse(status),
     }

@@ -8,13 +8,13 @@
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
 
-use super::message_status::Replay;
+use super::message_status::SegmentOverlap;
 use super::partition::Partition;
 use super::receipts::BatchLocation;
 use super::resident::Resident;
 use super::state::OffsetChange;
 use crate::format::batch::BatchHeader;
-use crate::format::fingerprint::{Digest, Fingerprint};
+use crate::format::fingerprint::{ContentDigest, Fingerprint};
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
@@ -26,7 +26,7 @@ use crate::node::problems::reasons::Divergence;
 const COMMIT_NOTICE_TICKS: u32 = ticks_from_millis(50) as u32;
 
 /// What the group must do with the next committed op.
-pub(crate) enum NextStep {
+pub(crate) enum CommitAction {
     Apply,
     /// The op cannot be applied now. Only a state transfer can supply missing offsets.
     Wait,
@@ -52,24 +52,26 @@ pub(crate) struct Applied {
 impl Partition {
     /// Decides whether a committed op can be applied. It must continue both this replica's hash
     /// chain and its message offsets.
-    pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> NextStep {
+    pub(crate) fn check_committed(&mut self, prepare: &Message, cx: &Context) -> CommitAction {
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
-        if op <= self.state.void_through {
-            return NextStep::Apply;
+        if op <= self.state.no_effect_through {
+            return CommitAction::Apply;
         }
-        if let Some(reason) = self.broken_chain(header) {
-            return NextStep::Diverged(reason);
+        if let Some(reason) = self.check_hash_chain(header) {
+            return CommitAction::Diverged(reason);
         }
         if header.operation() != Operation::SendMessages {
             return match Marker::of(header, prepare.body()) {
-                Some(Marker::Purge { generation }) => NextStep::Purge(generation),
+                Some(Marker::Purge { generation }) => CommitAction::Purge(generation),
                 Some(Marker::Jump { to }) => self.check_jump(op, to),
-                Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => NextStep::Apply,
+                Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => {
+                    CommitAction::Apply
+                }
             };
         }
         let Some(batch) = BatchHeader::read(prepare.body()) else {
-            return NextStep::Wait;
+            return CommitAction::Wait;
         };
         let (from, next) = (batch.base_offset, batch.meta().next_offset());
         let state = &mut self.state;
@@ -77,51 +79,52 @@ impl Partition {
         // After a restart or a state transfer, the segments may already have the batch. A batch is
         // stored whole or not at all. So one that straddles the end of the segments, or differs
         // from the stored batch, means that this replica has diverged.
-        if from < expected && next <= expected && state.replay.repeats(&batch) {
-            return NextStep::Apply;
+        if from < expected && next <= expected && state.segment_overlap.may_repeat_stored(&batch) {
+            return CommitAction::Apply;
         }
         // An unfinished state transfer may have left the messages of a later purge generation. Next
         // to those, the first batch of the replica's own log would look like a purge.
-        let may_be_later = expected > 0 && state.message_status.is_incomplete();
+        let may_be_later_generation = expected > 0 && state.stored_messages.is_incomplete();
         if from == 0
             && state.has_pending_purge
-            && !may_be_later
+            && !may_be_later_generation
             && (expected > 0 || cx.peers.older().contains(self.replica.primary()))
         {
-            return NextStep::OffsetsRestart;
+            return CommitAction::OffsetsRestart;
         }
         if from == expected {
-            state.replay = Replay::Over;
+            state.segment_overlap = SegmentOverlap::Ended;
             // A batch that was refused because of a gap in the log has now come by repair, and does
             // continue the offsets.
-            state.refused_stamp.take_if(|refused| refused.op <= op);
-            return NextStep::Apply;
+            state.offset_mismatch.take_if(|refused| refused.op <= op);
+            return CommitAction::Apply;
         }
         // A batch at offset 0 may follow a purge that this node's metadata does not have yet.
-        if from > expected || from == 0 && state.replay.is_over() {
-            state.refuse_stamp(op, from, expected);
-            return NextStep::Wait;
+        if from > expected || from == 0 && state.segment_overlap.has_ended() {
+            state.record_offset_mismatch(op, from, expected);
+            return CommitAction::Wait;
         }
-        if may_be_later {
-            NextStep::Wait
+        if may_be_later_generation {
+            CommitAction::Wait
         } else {
-            NextStep::Diverged(Divergence::OtherMessages { from })
+            CommitAction::Diverged(Divergence::OtherMessages { from })
         }
     }
 
     /// Checks that this replica has all messages before the offsets that a jump skips.
-    fn check_jump(&mut self, op: Op, to: u64) -> NextStep {
-        let from = self.state.lease.skipped(to).start;
+    fn check_jump(&mut self, op: Op, to: u64) -> CommitAction {
+        let from = self.state.lease.skipped_by_jump(to).start;
         if from <= self.state.committed_next {
-            return NextStep::Apply;
+            return CommitAction::Apply;
         }
-        self.state.refuse_stamp(op, from, self.state.committed_next);
-        NextStep::Wait
+        self.state
+            .record_offset_mismatch(op, from, self.state.committed_next);
+        CommitAction::Wait
     }
 
     /// Returns the divergence if a header from the group's log contradicts the applied op's
     /// identity.
-    pub(crate) fn broken_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
+    pub(crate) fn check_hash_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
         let (op, applied) = (header.op(), self.replica.commit_min());
         let ours = self.replica.applied_identity()?;
         let theirs = match op.0.checked_sub(applied.0)? {
@@ -135,12 +138,12 @@ impl Partition {
     /// Whether a committed prepare has messages that this replica lacks.
     pub(crate) fn is_new_batch(&self, prepare: &Message) -> bool {
         let is_new = |batch: BatchHeader| batch.meta().next_offset() > self.state.committed_next;
-        prepare.header::<PrepareHeader>().op() > self.state.void_through
+        prepare.header::<PrepareHeader>().op() > self.state.no_effect_through
             && BatchHeader::of_prepare(prepare).is_some_and(is_new)
     }
 
     /// Whether the last applied op is a roll marker, so that a batch after it begins a new segment.
-    pub(crate) fn is_at_roll(&self) -> bool {
+    pub(crate) fn is_after_roll_marker(&self) -> bool {
         self.replica.applied_header().is_some_and(Marker::is_roll)
     }
 
@@ -151,9 +154,9 @@ impl Partition {
         prepare: Message,
         cx: &mut Context,
     ) -> Applied {
-        let begins_segment = self.is_at_roll();
+        let begins_segment = self.is_after_roll_marker();
         let token = self.replica.applied(header.op());
-        if self.state.is_in_memory() {
+        if self.state.has_memory_log() {
             self.replica.broadcast_commit_within(COMMIT_NOTICE_TICKS);
         }
         self.take_effect(header, prepare, begins_segment, token, cx)
@@ -161,9 +164,9 @@ impl Partition {
 
     /// Applies an op from the tail log after a restart. The consensus core has started after this
     /// op, so it is not informed.
-    pub(crate) fn replay(&mut self, prepare: &Message, cx: &mut Context) -> Applied {
+    pub(crate) fn apply_from_tail_log(&mut self, prepare: &Message, cx: &mut Context) -> Applied {
         let applied = self.take_effect(prepare.header(), prepare.clone(), false, None, cx);
-        self.state.follow_log();
+        self.state.recompute_next_offset();
         applied
     }
 
@@ -188,9 +191,9 @@ impl Partition {
             message: prepare,
         };
         let base_offset = batch.map(|batch| batch.base_offset);
-        let (is_void, mut new_bytes) = (op <= self.state.void_through, 0);
+        let (has_no_effect, mut new_bytes) = (op <= self.state.no_effect_through, 0);
         match batch {
-            _ if is_void => {}
+            _ if has_no_effect => {}
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
             None => match Marker::of(header, entry.message.body()) {
                 Some(Marker::Jump { to }) => new_bytes = self.apply_jump(&mut entry, to),
@@ -204,10 +207,10 @@ impl Partition {
         self.record_request(header, entry.message.body(), token.is_some(), cx);
         let state = &mut self.state;
         if let Some(base_offset) = base_offset.filter(|_| new_bytes > 0) {
-            let place = BatchLocation { op, base_offset };
+            let location = BatchLocation { op, base_offset };
             state
                 .receipts
-                .record(header, entry.message.body(), place, cx.now);
+                .record(header, entry.message.body(), location, cx.now);
         }
         state.resident_bytes += entry.message.size();
         cx.resident_total += entry.message.size();
@@ -215,7 +218,7 @@ impl Partition {
         state.forget_through(op);
         Applied {
             token,
-            base_offset: base_offset.filter(|_| !is_void),
+            base_offset: base_offset.filter(|_| !has_no_effect),
             new_bytes,
         }
     }
@@ -234,8 +237,9 @@ impl Partition {
             return;
         }
         let dedup = &mut self.state.dedup;
-        let fingerprint = Fingerprint::unpack(header.request_checksum())
-            .or_else(|| was_admitted_here.then(|| dedup.admitted(client.0, header.request().0))?);
+        let fingerprint = Fingerprint::unpack(header.request_checksum()).or_else(|| {
+            was_admitted_here.then(|| dedup.admitted_fingerprint(client.0, header.request().0))?
+        });
         let content = match fingerprint {
             Some(fingerprint) => Some(fingerprint.content),
             // The digest is of the plaintext, and this replica has only the encrypted batch.
@@ -243,7 +247,7 @@ impl Partition {
             // A session of protocol 0.12 (`is_key`) never restarts its request numbers, so hashing
             // is not needed.
             None if v12::is_key(client) => None,
-            None => Digest::recomputed(header.operation(), body),
+            None => ContentDigest::recomputed(header.operation(), body),
         };
         let login = fingerprint.map(|fingerprint| fingerprint.login);
         dedup.commit_prepare(header, login, content, &mut cx.fingerprints);
@@ -267,7 +271,7 @@ impl Partition {
         if !follows {
             // The ops in memory are the start of a log that is shorter than the segments. The
             // messages between them and this batch are only on disk.
-            state.leave_to_disk(meta.base_offset);
+            state.clear_resident_offsets(meta.base_offset);
         }
         state.committed_next = next;
         self.stats.messages_count += u64::from(meta.count);
@@ -283,7 +287,7 @@ impl Partition {
             return 0;
         }
         if entry.base_offset != state.committed_next {
-            state.leave_to_disk(state.committed_next);
+            state.clear_resident_offsets(state.committed_next);
         }
         entry.base_offset = state.committed_next;
         entry.next_offset = to;
@@ -293,8 +297,8 @@ impl Partition {
 
     /// Returns the first offset that some consumer with a stored offset has not read. While an
     /// offset file is being repaired, its value is unknown, so this returns 0.
-    pub(crate) fn unread_from(&self) -> u64 {
-        if !self.faults.lost_offsets.is_empty() {
+    pub(crate) fn first_unread_offset(&self) -> u64 {
+        if !self.faults.lost_consumer_offsets.is_empty() {
             return 0;
         }
         self.state.offsets.retained_from().unwrap_or(u64::MAX)
@@ -302,8 +306,8 @@ impl Partition {
 
     /// Applies a drop marker: allows retention to delete below `below`, except for unread messages.
     fn apply_drop(&mut self, below: u64) {
-        let unread = self.unread_from();
-        let drops = &mut self.state.drops;
+        let unread = self.first_unread_offset();
+        let drops = &mut self.state.drop_markers;
         drops.applied = drops.applied.max(below.min(unread));
         drops.proposed = 0;
     }
@@ -314,9 +318,9 @@ impl Partition {
         };
         // A consumer group has two keys, "last read" and "nothing read", each the other's
         // `counterpart`. Changing one deletes the other.
-        if let Some(key) = request.key.counterpart()
+        if let Some(key) = request.key.mutually_exclusive_key()
             && (self.state.offsets.visible(key).is_some()
-                || self.faults.lost_offsets.contains(&key))
+                || self.faults.lost_consumer_offsets.contains(&key))
         {
             self.change_offset(header, OffsetRequest { key, offset: None });
         }
@@ -325,7 +329,7 @@ impl Partition {
 
     fn change_offset(&mut self, header: &PrepareHeader, request: OffsetRequest) {
         let offsets = &mut self.state.offsets;
-        if self.faults.lost_offsets.remove(&request.key) {
+        if self.faults.lost_consumer_offsets.remove(&request.key) {
             offsets.mark_dirty(request.key);
         }
         match request.offset {
@@ -337,7 +341,7 @@ impl Partition {
             None => offsets.delete(request.key),
         }
         // A checkpoint needs the consumer offsets as of its op, so keep the changes by op.
-        if self.state.is_in_memory() {
+        if self.state.has_memory_log() {
             let (op, key) = (header.op(), request.key);
             let offset = self.state.offsets.committed(key);
             self.state
@@ -351,12 +355,12 @@ impl Partition {
 mod tests {
     use super::*;
     use crate::config::options::JUMP_LEASE as LEASE;
-    use crate::log::message_status::MessageStatus;
+    use crate::log::message_status::StoredMessageStatus;
     use crate::log::state::LogStorage;
     use crate::log::testing::{batch_request, partition};
 
     #[test]
-    fn a_live_batch_below_a_repaired_one_is_no_divergence() {
+    fn a_new_batch_below_a_repaired_one_is_not_a_divergence() {
         use biplane_vsr::{Plane as _, Source};
         let (mut primary, mut cx) = partition(1);
         let _ = primary.replica.admit(
@@ -369,7 +373,7 @@ mod tests {
         let first = primary.replica.next_committed().unwrap();
         let (mut backup, _) = partition(3);
         backup.state.unapplied.batch(Op(3), 20, 30);
-        backup.state.follow_log();
+        backup.state.recompute_next_offset();
         assert_eq!(backup.state.accept(first, Source::Live), Ok(()));
         assert_eq!(backup.state.next_offset, 30);
     }
@@ -397,32 +401,32 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_at_offset_0_is_no_purge_beside_an_unfinished_install() {
+    fn a_batch_at_offset_0_is_not_a_purge_after_an_unfinished_install() {
         for is_incomplete in [false, true] {
             let (mut part, mut cx) = partition(1);
             let _ = part.admit(1, batch_request(1), &mut cx);
             let prepare = part.replica.next_committed().unwrap().clone();
-            part.state.message_status = MessageStatus::recovered(is_incomplete);
-            part.state.replay = Replay::Against(vec![(0, 1)]);
+            part.state.stored_messages = StoredMessageStatus::recovered(is_incomplete);
+            part.state.segment_overlap = SegmentOverlap::Possible(vec![(0, 1)]);
             part.state.committed_next = 11;
             part.state.has_pending_purge = true;
             let next = part.check_committed(&prepare, &cx);
-            assert_eq!(matches!(next, NextStep::Wait), is_incomplete);
-            assert_eq!(matches!(next, NextStep::OffsetsRestart), !is_incomplete);
+            assert_eq!(matches!(next, CommitAction::Wait), is_incomplete);
+            assert_eq!(matches!(next, CommitAction::OffsetsRestart), !is_incomplete);
         }
     }
 
     #[test]
-    fn a_batch_that_continues_the_messages_ends_the_refusals_up_to_its_op() {
+    fn a_batch_that_continues_the_offsets_clears_a_mismatch_up_to_its_op() {
         for (refused, stays) in [(1, false), (2, true)] {
             let (mut part, mut cx) = partition(1);
             let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
             let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
-            part.state.refuse_stamp(Op(refused), 0, 1);
+            part.state.record_offset_mismatch(Op(refused), 0, 1);
             let prepare = part.replica.next_committed().unwrap().clone();
             let next = part.check_committed(&prepare, &cx);
-            assert!(matches!(next, NextStep::Apply));
-            assert_eq!(part.state.refused_stamp.is_some(), stays);
+            assert!(matches!(next, CommitAction::Apply));
+            assert_eq!(part.state.offset_mismatch.is_some(), stays);
         }
     }
 }

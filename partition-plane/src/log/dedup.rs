@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use biplane_wire::PrepareHeader;
 
 use super::login_window::LoginWindow;
-use crate::format::fingerprint::{Digest, Fingerprint};
+use crate::format::fingerprint::{ContentDigest, Fingerprint};
 use crate::node::requests::fingerprints::{Fingerprints, RequestKey};
 
 /// Width of the window of one client, in request numbers.
@@ -52,7 +52,7 @@ pub struct Dedup {
     in_flight: Vec<((u128, u64), Option<Fingerprint>)>,
     /// A number that is part of this table's keys in the node's fingerprint cache. A state transfer
     /// resets it, so that requests from before the transfer cannot confirm a retry.
-    history: Option<u64>,
+    fingerprint_scope: Option<u64>,
 }
 
 impl Dedup {
@@ -62,7 +62,7 @@ impl Dedup {
             entries: BTreeMap::new(),
             capacity: capacity.max(1),
             in_flight: Vec::new(),
-            history: None,
+            fingerprint_scope: None,
         }
     }
 
@@ -102,18 +102,23 @@ impl Dedup {
     }
 
     /// Returns the key under which the node caches the content digest of a committed request.
-    pub(crate) fn key(&self, client: u128, user_id: u32, request: u64) -> Option<RequestKey> {
+    pub(crate) fn fingerprint_key(
+        &self,
+        client: u128,
+        user_id: u32,
+        request: u64,
+    ) -> Option<RequestKey> {
         Some(RequestKey::new(
             client,
             request,
-            [self.history?, user_id.into()],
+            [self.fingerprint_scope?, user_id.into()],
         ))
     }
 
     fn find_in_flight(&self, client: u128, request: u64) -> Option<usize> {
         self.in_flight
             .iter()
-            .position(|(name, _)| *name == (client, request))
+            .position(|(request_id, _)| *request_id == (client, request))
     }
 
     /// Whether the client is known and this number is recent enough for its window to say if it has
@@ -124,9 +129,9 @@ impl Dedup {
     }
 
     /// Returns the highest request number of a client that is committed or in flight.
-    pub(crate) fn highest(&self, client: u128) -> Option<u64> {
-        let names = self.in_flight.iter().map(|(name, _)| name);
-        let in_flight = names.filter(|name| name.0 == client);
+    pub(crate) fn highest_request(&self, client: u128) -> Option<u64> {
+        let request_ids = self.in_flight.iter().map(|(request_id, _)| request_id);
+        let in_flight = request_ids.filter(|request_id| request_id.0 == client);
         let committed = self.entry(client).map(|it| it.watermark);
         in_flight.map(|it| it.1).chain(committed).max()
     }
@@ -145,7 +150,7 @@ impl Dedup {
         }
     }
 
-    pub(super) fn admitted(&self, client: u128, request: u64) -> Option<Fingerprint> {
+    pub(super) fn admitted_fingerprint(&self, client: u128, request: u64) -> Option<Fingerprint> {
         self.in_flight[self.find_in_flight(client, request)?].1
     }
 
@@ -173,7 +178,7 @@ impl Dedup {
         &mut self,
         header: &PrepareHeader,
         login: Option<u64>,
-        content: Option<Digest>,
+        content: Option<ContentDigest>,
         fingerprints: &mut Fingerprints,
     ) {
         let client = header.client().0;
@@ -185,9 +190,9 @@ impl Dedup {
             login,
             content,
         );
-        self.history
-            .get_or_insert_with(|| fingerprints.begin_history());
-        if let Some(key) = self.key(client, header.user_id(), request) {
+        self.fingerprint_scope
+            .get_or_insert_with(|| fingerprints.new_scope());
+        if let Some(key) = self.fingerprint_key(client, header.user_id(), request) {
             fingerprints.record(key, content);
         }
     }
@@ -198,7 +203,7 @@ impl Dedup {
         user_id: u32,
         op: u64,
         login: Option<u64>,
-        content: Option<Digest>,
+        content: Option<ContentDigest>,
     ) {
         if client == u128::MAX {
             return;
@@ -254,7 +259,7 @@ impl Dedup {
             .into_iter()
             .map(|(client, entry)| (client, (entry, LoginWindow::transferred(entry.watermark))))
             .collect();
-        self.history = None;
+        self.fingerprint_scope = None;
         self.in_flight.clear();
         while self.entries.len() > self.capacity {
             self.evict_for_insert();
@@ -334,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn eviction_takes_the_oldest_newest_commit() {
+    fn the_client_with_the_oldest_last_commit_is_evicted() {
         let mut dedup = Dedup::new(2);
         dedup.commit(1, 1, 1, 1);
         dedup.commit(2, 1, 1, 2);

@@ -15,7 +15,7 @@ use crate::node::io::PollQuery;
 impl Partition {
     /// Returns the gaps left by jumps that begin at or after the oldest segment, ascending.
     pub(crate) fn gaps(&self) -> impl Iterator<Item = Range<u64>> {
-        let unwritten = self.unwritten_ops().filter_map(Resident::skipped);
+        let unwritten = self.unwritten_ops().filter_map(Resident::skipped_offsets);
         self.segments.gaps().chain(unwritten)
     }
 
@@ -55,12 +55,12 @@ impl Partition {
         let resident = &self.state.resident;
         let in_memory = |offset: u64| {
             let at = resident.partition_point(|entry| entry.next_offset <= offset);
-            let skipped = resident.get(at)?.skipped()?;
+            let skipped = resident.get(at)?.skipped_offsets()?;
             skipped.contains(&offset).then_some(skipped.end)
         };
         while let Some(end) = self
             .segments
-            .after_skip(offset)
+            .end_of_skipped_offsets(offset)
             .or_else(|| in_memory(offset))
         {
             offset = end;
@@ -86,6 +86,6 @@ impl Partition {
         let mut unwritten = self.unwritten_ops();
         unwritten
             .find(|entry| entry.next_offset > entry.base_offset)?
-            .skipped()
+            .skipped_offsets()
     }
 }

@@ -64,7 +64,7 @@ impl Lease {
     }
 
     /// Returns the offsets that a jump to `to` skips.
-    pub(crate) fn skipped(&self, to: u64) -> Range<u64> {
+    pub(crate) fn skipped_by_jump(&self, to: u64) -> Range<u64> {
         to.saturating_sub(self.length)..to
     }
 }

@@ -3,14 +3,14 @@
 //! The deduplication table records numbers per client id. A client with a fixed id may start again
 //! at 1 after a new login, so a used number alone does not prove that a request is a retry.
 
-use crate::format::fingerprint::Digest;
+use crate::format::fingerprint::ContentDigest;
 
 /// The request numbers that a client's latest login has committed, as one replica saw them. It is
 /// neither stored nor transferred.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LoginWindow {
     /// Numbers up to this one came by state transfer, so their content is unknown.
-    pub(crate) unseen_through: u64,
+    pub(crate) content_unknown_through: u64,
     /// The session of that login. `None` if the latest write did not carry it.
     pub(crate) login: Option<u64>,
     /// Whether the login has committed a number that an earlier login had already used or passed.
@@ -20,13 +20,13 @@ pub(crate) struct LoginWindow {
     window: u128,
     /// The digest of request `highest`. A client that waits for each reply retries only that
     /// request.
-    content: Option<Digest>,
+    content: Option<ContentDigest>,
 }
 
 impl LoginWindow {
     pub(super) fn transferred(watermark: u64) -> Self {
         Self {
-            unseen_through: watermark,
+            content_unknown_through: watermark,
             ..Self::default()
         }
     }
@@ -37,11 +37,11 @@ impl LoginWindow {
         &mut self,
         number: u64,
         login: Option<u64>,
-        content: Option<Digest>,
+        content: Option<ContentDigest>,
         was_used: bool,
     ) {
         if login.is_none() || login != self.login {
-            *self = Self::transferred(self.unseen_through);
+            *self = Self::transferred(self.content_unknown_through);
             self.login = login;
         }
         self.has_restarted_numbers |= was_used;
@@ -61,7 +61,7 @@ impl LoginWindow {
         }
     }
 
-    pub(crate) fn content_of(&self, number: u64) -> Option<Digest> {
+    pub(crate) fn content_of(&self, number: u64) -> Option<ContentDigest> {
         self.content.filter(|_| number == self.highest)
     }
 }

@@ -25,37 +25,37 @@ impl Partition {
 
     /// Returns the next write of the end file. All such writes go through the partition's file
     /// queue.
-    pub(crate) fn write_end(&mut self, sync: bool, cx: &Context) -> DiskOp {
+    pub(crate) fn write_end_file(&mut self, sync: bool, cx: &Context) -> DiskOp {
         let manifest = &mut self.manifest;
         // The file has two slots, chosen by the sequence number. While one is unsynced, overwrite
         // that same slot, so that a power cut cannot tear both.
         manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
-        manifest.written = manifest.written.max(self.segments.next_offset());
+        manifest.written_end = manifest.written_end.max(self.segments.next_offset());
         manifest.is_end_unsynced = cx.is_replicated() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
             // Tells a later start whether the page cache, with its unsynced writes, has survived.
             page_cache_id: cx.options.page_cache_id,
             first: self.segments.start(),
-            written: manifest.written,
+            written: manifest.written_end,
             synced: manifest.synced.clone(),
             sum: manifest.synced_sum,
-            scrubbed: manifest.scrubbed,
+            scrubbed: manifest.scrub_position,
             checkpoint_op: manifest.checkpoint_op,
         };
         end.write(&self.paths, self.spec.created_revision, sync)
     }
 
-    pub(crate) fn table(&self) -> SegmentTable {
-        self.table_of(|_| true)
+    pub(crate) fn segment_table(&self) -> SegmentTable {
+        self.segment_table_of(|_| true)
     }
 
     /// Returns the table with only the sealed segments whose start offset `is_listed` accepts.
-    pub(crate) fn table_of(&self, is_listed: impl Fn(u64) -> bool) -> SegmentTable {
+    pub(crate) fn segment_table_of(&self, is_listed: impl Fn(u64) -> bool) -> SegmentTable {
         let sealed = self.segments.iter().take(self.segments.count() - 1);
         let sealed = sealed.filter(|segment| {
             // A segment whose end is lost has only an estimated size, which must not be recorded.
-            is_listed(segment.start) && !self.faults.estimated.contains(&segment.start)
+            is_listed(segment.start) && !self.faults.estimated_sizes.contains(&segment.start)
         });
         let sealed: Vec<_> = sealed.map(Segment::summary).collect();
         SegmentTable {
@@ -72,12 +72,12 @@ impl Partition {
     pub(crate) fn table_without_segments(&self) -> SegmentTable {
         let keys = Vec::from_iter(self.manifest.offset_files.iter().copied());
         // One segment without gap batches needs no table.
-        let gap_runs = self.segments.gap_runs.complete();
+        let gap_runs = self.segments.gap_runs.all_if_known();
         SegmentTable {
             gap_runs: gap_runs.filter(|runs| !runs.is_empty() || self.segments.count() > 1),
             damaged: self.faults.segments().into_iter().collect(),
             // If deleted offset files leave tombstones, a missing file is certainly damage.
-            has_exact_keys: self.manifest.keeps_tombstones && !keys.is_empty(),
+            offset_files_must_exist: self.manifest.keeps_tombstones && !keys.is_empty(),
             keys,
             ..SegmentTable::default()
         }
@@ -85,20 +85,20 @@ impl Partition {
 
     /// Returns the disk operations that remove one segment from the manifest. A start then reads
     /// that segment in full, until the next background sync lists it again.
-    pub(crate) fn unlist(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
+    pub(crate) fn unlist_segment(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
         let synced = self.manifest.synced.clone();
-        let table = self.table_of(|other| other != start && other < synced.start);
+        let table = self.segment_table_of(|other| other != start && other < synced.start);
         let bytes = table.encode(self.spec.created_revision);
         // The write may or may not succeed, so record a hash that matches no table.
-        self.manifest.table = u64::MAX;
+        self.manifest.table_checksum = u64::MAX;
         if synced.start == start {
             self.manifest.synced = Segment::empty(start);
         }
         // The end file is written twice, to replace both of its slots.
         let steps = [
             paths::replace(self.paths.file(segment_manifest::TABLE_NAME), bytes),
-            self.write_end(true, cx),
-            self.write_end(true, cx),
+            self.write_end_file(true, cx),
+            self.write_end_file(true, cx),
         ];
         self.manifest.synced = synced;
         steps
@@ -109,7 +109,7 @@ impl Partition {
     pub(crate) fn reset_manifest(&mut self, stay: impl Fn(u64) -> bool) -> [DiskOp; 2] {
         self.manifest.reset();
         self.faults.retain(stay);
-        self.faults.lost_offsets.clear();
+        self.faults.lost_consumer_offsets.clear();
         segment_manifest::reset(&self.paths)
     }
 

@@ -9,13 +9,13 @@ use crate::recovery::scan::BatchId;
 /// What elections and state transfers have shown about the stored messages. The three flags are
 /// independent.
 #[derive(Debug, Default)]
-pub(crate) struct MessageStatus {
+pub(crate) struct StoredMessageStatus {
     is_incomplete: bool,
     is_diverged: bool,
-    has_base: bool,
+    has_messages_at_op_zero: bool,
 }
 
-impl MessageStatus {
+impl StoredMessageStatus {
     pub(crate) fn recovered(is_incomplete: bool) -> Self {
         Self {
             is_incomplete,
@@ -37,8 +37,8 @@ impl MessageStatus {
 
     /// Whether the partition already had messages at op 0. That happens when the log continues that
     /// of an older primary, which restarts its log at op 0.
-    pub(crate) fn has_base(&self) -> bool {
-        self.has_base
+    pub(crate) fn has_messages_at_op_zero(&self) -> bool {
+        self.has_messages_at_op_zero
     }
 
     /// Records that the replica is detached: it has given up its position in the log.
@@ -47,17 +47,17 @@ impl MessageStatus {
     }
 
     /// Records that the replica now treats its messages as the state at op 0.
-    pub(crate) fn on_attached(&mut self) {
+    pub(crate) fn on_attached_at_op_zero(&mut self) {
         self.is_diverged = false;
-        self.record_base();
+        self.record_messages_at_op_zero();
     }
 
-    pub(crate) fn record_base(&mut self) {
-        self.has_base = true;
+    pub(crate) fn record_messages_at_op_zero(&mut self) {
+        self.has_messages_at_op_zero = true;
     }
 
     /// Records that the messages are the group's, after an election or a complete state transfer.
-    pub(crate) fn confirm(&mut self) {
+    pub(crate) fn set_matches_log(&mut self) {
         self.is_incomplete = false;
         self.is_diverged = false;
     }
@@ -66,28 +66,28 @@ impl MessageStatus {
 /// Whether committed batches may repeat batches that the segments already had after a restart or a
 /// state transfer.
 #[derive(Debug)]
-pub(crate) enum Replay {
+pub(crate) enum SegmentOverlap {
     /// The log has passed the end of the segments, so every batch must be new.
-    Over,
+    Ended,
     /// Batches may repeat. These are the base offsets and checksums of the last batches on disk,
     /// which a repeated batch must match.
-    Against(Vec<BatchId>),
+    Possible(Vec<BatchId>),
 }
 
-impl Replay {
-    pub(super) fn is_over(&self) -> bool {
-        matches!(self, Self::Over)
+impl SegmentOverlap {
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self, Self::Ended)
     }
 
     /// Whether a committed batch below the end of the segments may equal the stored one.
-    pub(super) fn repeats(&self, batch: &BatchHeader) -> bool {
-        let Self::Against(marks) = self else {
+    pub(super) fn may_repeat_stored(&self, batch: &BatchHeader) -> bool {
+        let Self::Possible(batch_ids) = self else {
             return false;
         };
-        match marks.binary_search_by_key(&batch.base_offset, |mark| mark.0) {
-            Ok(at) => marks[at].1 == batch.checksum,
+        match batch_ids.binary_search_by_key(&batch.base_offset, |batch_id| batch_id.0) {
+            Ok(at) => batch_ids[at].1 == batch.checksum,
             // Batches before the first recorded one cannot be compared, so they pass.
-            Err(0) => marks
+            Err(0) => batch_ids
                 .first()
                 .is_none_or(|first| first.0 >= batch.meta().next_offset()),
             Err(_) => false,

@@ -21,7 +21,7 @@ use crate::node::disk::queues::Queues;
 use crate::recovery::file_state::{Faults, SegmentManifest};
 
 /// Odd multiplier that spreads group ids over seeds and ticks.
-const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// One replica of one partition.
 pub(crate) struct Partition {
@@ -40,7 +40,7 @@ pub(crate) struct Partition {
     /// Known and suspected damage in the partition's files.
     pub(crate) faults: Faults,
     /// The digest of the last segment as it was verified. A state transfer can continue from it.
-    pub(crate) prefix: Option<Box<SegmentPrefix>>,
+    pub(crate) verified_prefix: Option<Box<SegmentPrefix>>,
 }
 
 impl Partition {
@@ -53,7 +53,7 @@ impl Partition {
         cx: &Context,
     ) -> Result<Self, vsr::OpenError> {
         let depth = cx.limits.prepare_queue_depth.clamp(1, 127) as u16;
-        let seed = cx.seed ^ spec.group.0.wrapping_mul(SPREAD) ^ cx.now;
+        let seed = cx.seed ^ spec.group.0.wrapping_mul(HASH_MULTIPLIER) ^ cx.now;
         let config = vsr::Config {
             cluster: cx.identity.cluster,
             replica: cx.identity.replica,
@@ -73,7 +73,7 @@ impl Partition {
             timers: cx.timers,
             // It identifies the answers to this start's probes. Other kinds of replica pick their
             // own.
-            incarnation: if is_member && state.is_persisted() {
+            incarnation: if is_member && state.has_prepare_log() {
                 u128::from(seed) << 1 | 1
             } else {
                 0
@@ -87,7 +87,7 @@ impl Partition {
         } else {
             vsr::Replica::open_amnesic(config, boot, never, extent)?
         };
-        replica.limit_pipeline(cx.peers.depth_max);
+        replica.limit_pipeline(cx.peers.pipeline_depth_max);
         let key = spec.group.unpack().expect("only partitions are opened");
         let segments = Segments::recovered(segments, spec.options.segment_size);
         Ok(Self {
@@ -101,7 +101,7 @@ impl Partition {
             segments,
             manifest: SegmentManifest::new(),
             faults: Faults::default(),
-            prefix: None,
+            verified_prefix: None,
         })
     }
 
@@ -116,7 +116,7 @@ impl Partition {
     /// Returns a number below `range` that differs between groups, so that they do not all act at
     /// once.
     pub(crate) fn jitter(&self, range: u64) -> u64 {
-        (self.id().0.wrapping_mul(SPREAD) >> 32) % range
+        (self.id().0.wrapping_mul(HASH_MULTIPLIER) >> 32) % range
     }
 
     /// Passes an input to the replica. Its outputs stay in `cx.scratch` until the group handles
@@ -143,7 +143,7 @@ impl Partition {
         }
         if let Some((key, offset)) = stored {
             // The store is pending until it commits, and counts against the limit of offsets.
-            self.state.offsets.promise_offset(key, offset);
+            self.state.offsets.record_pending_store(key, offset);
         }
         self.state.dedup.began(client, number);
         Ok(())
@@ -163,14 +163,14 @@ impl Partition {
     }
 
     /// Advances `commit_min` to `op`, after a state transfer has installed the state as of that op.
-    pub(crate) fn skip_to(&mut self, op: Op, checksum: Option<Checksum>, cx: &mut Context) {
+    pub(crate) fn skip_to_op(&mut self, op: Op, checksum: Option<Checksum>, cx: &mut Context) {
         let (commit_max, out) = (self.replica.commit_max(), &mut cx.scratch.vsr);
         self.replica
             .install_floor(op, checksum, commit_max, &mut self.state, out);
     }
 
     /// Passes a prepare from repair or a state transfer to the replica.
-    pub(crate) fn ingest(&mut self, prepare: Message, cx: &mut Context) -> vsr::Ingest {
+    pub(crate) fn ingest_repaired(&mut self, prepare: Message, cx: &mut Context) -> vsr::Ingest {
         self.replica
             .ingest_repaired(prepare, &mut self.state, &mut cx.scratch.vsr)
     }
@@ -181,7 +181,7 @@ impl Partition {
     }
 
     /// Whether every op of the log, and every op known to be committed, is applied.
-    pub(crate) fn has_applied_log(&self) -> bool {
+    pub(crate) fn has_applied_whole_log(&self) -> bool {
         let applied = self.replica.commit_min();
         applied == self.replica.commit_max() && applied == self.replica.op_head()
     }
@@ -206,13 +206,13 @@ impl Partition {
 
     /// Returns the applied ops, starting at the first one whose offsets the segments lack.
     pub(crate) fn unwritten_ops(&self) -> impl DoubleEndedIterator<Item = &Resident> + Clone {
-        self.state.resident.range(self.resident_on_disk()..)
+        self.state.resident.range(self.flushed_resident_count()..)
     }
 
     /// Returns the committed batches that are not flushed yet, up to the next offset jump.
-    pub(crate) fn unwritten(&self) -> impl Iterator<Item = &Resident> + Clone {
+    pub(crate) fn unwritten_batches(&self) -> impl Iterator<Item = &Resident> + Clone {
         let rest = self.unwritten_ops();
-        let rest = rest.take_while(|entry| entry.skipped().is_none());
+        let rest = rest.take_while(|entry| entry.skipped_offsets().is_none());
         rest.filter(|entry| entry.count() > 0)
     }
 
@@ -231,8 +231,8 @@ impl Partition {
     }
 
     /// Returns the last offset of each sealed segment, as it will be after all pending flushes.
-    pub(crate) fn sealed_ends(&self) -> Vec<u64> {
-        let planned = self.plan_flush(self.unwritten()).parts;
+    pub(crate) fn sealed_segment_ends(&self) -> Vec<u64> {
+        let planned = self.plan_flush(self.unwritten_batches()).parts;
         let created = planned
             .iter()
             .filter(|part| part.creates)
@@ -246,13 +246,13 @@ impl Partition {
 
     /// Returns the number of segments that there will be after all pending flushes.
     pub(crate) fn segments_count(&self) -> usize {
-        let planned = self.plan_flush(self.unwritten()).parts;
+        let planned = self.plan_flush(self.unwritten_batches()).parts;
         self.segments.count() + planned.iter().filter(|part| part.creates).count()
     }
 
     /// Returns a hash that identifies the current content of the segments. It does not repeat after
     /// a purge, because timestamps only increase.
-    pub(crate) fn messages_identity(&self) -> u64 {
+    pub(crate) fn messages_hash(&self) -> u64 {
         let fields = [
             self.spec.created_revision,
             self.segments.next_offset(),
@@ -267,15 +267,15 @@ impl Partition {
     }
 
     /// Returns `prefix` if the last segment has not changed since it was verified.
-    pub(crate) fn current_prefix(&self) -> Option<&SegmentPrefix> {
+    pub(crate) fn current_verified_prefix(&self) -> Option<&SegmentPrefix> {
         let digest = self.stored_segments().next_back()?.digest;
-        self.prefix
+        self.verified_prefix
             .as_deref()
             .filter(|it| Some(it.digest()) == digest)
     }
 
     /// Returns how many of the ops in memory have their messages in the segments.
-    pub(crate) fn resident_on_disk(&self) -> usize {
+    pub(crate) fn flushed_resident_count(&self) -> usize {
         let (resident, on_disk) = (&self.state.resident, self.segments.next_offset());
         // Try the last two ops first. A flush usually leaves none unwritten, and a binary search
         // would miss the CPU cache.
@@ -285,7 +285,7 @@ impl Partition {
             .take(2)
             .position(|it| it.next_offset <= on_disk)
         {
-            Some(behind) => resident.len() - behind,
+            Some(unflushed) => resident.len() - unflushed,
             None => resident.partition_point(|entry| entry.next_offset <= on_disk),
         }
     }
@@ -315,13 +315,13 @@ impl Partition {
         }
         let mut others = (1..count).map(|step| ReplicaId((primary.0 + step) % count));
         others
-            .find(|peer| !cx.peers.absent().contains(*peer))
+            .find(|peer| !cx.peers.disconnected().contains(*peer))
             .unwrap_or(primary)
     }
 
     /// Whether the state must be replaced by the primary's before any op can be applied: an install
     /// was interrupted (`is_partial`), or the replica is detached.
-    pub(crate) fn needs_state(&self) -> bool {
+    pub(crate) fn needs_state_transfer(&self) -> bool {
         self.replica.is_partial() || self.replica.is_detached()
     }
 
@@ -340,7 +340,7 @@ impl Partition {
         self.replica.check_invariants();
         let state = &self.state;
         assert!(
-            state.starts_over() || state.committed_next <= state.next_offset,
+            state.has_unapplied_purge() || state.committed_next <= state.next_offset,
             "visible messages have assigned offsets"
         );
         let mut last: Option<&Resident> = None;

@@ -35,7 +35,7 @@ pub(crate) struct BatchLocation {
 
 /// A stored batch that a request repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Original {
+pub(crate) enum StoredCopy {
     /// The request is a retry of this batch.
     Certain(BatchLocation),
     /// The message ids differ, so only a comparison of the messages can decide.
@@ -44,7 +44,7 @@ pub(crate) enum Original {
 
 /// The result of a duplicate check: the earlier copy, `None` to go on with the request, or the
 /// status that refuses it.
-pub(crate) type DuplicateCheck = Result<Option<Original>, u32>;
+pub(crate) type DuplicateCheck = Result<Option<StoredCopy>, u32>;
 
 /// The last send of a session that this replica has applied, and the tick at which it did.
 #[derive(Debug)]
@@ -87,9 +87,9 @@ impl StoredBatch {
         // Comparing the sizes first keeps a small request from causing a large read.
         let has_same_size = self.bytes.is_none_or(|own| own.get() as usize == bytes);
         if content == self.content {
-            Ok(Some(Original::Certain(self.location)))
+            Ok(Some(StoredCopy::Certain(self.location)))
         } else if content.count == self.content.count && has_same_size {
-            Ok(Some(Original::Possible(self.location)))
+            Ok(Some(StoredCopy::Possible(self.location)))
         } else {
             Err(PRODUCER_OUT_OF_ORDER)
         }
@@ -114,7 +114,7 @@ pub(crate) struct Receipts {
     /// The producers, by producer id and user.
     producers: BTreeMap<(u64, u32), ProducerRow>,
     /// No send that was applied at or after this tick has been forgotten.
-    horizon: u64,
+    complete_since: u64,
 }
 
 impl Receipts {
@@ -129,7 +129,7 @@ impl Receipts {
     pub(crate) fn forget(&mut self, now: u64) {
         self.sessions.clear();
         self.producers.clear();
-        self.horizon = now + 1;
+        self.complete_since = now + 1;
     }
 
     /// Drops the producers, because a purge has removed the batches that their rows refer to.
@@ -153,7 +153,7 @@ impl Receipts {
         if let Some(evicted) =
             evict_for_insert(&mut self.sessions, client, self.capacity, |it| it.tick)
         {
-            self.horizon = self.horizon.max(evicted.tick + 1);
+            self.complete_since = self.complete_since.max(evicted.tick + 1);
         }
         self.sessions.insert(
             client,
@@ -183,7 +183,7 @@ impl Receipts {
                 bytes: NonZeroU32::new(batch.len() as u32),
                 location,
             });
-            self.put(
+            self.put_producer(
                 header.user_id(),
                 ProducerRow {
                     producer,
@@ -195,7 +195,7 @@ impl Receipts {
         }
     }
 
-    fn put(&mut self, user: u32, row: ProducerRow) {
+    fn put_producer(&mut self, user: u32, row: ProducerRow) {
         let key = (row.producer.id, user);
         evict_for_insert(&mut self.producers, key, self.capacity, |it| it.tick);
         self.producers.insert(key, row);
@@ -214,14 +214,16 @@ impl Receipts {
         let is_send = header.operation() == Operation::SendMessages;
         let receipt = self.sessions.get(&header.client());
         if let Some(receipt) = receipt.filter(|it| is_send && it.request == request) {
-            return Ok(Some(Original::Certain(receipt.location)));
+            return Ok(Some(StoredCopy::Certain(receipt.location)));
         }
         let is_known = match window.check(client, header.user_id(), request) {
             Verdict::New => false,
             Verdict::InFlight => true,
             Verdict::Duplicate => window.is_in_window((client, request)),
         };
-        let highest = window.highest(client).max(receipt.map(|it| it.request));
+        let highest = window
+            .highest_request(client)
+            .max(receipt.map(|it| it.request));
         let has_seen_all = receipt.is_some() || mutated!(RowWithoutReceipt) && highest.is_some();
         match created_after {
             _ if is_known => Ok(None),
@@ -230,7 +232,7 @@ impl Receipts {
             // Without a receipt, the send is provably new only if it was created after the last
             // time that this replica forgot a send (its horizon).
             None => Err(LIFECYCLE_BUSY),
-            Some(tick) if tick < self.horizon => Err(status::BEFORE_HORIZON),
+            Some(tick) if tick < self.complete_since => Err(status::BEFORE_HORIZON),
             Some(_) => Ok(None),
         }
     }
@@ -251,7 +253,7 @@ impl Receipts {
             }
             // Even a batch with sequence 0 may be the retry of one that was forgotten. The client
             // knows whether it is, and raises the epoch.
-            self.put(
+            self.put_producer(
                 user,
                 ProducerRow {
                     producer,

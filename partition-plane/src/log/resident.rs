@@ -31,14 +31,14 @@ pub(crate) struct Resident {
 impl Resident {
     /// The number of its messages.
     pub(crate) fn count(&self) -> u64 {
-        match self.skipped() {
+        match self.skipped_offsets() {
             Some(_) => 0,
             None => self.next_offset - self.base_offset,
         }
     }
 
     /// Returns the offsets that it skips, if it is a jump.
-    pub(crate) fn skipped(&self) -> Option<Range<u64>> {
+    pub(crate) fn skipped_offsets(&self) -> Option<Range<u64>> {
         let is_batch =
             || self.message.header::<PrepareHeader>().operation() == Operation::SendMessages;
         (self.next_offset > self.base_offset && !is_batch())

@@ -23,7 +23,7 @@ use crate::format::status;
 use crate::log::acks::WithheldAcks;
 use crate::log::dedup::Dedup;
 use crate::log::lease::Lease;
-use crate::log::message_status::{MessageStatus, Replay};
+use crate::log::message_status::{SegmentOverlap, StoredMessageStatus};
 use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
 use crate::log::unapplied::Unapplied;
@@ -40,22 +40,22 @@ pub(crate) struct LogState {
     /// Retention has deleted the messages below this offset. Any that are still in memory serve
     /// only journal repair.
     pub(crate) retained_from: u64,
-    pub(crate) drops: Drops,
+    pub(crate) drop_markers: DropMarkers,
     /// A purge or a state transfer has already produced the state as of this op, so applying the
     /// ops up to it changes no messages or consumer offsets.
-    pub(crate) void_through: Op,
+    pub(crate) no_effect_through: Op,
     /// Whether metadata has committed a purge that this log has not reached yet.
     pub(crate) has_pending_purge: bool,
     pub(crate) log_storage: LogStorage,
     /// Whether the stored messages match the group's log.
-    pub(crate) message_status: MessageStatus,
+    pub(crate) stored_messages: StoredMessageStatus,
     /// Whether committed batches may repeat some that the segments already have.
-    pub(crate) replay: Replay,
-    pub(crate) acks: WithheldAcks,
+    pub(crate) segment_overlap: SegmentOverlap,
+    pub(crate) withheld_acks: WithheldAcks,
     pub(crate) lease: Lease,
     /// Set when a batch was refused because its base offset is not the one that this replica
     /// expects.
-    pub(crate) refused_stamp: Option<StampRefusal>,
+    pub(crate) offset_mismatch: Option<OffsetMismatch>,
     /// Applied operations that are kept in memory, ascending.
     pub(crate) resident: VecDeque<Resident>,
     /// The total size of `resident`.
@@ -82,14 +82,14 @@ pub(crate) enum LogStorage {
 
 /// The offsets named by drop markers since the last start, purge or state transfer.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Drops {
+pub(crate) struct DropMarkers {
     /// The highest applied offset, lowered to the first message that a consumer had not read.
     pub(crate) applied: u64,
     /// The offset of the marker that this primary has in flight, or 0.
     pub(crate) proposed: u64,
 }
 
-impl Drops {
+impl DropMarkers {
     pub(crate) fn highest(self) -> u64 {
         self.applied.max(self.proposed)
     }
@@ -105,7 +105,7 @@ pub(crate) struct OffsetChange {
 
 /// A batch that does not continue this replica's offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct StampRefusal {
+pub(crate) struct OffsetMismatch {
     /// Op of the prepare.
     pub(crate) op: Op,
     /// Offset the primary gave it.
@@ -122,15 +122,15 @@ impl LogState {
             unapplied: Unapplied::default(),
             committed_next: 0,
             retained_from: 0,
-            drops: Drops::default(),
-            void_through: Op::ZERO,
+            drop_markers: DropMarkers::default(),
+            no_effect_through: Op::ZERO,
             has_pending_purge: false,
             log_storage: LogStorage::SingleNode,
-            message_status: MessageStatus::default(),
-            replay: Replay::Over,
-            acks: WithheldAcks::default(),
+            stored_messages: StoredMessageStatus::default(),
+            segment_overlap: SegmentOverlap::Ended,
+            withheld_acks: WithheldAcks::default(),
             lease: Lease::default(),
-            refused_stamp: None,
+            offset_mismatch: None,
             resident: VecDeque::new(),
             resident_bytes: 0,
             dedup: Dedup::new(dedup_clients_max),
@@ -140,23 +140,23 @@ impl LogState {
         }
     }
 
-    pub(crate) fn is_in_memory(&self) -> bool {
+    pub(crate) fn has_memory_log(&self) -> bool {
         self.log_storage == LogStorage::Memory
     }
 
-    pub(crate) fn is_persisted(&self) -> bool {
+    pub(crate) fn has_prepare_log(&self) -> bool {
         self.log_storage == LogStorage::PrepareLog
     }
 
     /// Restarts the offsets at `next`, after a purge or a state transfer that covers the ops up to
     /// `op`.
     pub(crate) fn reset(&mut self, next: u64, op: Op) {
-        (self.committed_next, self.void_through) = (next, op);
-        (self.retained_from, self.refused_stamp) = (0, None);
-        self.drops = Drops::default();
+        (self.committed_next, self.no_effect_through) = (next, op);
+        (self.retained_from, self.offset_mismatch) = (0, None);
+        self.drop_markers = DropMarkers::default();
         self.lease.renew(0);
         self.unapplied.forget_through(op);
-        self.follow_log();
+        self.recompute_next_offset();
     }
 
     /// Whether the log continues after messages that this replica does not have. As a primary it
@@ -168,23 +168,25 @@ impl LogState {
 
     /// Whether half of the offset lease is used. A sync must start then, or acknowledgements will
     /// stop.
-    pub(crate) fn is_lease_short(&self) -> bool {
-        self.is_in_memory() && self.lease.is_half_used(self.next_offset)
+    pub(crate) fn is_lease_half_used(&self) -> bool {
+        self.has_memory_log() && self.lease.is_half_used(self.next_offset)
     }
 
     /// Records the op if it is a marker that moves the next offset: a purge or a jump.
     pub(crate) fn record_marker(&mut self, header: &PrepareHeader, body: &[u8]) {
         match Marker::of(header, body) {
             Some(Marker::Purge { .. }) => self.unapplied.purge(header.op()),
-            Some(Marker::Jump { to }) => self.unapplied.jump(header.op(), self.lease.skipped(to)),
+            Some(Marker::Jump { to }) => self
+                .unapplied
+                .jump(header.op(), self.lease.skipped_by_jump(to)),
             Some(Marker::NoOp | Marker::Drop { .. } | Marker::Roll) | None => return,
         }
-        self.follow_log();
+        self.recompute_next_offset();
     }
 
     /// Remembers that the batch at `op` does not begin at `expected`.
-    pub(super) fn refuse_stamp(&mut self, op: Op, base_offset: u64, expected: u64) {
-        self.refused_stamp = Some(StampRefusal {
+    pub(super) fn record_offset_mismatch(&mut self, op: Op, base_offset: u64, expected: u64) {
+        self.offset_mismatch = Some(OffsetMismatch {
             op,
             base_offset,
             expected,
@@ -193,7 +195,11 @@ impl LogState {
 
     /// Runs the admission checks on consumer offsets. They run again when a request leaves the
     /// replica's queue, because a purge or a commit may have happened meanwhile.
-    pub(crate) fn recheck(&self, header: &RoutedRequestHeader, body: &[u8]) -> Result<(), u32> {
+    pub(crate) fn check_offset_request(
+        &self,
+        header: &RoutedRequestHeader,
+        body: &[u8],
+    ) -> Result<(), u32> {
         let Some(request) = OffsetRequest::of(header.operation(), body)? else {
             return Ok(());
         };
@@ -204,7 +210,7 @@ impl LogState {
             {
                 return Ok(());
             }
-            let is_known = self.offsets.has(request.key);
+            let is_known = self.offsets.is_stored(request.key);
             return is_known.then_some(()).ok_or(status::OFFSET_NOT_FOUND);
         };
         if request.key.clamp_to_end(offset, self.committed_next) != Some(offset) {
@@ -218,7 +224,7 @@ impl LogState {
     }
 
     /// Offset of the last committed message.
-    pub(crate) fn committed(&self) -> Option<u64> {
+    pub(crate) fn last_committed_offset(&self) -> Option<u64> {
         self.committed_next.checked_sub(1)
     }
 
@@ -233,7 +239,7 @@ impl LogState {
 
     /// Empties the offset ranges of all ops in memory, so that polls and flushes ignore them. The
     /// next batch starts at `offset`.
-    pub(crate) fn leave_to_disk(&mut self, offset: u64) {
+    pub(crate) fn clear_resident_offsets(&mut self, offset: u64) {
         for entry in &mut self.resident {
             (entry.base_offset, entry.next_offset) = (offset, offset);
         }
@@ -241,7 +247,7 @@ impl LogState {
 
     /// Whether a search for the first batch at or after `timestamp` can be answered from memory.
     /// That needs an older op in memory, and no newer batch that is only on disk.
-    pub(crate) fn is_time_resident(&self, timestamp: u64) -> bool {
+    pub(crate) fn has_timestamp_in_memory(&self, timestamp: u64) -> bool {
         let (Some(oldest), Some(newest)) = (self.resident.front(), self.resident.back()) else {
             return false;
         };
@@ -304,9 +310,9 @@ impl LogState {
         // A repaired or restored batch, or one below such a batch, may lie next to a gap in the
         // log. So `next_offset` cannot check it; its offsets are checked when it is applied.
         if source != vsr::Source::Live || self.unapplied.has_above(op) {
-            if op > self.void_through {
+            if op > self.no_effect_through {
                 self.unapplied.batch(op, stamped.base_offset, next);
-                self.follow_log();
+                self.recompute_next_offset();
             }
             return Ok(());
         }
@@ -316,24 +322,24 @@ impl LogState {
         // An older primary purges without a marker.
         let is_purged = self.has_pending_purge && stamped.base_offset == 0;
         if stamped.base_offset != self.next_offset && !is_purged {
-            self.refuse_stamp(op, stamped.base_offset, self.next_offset);
+            self.record_offset_mismatch(op, stamped.base_offset, self.next_offset);
             return Err("the batch's base offset is not the next local offset");
         }
         self.unapplied.batch(op, stamped.base_offset, next);
-        self.follow_log();
+        self.recompute_next_offset();
         Ok(())
     }
 
     /// Whether the unapplied ops include a purge, possibly in a gap of the log.
-    pub(crate) fn starts_over(&self) -> bool {
-        self.unapplied.has_purge() || self.has_pending_purge && self.unapplied.starts_over()
+    pub(crate) fn has_unapplied_purge(&self) -> bool {
+        self.unapplied.has_purge() || self.has_pending_purge && self.unapplied.restarts_offsets()
     }
 
     /// Recomputes `next_offset` from the last unapplied op. It is never below `committed_next`,
     /// unless a purge lies in between.
-    pub(crate) fn follow_log(&mut self) {
+    pub(crate) fn recompute_next_offset(&mut self) {
         self.next_offset = match self.unapplied.last_next() {
-            Some(next) if self.starts_over() => next,
+            Some(next) if self.has_unapplied_purge() => next,
             Some(next) => next.max(self.committed_next),
             None => self.committed_next,
         };
@@ -342,7 +348,7 @@ impl LogState {
     /// Forgets the unapplied ops up to `op`, because the state now includes them.
     pub(crate) fn forget_through(&mut self, op: Op) {
         if self.unapplied.forget_through(op) {
-            self.follow_log();
+            self.recompute_next_offset();
         }
     }
 }
@@ -351,7 +357,7 @@ impl vsr::Plane for LogState {
     fn durability(&self, _prepare: &PrepareHeader) -> vsr::Durability {
         // If there is a prepare log, all ops go through it, even those with a weaker policy. An
         // acknowledgement also covers all earlier ops.
-        if self.is_persisted() {
+        if self.has_prepare_log() {
             vsr::Durability::Disk
         } else {
             vsr::Durability::Memory
@@ -376,7 +382,7 @@ impl vsr::Plane for LogState {
             Operation::StoreConsumerOffset | Operation::DeleteConsumerOffset => {
                 OffsetRequest::decode(header.operation(), prepare.body())
                     .map_err(|_| "the offset request does not decode")?;
-                if header.op() > self.void_through {
+                if header.op() > self.no_effect_through {
                     self.record_marker(header, prepare.body());
                 }
                 Ok(())
@@ -394,37 +400,37 @@ impl vsr::Plane for LogState {
             return;
         }
         self.unapplied.truncate(from);
-        self.follow_log();
+        self.recompute_next_offset();
     }
 
     /// Decides whether a request that leaves the replica's queue becomes a prepare.
     fn promote(&mut self, request: &FrameBuffer) -> vsr::Promotion {
         let header = RoutedRequestHeader::over(request.header_bytes());
-        match self.recheck(header, request.body()) {
+        match self.check_offset_request(header, request.body()) {
             Ok(()) => vsr::Promotion::Prepare,
             Err(status) => vsr::Promotion::Deny(status),
         }
     }
 
     fn may_acknowledge(&self) -> bool {
-        self.acks.are_allowed()
+        self.withheld_acks.are_allowed()
     }
 
     fn may_acknowledge_op(&self, op: Op) -> bool {
         let is_leased = |batch| self.lease.covers(batch);
-        !self.is_in_memory() || self.unapplied.batch_at(op).is_none_or(is_leased)
+        !self.has_memory_log() || self.unapplied.batch_at(op).is_none_or(is_leased)
     }
 
     /// Returns the offset jump with which a view begins if it may have lost ops.
     fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
         let jump = self.lease.jump_from(self.next_offset)?;
-        (!vsr::mutated!(JumpIsOmitted)).then(|| jump.frame(group))
+        (!vsr::mutated!(JumpIsOmitted)).then(|| jump.request_frame(group))
     }
 
     fn extent(&self) -> u64 {
         // Elections compare this number, so messages that are about to be purged or are only part
         // of a state must not count.
-        if self.has_pending_purge || self.message_status.is_incomplete() {
+        if self.has_pending_purge || self.stored_messages.is_incomplete() {
             0
         } else {
             self.committed_next
@@ -432,6 +438,6 @@ impl vsr::Plane for LogState {
     }
 
     fn no_op(&self, group: GroupId) -> Option<FrameBuffer> {
-        Some(Marker::NoOp.frame(group))
+        Some(Marker::NoOp.request_frame(group))
     }
 }

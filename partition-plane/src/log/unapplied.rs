@@ -62,7 +62,7 @@ impl Unapplied {
     }
 
     /// Whether the offsets restart at 0 at some entry.
-    pub(crate) fn starts_over(&self) -> bool {
+    pub(crate) fn restarts_offsets(&self) -> bool {
         self.has_purge() || self.entries.iter().any(|entry| entry.base == 0)
     }
 
@@ -144,16 +144,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_operation_that_is_left_decides() {
+    fn the_last_remaining_entry_gives_the_next_offset() {
         let mut unapplied = Unapplied::default();
         unapplied.batch(Op(5), 8, 10);
         unapplied.batch(Op(9), 0, 4);
         unapplied.purge(Op(8));
         unapplied.batch(Op(6), 10, 12);
         assert_eq!(unapplied.last_next(), Some(4));
-        assert!(unapplied.has_purge() && unapplied.starts_over());
+        assert!(unapplied.has_purge() && unapplied.restarts_offsets());
         unapplied.truncate(Op(8));
-        assert!(!unapplied.has_purge() && !unapplied.starts_over());
+        assert!(!unapplied.has_purge() && !unapplied.restarts_offsets());
         assert_eq!(unapplied.last_next(), Some(12));
         assert!(unapplied.forget_through(Op(5)));
         assert!(!unapplied.forget_through(Op(5)));

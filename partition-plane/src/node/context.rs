@@ -15,7 +15,7 @@ use biplane_wire::{GroupId, Message, Operation, ReplicaId};
 use super::cluster::barriers::Barriers;
 use super::cluster::clock::MajorityClock;
 use super::cluster::folder_owners::FolderOwners;
-use super::cluster::incarnation_guard::Incarnations;
+use super::cluster::incarnation_guard::IncarnationGuard;
 use super::cluster::peers::Peers;
 use super::cluster::read_index::ReadIndex;
 use super::cluster::retention_policy::RetentionPolicy;
@@ -29,13 +29,13 @@ use super::problems::reasons::Halt;
 use super::requests::fingerprints::Fingerprints;
 use super::requests::refused_writes::RefusedWrites;
 use super::shared_files::bundle::SharedFiles;
-use super::shared_files::tail_log::{Tail, TailContext};
+use super::shared_files::tail_log::{TailContext, TailLog};
 use crate::config::cipher::Cipher;
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{Config, GroupSpec, NodeIdentity};
 use crate::format::poll_reply::PollReply;
-use crate::format::reply::Confirmations;
+use crate::format::reply::SendReplyPool;
 use crate::format::status;
 
 /// The wake-up tick of a state machine that has nothing to do.
@@ -57,16 +57,16 @@ pub(crate) struct Context {
     /// Whether the node has heard from no quorum for a heartbeat timeout.
     pub(crate) is_cut_off: bool,
     /// Whether the host accepts no more writes, because the node is stopping or frozen.
-    pub(crate) is_closed: bool,
+    pub(crate) is_closed_to_writes: bool,
     /// Whether the node has begun to stop.
     pub(crate) is_stopping: bool,
     /// Whether the host allows new records in the tail log.
     pub(crate) has_tail_log: bool,
     /// Whether the plane records which files must exist, so that a restart notices a missing one
     /// ([`Features::file_records`](crate::Features::file_records)).
-    pub(crate) has_file_records: bool,
+    pub(crate) lists_required_files: bool,
     /// The latest writes that were refused, so that the sends that follow them are refused too.
-    pub(crate) refused: RefusedWrites,
+    pub(crate) refused_writes: RefusedWrites,
     /// The caller's outputs, for the duration of a step.
     pub(crate) out: Outputs,
     /// The number of ticks since the node started.
@@ -88,17 +88,17 @@ pub(crate) struct Context {
     pub(crate) read_index: ReadIndex,
     pub(crate) barriers: Barriers,
     /// Detects frames of another incarnation from peers that send no barriers.
-    pub(crate) incarnations: Incarnations,
+    pub(crate) incarnation_guard: IncarnationGuard,
     /// What the `owner` file of each partition folder must say about its partition and history.
-    pub(crate) owners: FolderOwners,
+    pub(crate) folder_owners: FolderOwners,
     /// Serves state transfers to peers.
-    pub(crate) provider: transfer::Provider,
+    pub(crate) transfer_provider: transfer::Provider,
     pub(crate) fingerprints: Fingerprints,
     /// The bytes of prepares that all groups together keep in memory.
     pub(crate) resident_total: usize,
     /// The bytes that each group has loaded from the disk or from parked frames, since the host
     /// last asked.
-    pub(crate) loaded: BTreeMap<GroupId, usize>,
+    pub(crate) loaded_bytes: BTreeMap<GroupId, usize>,
     pub(crate) scratch: Scratch,
     tokens: u64,
 }
@@ -111,7 +111,7 @@ pub(crate) struct Scratch {
     pub(crate) pull: Vec<transfer::PullOutput>,
     pub(crate) disk: Vec<DiskRequest>,
     /// The buffers for the replies to committed sends.
-    pub(crate) confirmations: Confirmations,
+    pub(crate) confirmations: SendReplyPool,
 }
 
 impl Context {
@@ -129,7 +129,7 @@ impl Context {
         };
         Self {
             identity,
-            provider: transfer::Provider::new(provider_config(identity, &config.limits)),
+            transfer_provider: transfer::Provider::new(provider_config(identity, &config.limits)),
             budgets: Budgets::new(1, &config.limits),
             deferrals: DeferralBudget::new(&options, 1),
             limits: config.limits,
@@ -138,11 +138,11 @@ impl Context {
             seed: config.seed,
             options,
             is_cut_off: false,
-            is_closed: false,
+            is_closed_to_writes: false,
             is_stopping: false,
             has_tail_log: false,
-            has_file_records: false,
-            refused: RefusedWrites::default(),
+            lists_required_files: false,
+            refused_writes: RefusedWrites::default(),
             out: Vec::new(),
             now: 0,
             wall_micros: 0,
@@ -155,11 +155,11 @@ impl Context {
             retention: RetentionPolicy::default(),
             read_index: ReadIndex::default(),
             barriers: Barriers::default(),
-            incarnations: Incarnations::default(),
-            owners: FolderOwners::default(),
+            incarnation_guard: IncarnationGuard::default(),
+            folder_owners: FolderOwners::default(),
             fingerprints: Fingerprints::default(),
             resident_total: 0,
-            loaded: BTreeMap::new(),
+            loaded_bytes: BTreeMap::new(),
             scratch: Scratch::default(),
             tokens: 0,
         }
@@ -167,14 +167,14 @@ impl Context {
 
     /// Reduces the budgets to this plane's share, on a node with several `planes` (shards). Must be
     /// called before the plane has groups.
-    pub(crate) fn divide(&mut self, planes: usize) {
+    pub(crate) fn divide_budgets(&mut self, planes: usize) {
         let limits = &mut self.limits;
         limits.transfers_served_max = limits.transfers_served_max.div_ceil(planes);
         limits.transfers_pulled_max = limits.transfers_pulled_max.div_ceil(planes);
         // Each plane must still be able to park the largest frame.
         let largest_frame = limits.message_bytes_max.min(limits.park_bytes);
         limits.park_bytes = (limits.park_bytes / planes).max(largest_frame);
-        self.provider = transfer::Provider::new(provider_config(self.identity, limits));
+        self.transfer_provider = transfer::Provider::new(provider_config(self.identity, limits));
         self.budgets = Budgets::new(planes, limits);
         self.deferrals = DeferralBudget::new(&self.options, planes);
     }
@@ -182,24 +182,28 @@ impl Context {
     /// Calls `step` with the tail log and the parts of this context that it needs.
     pub(crate) fn with_tail_log(
         &mut self,
-        step: impl FnOnce(&mut Tail, &mut TailContext<'_>, &mut PlaneBacklog),
+        step: impl FnOnce(&mut TailLog, &mut TailContext<'_>, &mut PlaneBacklog),
     ) {
         let mut tail_cx = TailContext {
             now: self.now,
             seed: self.seed,
             limits: &self.limits,
             options: &self.options,
-            is_closed: self.is_closed,
+            is_closed_to_writes: self.is_closed_to_writes,
             is_disk_full: self.disk.is_full,
-            has_file_records: self.has_file_records,
+            lists_required_files: self.lists_required_files,
             tokens: &mut self.tokens,
             out: &mut self.out,
         };
-        step(&mut self.files.tail, &mut tail_cx, &mut self.disk.backlog);
+        step(
+            &mut self.files.tail_log,
+            &mut tail_cx,
+            &mut self.disk.backlog,
+        );
     }
 
     pub(crate) fn record_loaded(&mut self, group: GroupId, bytes: usize) {
-        let loaded = self.loaded.entry(group).or_default();
+        let loaded = self.loaded_bytes.entry(group).or_default();
         *loaded = loaded.saturating_add(bytes);
     }
 
@@ -237,7 +241,7 @@ impl Context {
     pub(crate) fn send(&mut self, spec: &GroupSpec, to: ReplicaId, message: Message) {
         if self.barriers.admits(to, Some(spec)) {
             self.out.push(Output::Send { to, message });
-        } else if !self.peers.absent().contains(to) {
+        } else if !self.peers.disconnected().contains(to) {
             self.barriers
                 .enqueue(spec, to, message, self.limits.park_bytes);
         }
@@ -246,7 +250,7 @@ impl Context {
     /// Whether the segments of a group also roll by age and by the topic's size limit, before they
     /// are full.
     pub(crate) fn rolls_early(&self, group: GroupId) -> bool {
-        self.limits.retention_enabled && self.retention.is_prompt(group)
+        self.limits.retention_enabled && self.retention.rolls_early(group)
     }
 
     pub(crate) fn refuse_poll(&mut self, token: u64) {
@@ -260,7 +264,7 @@ impl Context {
     }
 
     /// Moves the disk requests that a state machine of the journal crate has made to the outputs.
-    pub(crate) fn pass_disk(&mut self) {
+    pub(crate) fn forward_disk_requests(&mut self) {
         self.out
             .extend(self.scratch.disk.drain(..).map(Output::Disk));
     }

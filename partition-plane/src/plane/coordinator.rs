@@ -42,7 +42,7 @@ pub(super) struct Coordinator {
 
 impl Peer {
     /// Lets the logs that both nodes know use the link.
-    fn publish(&self, peer: ReplicaId, cx: &mut Context) {
+    fn allow_shared_logs(&self, peer: ReplicaId, cx: &mut Context) {
         let shared = self.record.shared_revision().unwrap_or(0);
         cx.barriers.set(peer, Some(shared), &mut cx.out);
     }
@@ -72,7 +72,7 @@ impl Coordinator {
     pub(super) fn on_link(&mut self, id: ReplicaId, cx: &mut Context) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.record.reset_link();
-            peer.publish(id, cx);
+            peer.allow_shared_logs(id, cx);
         }
     }
 
@@ -91,7 +91,7 @@ impl Coordinator {
             peer.revision = barrier.header().offset();
             peer.record.hear_barrier(peer.revision);
             peer.record.hear_status(clock, unlinked, cx.now);
-            peer.publish(from, cx);
+            peer.allow_shared_logs(from, cx);
         }
     }
 
@@ -129,7 +129,7 @@ impl Coordinator {
         // Barriers keep incarnations apart on every link. So a frame with a much higher view is of
         // this incarnation, and can be accepted. Confirm that once per report interval (`beat`).
         if cx.now.is_multiple_of(cx.timers.beat()) {
-            cx.incarnations.confirm();
+            cx.incarnation_guard.confirm();
         }
         let records = || self.peers.values().map(|peer| &peer.record);
         // Each tick is a round of the read index. It is confirmed once a quorum has been heard
@@ -138,7 +138,7 @@ impl Coordinator {
         let is_confirmed = |tick: &u64| ahead == 0 && heard_since(*tick) >= peers_needed;
         let confirmed = records().map(PeerRecord::heard_at).filter(is_confirmed);
         let clocks = records().filter_map(|record| record.clock(cx.now));
-        let absent = cx.peers.absent();
+        let absent = cx.peers.disconnected();
         let linked = self.peers.iter().filter(|(id, _)| !absent.contains(**id));
         Coordination::ByHost {
             clock: MajorityClock::of(nodes, own_micros, clocks, 0).awaiting_peers(),
@@ -152,7 +152,7 @@ impl Coordinator {
     }
 
     fn send_barriers(&mut self, revision: u64, own_micros: u64, cx: &mut Context) {
-        let absent = cx.peers.absent();
+        let absent = cx.peers.disconnected();
         let report_interval = cx.timers.beat();
         for (&to, peer) in &mut self.peers {
             if !absent.contains(to)
@@ -166,7 +166,7 @@ impl Coordinator {
                 body.extend(absent.iter().map(|node| node.0));
                 let message = Message::sealed(header, &body);
                 cx.out.push(Output::Send { to, message });
-                peer.publish(to, cx);
+                peer.allow_shared_logs(to, cx);
             }
         }
     }

@@ -24,7 +24,7 @@ impl PartitionPlane {
                          this leaves off barriers, offset jumps and leases, logged \
                          retention, the majority's clock, the disk rule and the scrub")]
     pub fn new(config: Config) -> Self {
-        Self::without_rules(config, RecoveryOptions::default())
+        Self::with_safety_rules_off(config, RecoveryOptions::default())
     }
 
     /// Returns a plane without groups, with the options for this start.
@@ -33,7 +33,7 @@ impl PartitionPlane {
                          this leaves off barriers, offset jumps, logged \
                          retention, the majority's clock and the disk rule")]
     pub fn with_options(config: Config, options: RecoveryOptions) -> Self {
-        Self::without_rules(config, options)
+        Self::with_safety_rules_off(config, options)
     }
 
     /// Reads the partition's folder and opens the group. Blocks on the disk.
@@ -46,11 +46,11 @@ impl PartitionPlane {
         let cx = &mut self.cx;
         if !cx.files.is_loaded() {
             let files = SharedFiles::read(cx.identity, view);
-            self.amnesia.adopt(files, cx);
+            self.loss_detector.load_shared_files(files, cx);
         }
         let recovered =
             recovery::recover_with(cx.identity, (&cx.limits, &cx.options), &spec, None, view);
-        self.act(out, |plane| plane.open(spec, recovered));
+        self.with_outputs(out, |plane| plane.open(spec, recovered));
     }
 
     /// Lets a group wait for a job of [`Self::take_recovery_job`].
@@ -68,35 +68,35 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `rejoin`; without either a wiped replica votes")]
     pub fn set_refilled_revision(&mut self, revision: u64) {
-        self.amnesia.record_refilled(revision);
+        self.loss_detector.record_may_have_run(revision);
     }
 
     /// Sets whether the segments of a group are also sealed by age and by the topic's size limit.
     #[doc(hidden)]
     #[deprecated(note = "use `Log::has_prompt_retention`; unset, only full segments expire")]
     pub fn set_prompt_retention(&mut self, group: GroupId, is_prompt: bool) {
-        self.mark_prompt(group, is_prompt);
+        self.record_early_rolls(group, is_prompt);
     }
 
     /// Sets whether a group reserves the space for a whole segment when that segment begins.
     #[doc(hidden)]
     #[deprecated(note = "use `Log::is_preallocating`")]
     pub fn set_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
-        self.mark_preallocating(group, is_preallocating);
+        self.record_preallocating(group, is_preallocating);
     }
 
     /// Sets whether a partition's topic spreads its primaries over the nodes.
     #[doc(hidden)]
     #[deprecated(note = "use `Log::is_spread`")]
     pub fn set_spread(&mut self, group: GroupId, is_spread: bool) {
-        self.mark_spread(group, is_spread);
+        self.record_spread(group, is_spread);
     }
 
     /// Sets whether the node has heard no quorum for the heartbeat timeout.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, a primary that cannot receive is not replaced")]
     pub fn set_cut_off(&mut self, is_cut_off: bool, out: &mut Outputs) {
-        self.act(out, |plane| plane.change_cut_off(is_cut_off));
+        self.with_outputs(out, |plane| plane.change_cut_off(is_cut_off));
     }
 
     /// Sets whether the disk keeps up, as the host concludes from the [write
@@ -138,7 +138,7 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, each replica deletes on its own belief")]
     pub fn set_logs_retention(&mut self, is_known_to_all: bool) {
-        self.cx.retention.is_logged = is_known_to_all;
+        self.cx.retention.uses_drop_markers = is_known_to_all;
     }
 
     /// Sets whether every replica in the cluster understands offset jumps.
@@ -153,7 +153,7 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::is_disk_full`")]
     pub fn set_disk_full(&mut self, is_full: bool, out: &mut Outputs) {
-        self.act(out, |plane| plane.change_disk_full(is_full));
+        self.with_outputs(out, |plane| plane.change_disk_full(is_full));
     }
 
     /// Sets whether the disk has so few inodes left that the first offset of a consumer is refused.
@@ -189,7 +189,7 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::lead`")]
     pub fn set_lead(&mut self, lead: Lead) {
-        self.steer(Some(lead));
+        self.apply_host_lead(Some(lead));
     }
 
     /// Sets the peers that may lead their share of the spread topics, while [`Lead::Gather`] moves
@@ -204,7 +204,7 @@ impl PartitionPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::others_scrubbing`")]
     pub fn share_scrub(&mut self, others: u64) {
-        self.scrub.share(others);
+        self.scrub.set_others_scrubbing(others);
     }
 }
 

@@ -25,8 +25,9 @@ impl PartitionPlane {
         let is_wanted = |it: &&Group| it.part().spec.created_revision == created_revision;
         self.running(group).filter(is_wanted)?;
         let mut standing = None;
-        self.act(out, |plane| {
-            standing = plane.visit(group, |group, cx| group.export_status(purge_generation, cx));
+        self.with_outputs(out, |plane| {
+            standing =
+                plane.call_group(group, |group, cx| group.export_status(purge_generation, cx));
         });
         standing.flatten()
     }
@@ -44,8 +45,8 @@ impl PartitionPlane {
         let is_wanted = |group: &&Group| group.part().spec.created_revision == created_revision;
         self.running(group).filter(is_wanted)?;
         let mut progress = None;
-        self.act(out, |plane| {
-            progress = plane.visit(group, |group, cx| {
+        self.with_outputs(out, |plane| {
+            progress = plane.call_group(group, |group, cx| {
                 group.sync_through(purge_generation, goal, cx)
             });
         });
@@ -62,9 +63,9 @@ impl PartitionPlane {
     /// [`Self::is_flushed`] says when it is done.
     #[doc(hidden)]
     pub fn sync_all(&mut self, out: &mut Outputs) {
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             for group in plane.groups().collect::<Vec<_>>() {
-                plane.visit(group, Group::sync_committed);
+                plane.call_group(group, Group::sync_committed);
             }
         });
     }
@@ -81,7 +82,7 @@ impl PartitionPlane {
     ) {
         let query = PollQuery {
             // A reserved consumer key, whose polls get the batches as they are stored.
-            key: gap::BACKUP_READER,
+            key: gap::BACKUP_COMMAND_KEY,
             strategy: Strategy::Offset(from),
             count: u32::MAX,
             auto_commit: false,
@@ -89,14 +90,14 @@ impl PartitionPlane {
         };
         let is_same = (self.status(group))
             .is_some_and(|it| (it.view, it.purge_generation) == (view, purge_generation));
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             if !is_same {
                 return plane.cx.refuse_poll(token);
             }
             // A poll copies this limit when it starts, so the limit can be restored right
             // afterwards.
             let limit = std::mem::replace(&mut plane.cx.limits.poll_bytes_max, bytes_max.max(1));
-            plane.visit(group, |group, cx| {
+            plane.call_group(group, |group, cx| {
                 group.poll(token, query, &Terms::default(), cx)
             });
             plane.cx.limits.poll_bytes_max = limit;

@@ -88,7 +88,7 @@ struct QueuedHandover {
 pub(super) struct Handovers {
     lead: Lead,
     /// Whether the host names the successor itself.
-    is_steered: bool,
+    is_lead_set_by_host: bool,
     pub(super) is_stopping: bool,
     /// Groups that have elected this node since the last tick.
     elected: Vec<GroupId>,
@@ -96,7 +96,7 @@ pub(super) struct Handovers {
     queued: BTreeSet<GroupId>,
     /// The running handovers. The value is `Some` while the peers are queried, and `None` once the
     /// replica hands over.
-    under_way: BTreeMap<GroupId, Option<Attempt>>,
+    running_handovers: BTreeMap<GroupId, Option<Attempt>>,
     /// The backoffs of handovers to the node `backoffs_for`.
     backoffs: BTreeMap<GroupId, HandoverBackoff>,
     backoffs_for: Option<ReplicaId>,
@@ -122,19 +122,20 @@ impl Handovers {
     fn forget_plans(&mut self) {
         self.queue.clear();
         self.queued.clear();
-        self.under_way.retain(|_, attempt| attempt.is_none());
+        self.running_handovers
+            .retain(|_, attempt| attempt.is_none());
     }
 }
 
 impl PartitionPlane {
-    pub(super) fn steer(&mut self, lead: Option<Lead>) {
-        self.handovers.is_steered = lead.is_some();
+    pub(super) fn apply_host_lead(&mut self, lead: Option<Lead>) {
+        self.handovers.is_lead_set_by_host = lead.is_some();
         if let Some(lead) = lead {
             self.change_lead(lead);
         }
     }
 
-    pub(super) fn mark_spread(&mut self, group: GroupId, is_spread: bool) {
+    pub(super) fn record_spread(&mut self, group: GroupId, is_spread: bool) {
         if is_spread {
             self.handovers.spread.insert(group)
         } else {
@@ -167,16 +168,16 @@ impl PartitionPlane {
             ..
         } = self.handovers;
         let gathers = matches!(lead, Lead::Gather(_)) && !is_stopping;
-        let takes = |it: &ReplicaId| *it == self.cx.identity.replica || hosts.contains(*it);
+        let may_lead = |it: &ReplicaId| *it == self.cx.identity.replica || hosts.contains(*it);
         let preferred = self.preferred_primary(group);
         preferred
-            .filter(|it| gathers && takes(it))
+            .filter(|it| gathers && may_lead(it))
             .or(lead.successor())
     }
 
     pub(super) fn change_disk_full(&mut self, is_full: bool) {
         self.cx.disk.is_full = is_full;
-        if !self.handovers.is_steered {
+        if !self.handovers.is_lead_set_by_host {
             self.change_lead(if is_full {
                 Lead::Leave(None)
             } else {
@@ -211,17 +212,17 @@ impl PartitionPlane {
 
     /// Begins a graceful stop: the node hands over the groups that it leads, and leads no others.
     pub fn begin_stop(&mut self, out: &mut Outputs) {
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             plane.handovers.is_stopping = true;
             plane.cx.is_stopping = true;
             plane.handovers.forget_plans();
-            plane.handovers.under_way.clear();
+            plane.handovers.running_handovers.clear();
             plane.handovers.backoffs.clear();
             for group in plane.slots.keys().copied().collect::<Vec<_>>() {
                 if plane.leads(group) {
                     plane.enqueue(group, 0)
                 } else {
-                    plane.command(group, PendingCommand::Stop)
+                    plane.run_or_keep_command(group, PendingCommand::Stop)
                 }
             }
             plane.begin_handovers();
@@ -230,13 +231,13 @@ impl PartitionPlane {
 
     /// Like [`Self::begin_stop`], with a different successor than the last tick named.
     pub fn begin_stop_toward(&mut self, lead: Lead, out: &mut Outputs) {
-        self.steer(Some(lead));
+        self.apply_host_lead(Some(lead));
         self.begin_stop(out);
     }
 
     /// Whether all groups can do without this node, after [`PartitionPlane::begin_stop`].
     pub fn is_handed_over(&self) -> bool {
-        self.handovers.queue.is_empty() && self.handovers.under_way.is_empty()
+        self.handovers.queue.is_empty() && self.handovers.running_handovers.is_empty()
     }
 
     fn leads(&self, group: GroupId) -> bool {
@@ -250,7 +251,7 @@ impl PartitionPlane {
     /// Queues a group that this node leads, for the tick `from` or the end of its backoff.
     fn enqueue(&mut self, group: GroupId, from: u64) {
         let is_dormant = self.running(group).is_some_and(Group::is_dormant);
-        let is_new = self.leads(group) && !self.handovers.under_way.contains_key(&group);
+        let is_new = self.leads(group) && !self.handovers.running_handovers.contains_key(&group);
         let belongs_here = self.successor(group) == Some(self.cx.identity.replica);
         let handovers = &mut self.handovers;
         if is_new && (handovers.is_stopping || !belongs_here) && handovers.queued.insert(group) {
@@ -276,7 +277,7 @@ impl PartitionPlane {
             .drain(..)
             .map(|it| (it, now))
             .collect();
-        let mut under_way = std::mem::take(&mut self.handovers.under_way);
+        let mut under_way = std::mem::take(&mut self.handovers.running_handovers);
         under_way.retain(|group, attempt| {
             let goes_on = match attempt {
                 Some(attempt) => self.ask_again(*group, attempt),
@@ -285,15 +286,15 @@ impl PartitionPlane {
             again.extend((!goes_on).then_some((*group, now + RETRY_INTERVALS * report_interval)));
             goes_on
         });
-        self.handovers.under_way = under_way;
+        self.handovers.running_handovers = under_way;
         for (group, from) in again.into_iter().filter(|_| moves_groups) {
             self.enqueue(group, from);
         }
-        let memory = BACKOFF_INTERVALS_MAX * report_interval;
-        if now.is_multiple_of(memory) {
+        let kept_ticks = BACKOFF_INTERVALS_MAX * report_interval;
+        if now.is_multiple_of(kept_ticks) {
             self.handovers
                 .backoffs
-                .retain(|_, it| now < it.until + memory);
+                .retain(|_, it| now < it.until + kept_ticks);
         }
         self.begin_handovers();
     }
@@ -311,7 +312,7 @@ impl PartitionPlane {
                 GATHER_WINDOW
             };
             // The planes of a node share the limit.
-            if self.handovers.under_way.len() >= window.div_ceil(self.cx.budgets.planes()) {
+            if self.handovers.running_handovers.len() >= window.div_ceil(self.cx.budgets.planes()) {
                 return;
             }
             self.handovers.queue.pop_first();
@@ -337,7 +338,9 @@ impl PartitionPlane {
             ready: ReplicaSet::EMPTY,
         };
         if self.ask_again(group, &attempt) {
-            self.handovers.under_way.insert(group, Some(attempt));
+            self.handovers
+                .running_handovers
+                .insert(group, Some(attempt));
         }
     }
 
@@ -357,7 +360,7 @@ impl PartitionPlane {
             // An older peer would mistake each query for a state transfer request.
             let peers = ReplicaSet::all(config.replica_count).without(config.replica);
             for peer in peers
-                .minus(self.cx.peers.absent())
+                .minus(self.cx.peers.disconnected())
                 .minus(self.cx.peers.older())
                 .iter()
             {
@@ -369,7 +372,7 @@ impl PartitionPlane {
 
     /// Handles a frame if it answers the query of an attempt, and returns whether it did. The
     /// handover starts once the successor has caught up and a quorum would vote.
-    pub(super) fn take_handover_answer(
+    pub(super) fn on_handover_answer(
         &mut self,
         group: GroupId,
         header: &StateTransferTargetHeader,
@@ -378,7 +381,7 @@ impl PartitionPlane {
         let running = self.slots.get(&group).and_then(|it| it.running());
         let attempt = self
             .handovers
-            .under_way
+            .running_handovers
             .get_mut(&group)
             .and_then(Option::as_mut);
         let Some((replica, attempt)) = running.map(|it| &it.part().replica).zip(attempt) else {
@@ -418,9 +421,9 @@ impl PartitionPlane {
                 .backoffs
                 .insert(group, HandoverBackoff { until, intervals });
         }
-        self.visit(group, |group, cx| group.hand_over(is_final, successor, cx));
+        self.call_group(group, |group, cx| group.hand_over(is_final, successor, cx));
         if !is_final || self.replica(group).is_some_and(|it| it.is_handing_over()) {
-            self.handovers.under_way.insert(group, None);
+            self.handovers.running_handovers.insert(group, None);
         }
     }
 }

@@ -19,7 +19,12 @@ impl PartitionPlane {
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let of_node = self.coordinator.as_ref().and_then(Coordinator::unready);
         let all = of_node.map(|reason| self.groups().map(move |id| (id, reason)));
-        let groups = [&self.refused, &self.opening_or_closing, &self.reading].into_iter();
+        let groups = [
+            &self.refused_groups,
+            &self.opening_or_closing,
+            &self.reading_folders,
+        ]
+        .into_iter();
         let groups = groups.chain(of_node.is_none().then_some(&self.active));
         let reason = |id: &GroupId| Some((*id, self.slots.get(id)?.unready(&self.cx)?));
         let each = groups.flatten().filter_map(reason);
@@ -35,7 +40,7 @@ impl PartitionPlane {
     pub(super) fn change_cut_off(&mut self, is_cut_off: bool) {
         if std::mem::replace(&mut self.cx.is_cut_off, is_cut_off) != is_cut_off {
             for group in self.led_groups() {
-                self.visit(group, Group::on_cut_off);
+                self.call_group(group, Group::on_cut_off);
             }
         }
     }
@@ -59,7 +64,7 @@ impl PartitionPlane {
             .filter_map(|it| Some(it.running()?.part()));
         let led = running.filter(|it| stopped.contains(it.replica.primary()));
         for group in led.map(|it| it.id()).collect::<Vec<_>>() {
-            self.visit(group, |group, _| group.resume_heartbeats(age));
+            self.call_group(group, |group, _| group.resume_heartbeats(age));
         }
     }
 
@@ -67,7 +72,7 @@ impl PartitionPlane {
     pub(super) fn change_linked_elsewhere(&mut self, peers: ReplicaSet) {
         if std::mem::replace(&mut self.cx.peers.linked_elsewhere, peers) != peers {
             for group in self.groups().collect::<Vec<_>>() {
-                self.visit(group, Group::on_linked_elsewhere);
+                self.call_group(group, Group::on_linked_elsewhere);
             }
         }
     }
@@ -75,13 +80,13 @@ impl PartitionPlane {
     /// Sets the measured link delays, to which timeouts and chunk sizes adapt.
     pub(super) fn change_delays(&mut self, delays: &biplane_vsr::Delays) {
         self.cx.peers.delays = *delays;
-        self.cx.provider.heed_delays(delays);
+        self.cx.transfer_provider.heed_delays(delays);
     }
 
     pub(super) fn change_pipelines(&mut self, depth: u16) {
-        if std::mem::replace(&mut self.cx.peers.depth_max, depth) != depth {
+        if std::mem::replace(&mut self.cx.peers.pipeline_depth_max, depth) != depth {
             for group in self.groups().collect::<Vec<_>>() {
-                self.visit(group, |group, _| group.limit_pipeline(depth));
+                self.call_group(group, |group, _| group.limit_pipeline(depth));
             }
         }
     }
@@ -97,20 +102,22 @@ impl PartitionPlane {
     /// Turns offset jumps on or off. That changes how a state transfer sends gaps, so the offers of
     /// groups with gaps are dropped.
     pub(super) fn change_jumps(&mut self, is_known_to_all: bool) {
-        if std::mem::replace(&mut self.cx.peers.know_jumps, is_known_to_all) == is_known_to_all {
+        if std::mem::replace(&mut self.cx.peers.all_support_jumps, is_known_to_all)
+            == is_known_to_all
+        {
             return;
         }
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             if group.part().gaps().next().is_some() {
-                self.cx.provider.forget(group.part().id());
+                self.cx.transfer_provider.forget(group.part().id());
             }
         }
     }
 
     /// Sets whether a group has "prompt" retention: it seals segments by age and by the topic's
     /// size limit, before they are full.
-    pub(super) fn mark_prompt(&mut self, group: GroupId, is_prompt: bool) {
-        self.cx.retention.set_prompt(group, is_prompt);
+    pub(super) fn record_early_rolls(&mut self, group: GroupId, is_prompt: bool) {
+        self.cx.retention.set_rolls_early(group, is_prompt);
     }
 
     /// Allows only groups created up to `revision` to exchange frames with `peer`; `None` allows

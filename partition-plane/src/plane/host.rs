@@ -33,7 +33,7 @@ impl PartitionPlane {
     ) -> Self {
         let mut options = RecoveryOptions::with_all_rules();
         adjust(&mut options);
-        let mut plane = Self::without_rules(config, options);
+        let mut plane = Self::with_safety_rules_off(config, options);
         let cx = &mut plane.cx;
         cx.wall_micros = wall_micros;
         let nodes = cx.identity.replica_count;
@@ -63,7 +63,7 @@ impl PartitionPlane {
     /// majority looks so, the log waits for [`RecoveryOptions::force_lead`].
     pub fn rejoin(&mut self, log: Log, out: &mut Outputs) {
         if !log.has_same_disk {
-            self.amnesia.record_refilled(log.created_revision);
+            self.loss_detector.record_may_have_run(log.created_revision);
         }
         self.record_settings(&log);
         self.queue_open(log.into_spec(false), out);
@@ -73,7 +73,7 @@ impl PartitionPlane {
     pub fn update(&mut self, log: Log, out: &mut Outputs) {
         if self.slots.contains_key(&log.group) {
             self.record_settings(&log);
-            self.act(out, |plane| plane.update_spec(log.into_spec(false)));
+            self.with_outputs(out, |plane| plane.update_spec(log.into_spec(false)));
         }
     }
 
@@ -90,10 +90,10 @@ impl PartitionPlane {
     /// Records the settings of a log that its `GroupSpec` does not carry.
     fn record_settings(&mut self, log: &Log) {
         // The creation time tells this partition's folder from that of another with the same ids.
-        self.cx.owners.record_creation(log);
-        self.mark_preallocating(log.group, log.is_preallocating);
-        self.mark_prompt(log.group, log.has_prompt_retention);
-        self.mark_spread(log.group, log.is_spread);
+        self.cx.folder_owners.record_creation(log);
+        self.record_preallocating(log.group, log.is_preallocating);
+        self.record_early_rolls(log.group, log.has_prompt_retention);
+        self.record_spread(log.group, log.is_spread);
     }
 
     /// Reads the folders of the logs that wait to be opened. It blocks on the disk, and costs
@@ -115,16 +115,16 @@ impl PartitionPlane {
 
     /// Advances time by one tick of 10 ms, under the given conditions.
     pub fn tick(&mut self, conditions: &Conditions, out: &mut Outputs) {
-        self.act(out, |plane| plane.tick_under(conditions));
+        self.with_outputs(out, |plane| plane.tick_with_conditions(conditions));
     }
 
-    fn tick_under(&mut self, conditions: &Conditions) {
+    fn tick_with_conditions(&mut self, conditions: &Conditions) {
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
             self.coordinator = None;
         }
         self.apply_conditions(conditions);
         self.coordinate(conditions.coordination, conditions.wall_micros);
-        self.name_history_in_folders();
+        self.write_history_ids();
         self.advance_time(self.cx.wall_micros);
     }
 
@@ -135,7 +135,7 @@ impl PartitionPlane {
             topology_revision: 0,
         };
         match self.coordinator {
-            Some(_) => self.tick_under(&Conditions::new(wall_micros, coordination)),
+            Some(_) => self.tick_with_conditions(&Conditions::new(wall_micros, coordination)),
             None => self.advance_time(wall_micros),
         }
     }
@@ -149,38 +149,38 @@ impl PartitionPlane {
     /// Copies the conditions into the context, and informs the groups that a change affects.
     fn apply_conditions(&mut self, conditions: &Conditions) {
         let features = conditions.features;
-        self.cx.retention.is_logged = features.retention_markers;
+        self.cx.retention.uses_drop_markers = features.retention_markers;
         self.change_jumps(features.jumps && self.cx.is_replicated());
-        self.cx.fingerprints.are_logged = features.fingerprints;
-        self.cx.peers.know_sums = features.segment_sums;
+        self.cx.fingerprints.are_in_prepares = features.fingerprints;
+        self.cx.peers.all_support_sums = features.segment_sums;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
-        self.cx.has_file_records = features.file_records;
+        self.cx.lists_required_files = features.file_records;
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
         // Eager peers start a state transfer at the first `RangeEvicted`.
-        self.cx.peers.eager = features.eager_peers.unwrap_or(self.cx.identity.peers());
+        self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
         // No log that was created after this revision has run here before this start.
-        self.amnesia.past_revision = conditions.past_revision;
-        self.cx.is_closed = conditions.is_closed;
+        self.loss_detector.past_revision = conditions.past_revision;
+        self.cx.is_closed_to_writes = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
             // The grant is the number of bytes that the plane may add to the write backlog.
             self.cx.disk.renew_grant(conditions.disk_grant);
         }
-        self.scrub.share(conditions.others_scrubbing);
+        self.scrub.set_others_scrubbing(conditions.others_scrubbing);
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);
         // `vouching` has the nodes that send coalesced heartbeats.
         self.change_coalesced_heartbeats(conditions.vouching, conditions.vouching_age);
         self.change_spread_hosts(conditions.spread_hosts);
-        self.steer(conditions.lead);
+        self.apply_host_lead(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
-        self.cx.disk.is_exhausted = conditions.is_disk_full && conditions.disk_room == 0;
+        self.cx.disk.has_only_reserve = conditions.is_disk_full && conditions.disk_room == 0;
         // The number of partitions that may defer their flushes.
         self.cx.deferrals.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let free_space = if is_full { 0 } else { conditions.disk_room };
         for deferring in self.cx.deferrals.set_free_bytes(free_space) {
-            self.visit(deferring, Group::flush_deferred);
+            self.call_group(deferring, Group::flush_deferred);
         }
     }
 
@@ -189,7 +189,7 @@ impl PartitionPlane {
         match coordination {
             Coordination::ByPlane { topology_revision } => {
                 let coordinator = self.coordinator.get_or_insert_with(|| Coordinator::new(cx));
-                if self.outstanding.is_empty() {
+                if self.open_disk_requests.is_empty() {
                     coordinator.on_disk_progress(cx.now);
                 }
                 // The coordinator returns `ByHost`, so both modes share the arm below.
@@ -207,7 +207,7 @@ impl PartitionPlane {
                 // Timestamps and retention use the time of a majority of the nodes' clocks.
                 cx.wall_micros = clock.correct(own_micros);
                 cx.clock = clock;
-                cx.retention.set_clock(clock.reached());
+                cx.retention.set_clock(clock.majority_time());
                 cx.disk.pace = disk_pace;
                 if cx.is_replicated() {
                     cx.read_index.update(next_round, confirmed_round);

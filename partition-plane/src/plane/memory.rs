@@ -42,14 +42,14 @@ impl PartitionPlane {
     /// requests and frames, with an upper bound in bytes. All other memory arrives with an input,
     /// where the host can count it.
     pub fn take_loaded(&mut self) -> BTreeMap<GroupId, usize> {
-        std::mem::take(&mut self.cx.loaded)
+        std::mem::take(&mut self.cx.loaded_bytes)
     }
 
     /// Starts to free the kind of a group's memory that `kept` names, if that is possible now. The
     /// host repeats the call while memory is short.
     pub fn release(&mut self, group: GroupId, kept: Kept, out: &mut Outputs) {
-        self.act(out, |plane| {
-            plane.visit(group, |group, cx| group.release(kept, cx));
+        self.with_outputs(out, |plane| {
+            plane.call_group(group, |group, cx| group.free_memory(kept, cx));
         });
     }
 

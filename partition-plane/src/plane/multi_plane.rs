@@ -81,15 +81,15 @@ impl PartitionPlane {
             return;
         }
         let files = SharedFiles::read(first.cx.identity, view);
-        first.amnesia.adopt(files, &mut first.cx);
-        first.cx.divide(count);
+        first.loss_detector.load_shared_files(files, &mut first.cx);
+        first.cx.divide_budgets(count);
         first.cx.files.become_writer();
         for (index, plane) in (1..).zip(others) {
             let is_own = |group| owner(group) == index;
-            plane.amnesia = first.amnesia.clone();
-            plane.cx.divide(count);
+            plane.loss_detector = first.loss_detector.clone();
+            plane.cx.divide_budgets(count);
             plane.cx.files.become_follower(&first.cx.files, is_own);
-            plane.cx.files.tail = first.cx.files.tail.split_off(index, is_own);
+            plane.cx.files.tail_log = first.cx.files.tail_log.split_off(index, is_own);
         }
     }
 
@@ -97,7 +97,7 @@ impl PartitionPlane {
     /// folders: the first write replaces a damaged file, and must mark every group that the damage
     /// concerns.
     pub fn release_rows(&mut self, out: &mut Outputs) {
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             let cx = &mut plane.cx;
             cx.files.allow_writes(cx.now, &mut cx.out);
         });
@@ -113,32 +113,36 @@ impl PartitionPlane {
         let has_any = files.dormant.has_relayed()
             || files.registry.has_relayed()
             || files.views.has_relayed()
-            || files.tail.has_relayed();
+            || files.tail_log.has_relayed();
         has_any.then(|| Rows {
             dormant: files.dormant.take_relayed(),
             registry: files.registry.take_relayed(),
             views: files.views.take_relayed(),
-            tail: files.tail.take_relayed(),
+            tail: files.tail_log.take_relayed(),
         })
     }
 
     /// Makes the first plane write the rows of another plane.
     pub fn write_rows(&mut self, rows: Rows, out: &mut Outputs) {
-        self.act(out, |plane| {
-            plane.cx.files.dormant.stage(rows.dormant);
-            plane.cx.files.registry.stage(rows.registry);
-            plane.cx.files.views.stage(rows.views);
-            plane.receive_for_tail(rows.tail);
+        self.with_outputs(out, |plane| {
+            plane.cx.files.dormant.accept_relayed(rows.dormant);
+            plane.cx.files.registry.accept_relayed(rows.registry);
+            plane.cx.files.views.accept_relayed(rows.views);
+            plane.receive_for_tail_log(rows.tail);
         });
     }
 
     /// Tells a plane other than the first that these rows of its groups are durable.
     pub fn note_rows_written(&mut self, rows: Rows, out: &mut Outputs) {
-        self.act(out, |plane| {
-            rows.dormant.into_iter().for_each(|it| plane.on_dormant(it));
-            (rows.registry.into_iter()).for_each(|it| plane.on_registry(it));
-            rows.views.into_iter().for_each(|it| plane.on_views(it));
-            plane.receive_for_tail(rows.tail);
+        self.with_outputs(out, |plane| {
+            rows.dormant
+                .into_iter()
+                .for_each(|it| plane.on_dormant_written(it));
+            (rows.registry.into_iter()).for_each(|it| plane.on_registry_written(it));
+            rows.views
+                .into_iter()
+                .for_each(|it| plane.on_views_written(it));
+            plane.receive_for_tail_log(rows.tail);
         });
     }
 

@@ -22,7 +22,7 @@ use crate::format::consumer_offsets::{self, ConsumerKey};
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::AUTO_COMMIT_CLIENT;
-use crate::format::paths::{INSTALL_MARKER, Paths};
+use crate::format::paths::{INSTALL_BEGUN_FILE, Paths};
 use crate::format::purge_record::{self, Floor};
 use crate::format::segment_manifest::{
     END_NAME, EndRecord, ScrubPosition, SegmentTable, TABLE_NAME,
@@ -118,16 +118,16 @@ impl<'a> StoppedNode<'a> {
     /// Describes the damage in the tail log, which may have the newest ops of any partition.
     pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
         // `inherited` has the records that the tail log had on disk.
-        let inherited = &self.shared.tail.inherited;
+        let inherited = &self.shared.tail_log.recovered_records;
         let damage = inherited.damage().iter().map(|(_, text)| text.as_str());
         damage.chain(inherited.unavailable())
     }
 
     /// Returns the partition's ops that only the tail log has.
-    fn tail_of(&self, spec: &GroupSpec, found: &mut Recovered) -> Vec<Record> {
-        let inherited = &self.shared.tail.inherited;
+    fn tail_log_records(&self, spec: &GroupSpec, found: &mut Recovered) -> Vec<Record> {
+        let inherited = &self.shared.tail_log.recovered_records;
         let records = inherited.get((spec.group, spec.created_revision));
-        let mut chain = found.continue_with(records);
+        let mut chain = found.records_to_replay(records);
         chain.extend(found.stranded(records));
         chain
     }
@@ -138,14 +138,21 @@ impl<'a> StoppedNode<'a> {
             dormant, registry, ..
         } = &self.shared;
         let paths = Paths::new(spec.group.unpack()?);
-        let known = registry.row(spec.group, spec.created_revision);
-        let is_installing = read_file(self.view, &paths.file(INSTALL_MARKER), 4096);
-        if known.is_some_and(|it| it.is_amnesic) || is_installing.is_ok_and(|it| it.is_some()) {
+        let registry_row = registry.row(spec.group, spec.created_revision);
+        let is_installing = read_file(self.view, &paths.file(INSTALL_BEGUN_FILE), 4096);
+        if registry_row.is_some_and(|it| it.is_amnesic)
+            || is_installing.is_ok_and(|it| it.is_some())
+        {
             return Some(Lack::Refilling);
         }
         let incarnation = (spec.group, spec.created_revision);
         if stopped_cleanly
-            && self.shared.tail.inherited.get(incarnation).is_empty()
+            && self
+                .shared
+                .tail_log
+                .recovered_records
+                .get(incarnation)
+                .is_empty()
             && uses_tail_log(spec.group, spec.created_revision, self.view)
         {
             return Some(Lack::TailLog);
@@ -153,10 +160,11 @@ impl<'a> StoppedNode<'a> {
         let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
         // The successor is the folder that replaces a quarantined one.
-        let is_gone = is_empty(paths.dir()) && is_empty(&paths.successor());
+        let is_gone = is_empty(paths.dir()) && is_empty(&paths.replacement_dir());
         // The earliest build opens all partitions, and records neither a registry nor a clean stop.
         let registry = DiskPath::new(REGISTRY_FILE).ok()?;
-        let has_run = known.is_some() || !stopped_cleanly && self.view.len(&registry) == Ok(None);
+        let has_run =
+            registry_row.is_some() || !stopped_cleanly && self.view.len(&registry) == Ok(None);
         (has_run && dormant.damage().is_none() && has_no_row && is_gone).then_some(Lack::Directory)
     }
 
@@ -180,14 +188,14 @@ impl<'a> StoppedNode<'a> {
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.mark_leftovers_stale(spec, &mut found);
-        let records = self.tail_of(spec, &mut found);
+        let records = self.tail_log_records(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
         if let Some(active) = found.segments.last().filter(|_| !stopped_cleanly) {
             // The index of the active segment is not synced, so a power cut can garble it.
             let index = index_name(active.start);
             damage.retain(|it| it.file != index);
         }
-        let tail = self.damaged_tail(spec, &found);
+        let tail = self.damaged_segment_end(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);
         let log = Damage::of_file(spec.group, recovery::prepare_log::directory(spec));
         if !stopped_cleanly && self.lacks_committed_ops(spec, &found) && !damage.contains(&log) {
@@ -195,7 +203,7 @@ impl<'a> StoppedNode<'a> {
         }
         let written = found.segments.last().map_or(0, |segment| segment.next);
         let recorded = records.iter().map(|record| &record.prepare);
-        let logged = recorded.chain(found.log.prepares_above(found.applied()));
+        let logged = recorded.chain(found.log.prepares_above(found.applied_op()));
         let batches = logged.filter_map(BatchHeader::of_prepare);
         let mut end = written;
         for unwritten in batches.filter(|batch| batch.base_offset >= written) {
@@ -218,9 +226,9 @@ impl<'a> StoppedNode<'a> {
             && self.identity.replica_count > 1
             && matches!(found.outcome, RecoveryOutcome::Usable)
             && !found.has_lost_log();
-        let logged = found.unapplied(found.applied());
+        let logged = found.unapplied(found.applied_op());
         let ops = logged.map(|prepare| prepare.header::<PrepareHeader>().op());
-        let head = ops.fold(found.applied(), Op::max);
+        let head = ops.fold(found.applied_op(), Op::max);
         let recorded = self.shared.views.row(spec.group, spec.created_revision);
         has_log && recorded.is_some_and(|views| views.commit_max > head)
     }
@@ -228,7 +236,7 @@ impl<'a> StoppedNode<'a> {
     /// Finds damage at the end of segments that an earlier release wrote. Those releases did not
     /// record how far they had written, so recovery treats an unreadable end as a torn write. After
     /// a stop, it is damage.
-    fn damaged_tail(
+    fn damaged_segment_end(
         &self,
         spec: &GroupSpec,
         found: &Recovered,
@@ -237,7 +245,7 @@ impl<'a> StoppedNode<'a> {
             return Ok(None);
         };
         let paths = Paths::new(key);
-        let is_purged = found.segments.is_empty() && found.purged.is_some();
+        let is_purged = found.segments.is_empty() && found.purge_floor.is_some();
         if is_purged || self.view.len(&paths.file(END_NAME))?.is_some() {
             return Ok(None);
         }
@@ -279,7 +287,7 @@ impl<'a> StoppedNode<'a> {
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.mark_leftovers_stale(spec, &mut found);
-        let records = self.tail_of(spec, &mut found);
+        let records = self.tail_log_records(spec, &mut found);
         if let RecoveryOutcome::Quarantine { reason, .. }
         | RecoveryOutcome::Refused { reason }
         | RecoveryOutcome::Unavailable { reason } = found.outcome
@@ -290,13 +298,15 @@ impl<'a> StoppedNode<'a> {
             return Ok(Contents::default());
         };
         let recorded = records.iter().map(|record| &record.prepare);
-        let log: Vec<&Message> = recorded.chain(found.unapplied(found.applied())).collect();
+        let log: Vec<&Message> = recorded
+            .chain(found.unapplied(found.applied_op()))
+            .collect();
         let marker = log
             .iter()
             .rposition(|prepare| Marker::purge_generation(prepare).is_some());
         let generation = marker
             .and_then(|at| Marker::purge_generation(log[at]))
-            .unwrap_or(found.applied_generation);
+            .unwrap_or(found.purge_generation);
         let mut contents = Contents::default();
         // The node stopped before it carried out a committed purge.
         if generation < spec.purge_generation {
@@ -375,7 +385,7 @@ fn replay(
         return Ok(sink(&batch, prepare.body()));
     }
     if let Some(Marker::Jump { to }) = Marker::of(header, prepare.body()) {
-        if Lease::default().skipped(to).contains(&contents.end) {
+        if Lease::default().skipped_by_jump(to).contains(&contents.end) {
             contents.end = to;
         }
     } else if let Ok(OffsetRequest { key, offset }) =
@@ -383,8 +393,8 @@ fn replay(
     {
         // A consumer group has two keys, "last read" and "nothing read". Changing one deletes the
         // other.
-        if let Some(rival) = key.counterpart() {
-            contents.offsets.remove(&rival);
+        if let Some(other_key) = key.mutually_exclusive_key() {
+            contents.offsets.remove(&other_key);
         }
         let stored = contents.offsets.remove(&key);
         let offset = match header.client().0 {
@@ -428,9 +438,9 @@ pub fn restored_files(
         let mut checkpoint = Checkpoint {
             view,
             log_view: view,
-            generation: spec.purge_generation,
+            purge_generation: spec.purge_generation,
             next_offset: contents.end,
-            offsets: clamped.clone().collect(),
+            consumer_offsets: clamped.clone().collect(),
             is_member: true,
             ..Checkpoint::default()
         };
@@ -488,7 +498,7 @@ pub fn summary_files(
         gap_runs: Some(Vec::new()),
         keys: contents.clamped().map(|(key, _)| key).collect(),
         // A missing offset file does not count as damage.
-        has_exact_keys: false,
+        offset_files_must_exist: false,
     };
     vec![
         (END_NAME.to_owned(), end.encode(spec.created_revision)),
@@ -499,7 +509,7 @@ pub fn summary_files(
 /// Builds the prepare at the restored checkpoint. View changes and the next op refer to it, but it
 /// is never applied.
 fn checkpoint_prepare(node: NodeIdentity, spec: &GroupSpec, view: View, end: u64) -> Message {
-    let request = Marker::NoOp.frame(spec.group);
+    let request = Marker::NoOp.request_frame(spec.group);
     let mut header = PrepareHeader::for_request(request.header::<RoutedRequestHeader>());
     header.frame.set_cluster(node.cluster);
     header.frame.set_replica(ReplicaId(0));

@@ -67,14 +67,14 @@ impl PartitionPlane {
         let Some(running) = self.running(group) else {
             return SealedEnd::Unknown;
         };
-        let ends = running.sealed_ends().into_iter();
+        let ends = running.sealed_segment_ends().into_iter();
         match ends.take(segments_count as usize).next_back() {
             Some(end) => SealedEnd::UpTo(end),
             None if running.status().caught_up => SealedEnd::Nothing,
             // The request comes to the metadata primary, which may never lead a partition of a
             // spread topic.
             None if self.preferred_primary(group).is_some()
-                && running.part().has_applied_log()
+                && running.part().has_applied_whole_log()
                 && running.unready().is_none() =>
             {
                 SealedEnd::Nothing
@@ -86,13 +86,13 @@ impl PartitionPlane {
     /// Whether a consumer group has committed everything it was served here.
     pub fn drained(&self, group: GroupId, consumer_group: u32) -> bool {
         self.running(group)
-            .is_none_or(|running| running.is_drained(consumer_group))
+            .is_none_or(|running| running.has_committed_all_served(consumer_group))
     }
 
     /// Whether every group that runs here knows who leads, and none waits for a recovery job.
     pub fn is_settled(&self) -> bool {
         let mut active = self.active.iter().filter_map(|group| self.replica(*group));
-        self.reading.is_empty() && active.all(vsr::Replica::is_normal)
+        self.reading_folders.is_empty() && active.all(vsr::Replica::is_normal)
     }
 
     /// Returns the running groups that have not applied all ops which they know to be committed, or
@@ -127,7 +127,7 @@ impl PartitionPlane {
     /// [`Input::FlushAll`](crate::Input::FlushAll) is synced.
     pub fn is_flushed(&self) -> bool {
         let mut groups = self.slots.values().filter_map(Slot::running);
-        groups.all(Group::is_flushed) && self.cx.files.tail.is_quiescent()
+        groups.all(Group::is_flushed) && self.cx.files.tail_log.is_quiescent()
     }
 
     /// Returns the number of groups that keep [`Self::is_flushed`] false.
@@ -152,11 +152,11 @@ impl PartitionPlane {
                     "a group that lags is known to"
                 );
                 assert!(
-                    group.is_queued() == self.cx.budgets.elections.is_queued(*id),
+                    group.is_in_election_queue() == self.cx.budgets.elections.is_queued(*id),
                     "a group that waits for its turn is queued"
                 );
                 assert!(
-                    group.is_queued() || group.scheduled_at() > self.cx.now,
+                    group.is_in_election_queue() || group.scheduled_at() > self.cx.now,
                     "every other group is scheduled"
                 );
             }

@@ -15,7 +15,7 @@ use biplane_wire::{GroupId, Op, StateTransferTargetHeader, View};
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
-use crate::group::recency::{Contact, Recency};
+use crate::group::recency::{Freshness, Recency};
 use crate::node::context::Context;
 use crate::node::io::Outputs;
 
@@ -73,8 +73,8 @@ impl Barrier {
             _ => {}
         }
         let limit = match self.stage {
-            Stage::Applying(_, op) if group.has_reached(op) => {
-                group.set_contact(Contact::CaughtUp);
+            Stage::Applying(_, op) if group.can_read_through(op) => {
+                group.set_freshness(Freshness::CaughtUp);
                 return true;
             }
             Stage::Applying(..) => CATCH_UP_TICKS,
@@ -82,7 +82,7 @@ impl Barrier {
         };
         let is_late = cx.now >= self.since + limit;
         if is_late {
-            group.set_contact(Contact::TimedOut);
+            group.set_freshness(Freshness::TimedOut);
         }
         is_late || !group.needs_barrier(self.recency, cx)
     }
@@ -102,7 +102,7 @@ impl Waiting {
         self.barriers.iter().any(|barrier| barrier.stage == stage)
     }
 
-    fn promote(&mut self, from: Stage, to: Stage) {
+    fn move_stage(&mut self, from: Stage, to: Stage) {
         for barrier in &mut self.barriers {
             if barrier.stage == from {
                 barrier.stage = to;
@@ -123,7 +123,7 @@ type Slots = BTreeMap<GroupId, Slot>;
 impl ReadBarriers {
     /// Ends the barriers of a group that have nothing left to wait for.
     #[inline]
-    pub(super) fn review(&mut self, id: GroupId, slots: &mut Slots, cx: &Context) {
+    pub(super) fn end_finished(&mut self, id: GroupId, slots: &mut Slots, cx: &Context) {
         let Some(waiting) = self.waiting.get_mut(&id) else {
             return;
         };
@@ -147,7 +147,7 @@ impl ReadBarriers {
 
     /// Ends the finished barriers of a group, and sends a query if one is due.
     fn advance(&mut self, id: GroupId, slots: &mut Slots, cx: &mut Context) {
-        self.review(id, slots, cx);
+        self.end_finished(id, slots, cx);
         if let Some(waiting) = self.waiting.get_mut(&id)
             && let Some(group) = slots.get(&id).and_then(Slot::running)
             && let peers = group.peers_to_ask(cx)
@@ -157,7 +157,7 @@ impl ReadBarriers {
                 self.queries += 1;
                 waiting.query = cx.seed.wrapping_add(self.queries);
                 waiting.resend_at = cx.now;
-                waiting.promote(Stage::Unasked, Stage::Asked);
+                waiting.move_stage(Stage::Unasked, Stage::Asked);
             }
             if waiting.has(Stage::Asked) && cx.now >= waiting.resend_at {
                 waiting.resend_at = cx.now + RESEND_TICKS;
@@ -195,7 +195,7 @@ impl ReadBarriers {
             && peer.is_normal
             && peer.membership == Membership::Member
         {
-            waiting.promote(Stage::Asked, Stage::Applying(peer.view, peer.commit_max));
+            waiting.move_stage(Stage::Asked, Stage::Applying(peer.view, peer.commit_max));
             self.advance(id, slots, cx);
         }
     }
@@ -219,7 +219,7 @@ impl PartitionPlane {
         recency: Recency,
         out: &mut Outputs,
     ) {
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             let barriers = &mut plane.read_barriers;
             let waiting = barriers.waiting.entry(group).or_default();
             waiting.barriers.push(Barrier {

@@ -9,12 +9,12 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::{Reading, Slot};
-use super::sweep::{Sweep, Swept};
+use super::sweep::{Sweep, SweepResult};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::owner::Owner;
+use crate::format::owner::OwnerRecord;
 use crate::group::Group;
 use crate::node::io::Outputs;
 use crate::node::shared_files::bundle::SharedFiles;
@@ -35,7 +35,7 @@ pub struct RecoveryJob {
     options: RecoveryOptions,
     reads_shared_files: bool,
     /// Each group, with the cluster history and creation time that its folder must name.
-    specs: Vec<(GroupSpec, Option<Owner>)>,
+    specs: Vec<(GroupSpec, Option<OwnerRecord>)>,
     /// A search for folders that belong to no partition.
     sweep: Option<Sweep>,
 }
@@ -48,13 +48,13 @@ pub struct RecoveryResult {
     shared_files: Option<Box<SharedFiles>>,
     folders: Vec<(GroupSpec, Recovered)>,
     /// The orphaned folders, if the job searched for them.
-    swept: Option<Swept>,
+    sweep_result: Option<SweepResult>,
 }
 
 impl RecoveryJob {
     /// Reads the folders. Blocks on the disk and writes nothing.
     pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
-        let mut survey = QuarantineScanner::default();
+        let mut scanner = QuarantineScanner::default();
         let read = |(spec, owner): (GroupSpec, _)| {
             let settings = (&self.limits, &self.options);
             let mut recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
@@ -62,7 +62,7 @@ impl RecoveryJob {
                 && recovered.outcome == RecoveryOutcome::Usable
             {
                 // Segments that were quarantined after a torn write, and are yet to be removed.
-                recovered.torn_folders = survey.torn_folders(key, &recovered, view);
+                recovered.torn_folders = scanner.torn_folders(key, &recovered, view);
             }
             (spec, recovered)
         };
@@ -71,7 +71,7 @@ impl RecoveryJob {
             seed: self.seed,
             shared_files: self.reads_shared_files.then(read_shared),
             folders: self.specs.into_iter().map(read).collect(),
-            swept: self.sweep.map(|sweep| sweep.run(self.identity, view)),
+            sweep_result: self.sweep.map(|sweep| sweep.run(self.identity, view)),
         }
     }
 }
@@ -90,7 +90,7 @@ impl PartitionPlane {
         if self.slots.contains_key(&group) || group.unpack().is_none() {
             // The folder is in use or about to be removed: there is nothing to read.
             let nothing = Recovered::empty(RecoveryOutcome::Absent);
-            return self.act(out, |plane| plane.open(spec, nothing));
+            return self.with_outputs(out, |plane| plane.open(spec, nothing));
         }
         self.queue_reading(spec);
     }
@@ -103,19 +103,19 @@ impl PartitionPlane {
             // Whether the partition is being created right now.
             is_new: spec.is_new,
             began: self.cx.now,
-            refilled_revision: self.amnesia.refilled_revision,
+            may_have_run_through: self.loss_detector.may_have_run_through,
         };
         self.slots.insert(group, Slot::Reading(Box::new(reading)));
-        self.reading.insert(group);
-        self.unread.push_back(spec);
+        self.reading_folders.insert(group);
+        self.awaiting_job.push_back(spec);
     }
 
     /// Returns the next batch of folders to read. Jobs may run concurrently and finish in any
     /// order, but the host must finish each one.
     pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
-        let count = self.unread.len().min(RECOVERY_JOB_GROUPS_MAX);
+        let count = self.awaiting_job.len().min(RECOVERY_JOB_GROUPS_MAX);
         let with_owner = |spec| {
-            let owner = self.cx.owners.expected_owner(&spec);
+            let owner = self.cx.folder_owners.expected_owner(&spec);
             (spec, owner)
         };
         (count > 0 || self.sweep.is_some()).then(|| RecoveryJob {
@@ -124,7 +124,7 @@ impl PartitionPlane {
             limits: self.cx.limits.clone(),
             options: self.cx.options.clone(),
             reads_shared_files: !self.cx.files.is_loaded(),
-            specs: self.unread.drain(..count).map(with_owner).collect(),
+            specs: self.awaiting_job.drain(..count).map(with_owner).collect(),
             sweep: self.sweep.take(),
         })
     }
@@ -135,14 +135,14 @@ impl PartitionPlane {
             return;
         }
         if let Some(files) = result.shared_files {
-            self.amnesia.adopt(*files, &mut self.cx);
+            self.loss_detector.load_shared_files(*files, &mut self.cx);
         }
         // One step, so that the groups share their writes of the shared files.
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             for (spec, recovered) in result.folders {
                 plane.finish_reading(spec, recovered);
             }
-            if let Some(swept) = result.swept {
+            if let Some(swept) = result.sweep_result {
                 plane.finish_sweep(swept);
             }
         });
@@ -153,7 +153,7 @@ impl PartitionPlane {
         if self.rereading.remove(&group) {
             return self.finish_retry(&spec, recovered);
         }
-        let waits = self.reading.remove(&group);
+        let waits = self.reading_folders.remove(&group);
         let Some(Some(Slot::Reading(reading))) = waits.then(|| self.slots.remove(&group)) else {
             return;
         };
@@ -163,23 +163,24 @@ impl PartitionPlane {
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.outcome == RecoveryOutcome::Absent;
             self.begin_closing(group, (None, is_absent), reading.spec, None);
-            return self.set_fate(group, recovered.disposal);
+            return self.set_disposal(group, recovered.disposal);
         }
         // Keep parked requests aside until the update is applied. Otherwise a purge in the update
         // would remove messages that were sent after it.
-        let (parked, deferred) = (
+        let (parked, commands_kept) = (
             self.parking.take(group),
             self.pending_commands.remove(&group),
         );
         let update = reading.spec.filter(|latest| *latest != spec);
         // Partitions created up to this revision may have run here before a loss of data.
-        recovered.refilled_revision = Some(reading.refilled_revision);
+        recovered.data_loss_revision = Some(reading.may_have_run_through);
         self.begin_opening(spec, recovered);
         if let Some(spec) = update {
             self.update_spec(spec);
         }
         self.parking.put_back(group, parked);
-        self.pending_commands.extend(deferred.map(|it| (group, it)));
+        self.pending_commands
+            .extend(commands_kept.map(|it| (group, it)));
         if !self.opening_or_closing.contains(&group) {
             self.release_waiting(group);
         }
@@ -189,7 +190,7 @@ impl PartitionPlane {
     /// refused.
     pub(super) fn release_waiting(&mut self, group: GroupId) {
         for command in self.pending_commands.remove(&group).unwrap_or_default() {
-            self.command(group, command);
+            self.run_or_keep_command(group, command);
         }
         self.release_parked(group);
     }
@@ -202,18 +203,18 @@ impl PartitionPlane {
     }
 
     /// Executes a command, or keeps it if the group waits for its recovery job.
-    pub(super) fn command(&mut self, id: GroupId, command: PendingCommand) {
+    pub(super) fn run_or_keep_command(&mut self, id: GroupId, command: PendingCommand) {
         match command {
-            _ if self.reading.contains(&id) => {
+            _ if self.reading_folders.contains(&id) => {
                 let commands = self.pending_commands.entry(id).or_default();
                 commands.extend((!commands.contains(&command)).then_some(command));
             }
             PendingCommand::ForgetOffset(key) => {
-                self.visit(id, |group, cx| group.forget_offset(key, cx));
+                self.call_group(id, |group, cx| group.forget_offset(key, cx));
             }
             PendingCommand::Stop => self.hand_over(id),
             PendingCommand::Flush => {
-                self.visit(id, Group::flush_all);
+                self.call_group(id, Group::flush_all);
             }
         }
     }

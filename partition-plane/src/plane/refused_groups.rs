@@ -21,7 +21,7 @@ const RETRY_TICKS: u64 = ticks_from_secs(2);
 /// Whether the host calls `retry_unavailable`, and so runs recovery jobs that it did not start by
 /// opening a log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Rereads {
+pub(super) enum RereadPolicy {
     Never,
     AfterTicks,
 }
@@ -34,11 +34,11 @@ impl PartitionPlane {
             Slot::Refused(Box::new(Refused {
                 spec,
                 refusal,
-                heard: None,
-                fate: Disposal::Remove,
+                primary_heard: None,
+                disposal: Disposal::Remove,
             })),
         );
-        self.refused.insert(group);
+        self.refused_groups.insert(group);
         self.refuse_waiting(group);
     }
 
@@ -65,15 +65,20 @@ impl PartitionPlane {
                 // Wait, because the primary may be about to restart with the same operator error,
                 // and must not trigger a refill.
                 let timeout = u64::from(cx.timers.heartbeat);
-                let unbroken = refused.heard.filter(|(_, last)| cx.now - last < timeout);
+                let unbroken = refused
+                    .primary_heard
+                    .filter(|(_, last)| cx.now - last < timeout);
                 let since = unbroken.map_or(cx.now, |(first, _)| first);
-                refused.heard = Some((since, cx.now));
+                refused.primary_heard = Some((since, cx.now));
                 if cx.now - since >= timeout
-                    && let Some(known) = cx.files.registry.row(spec.group, spec.created_revision)
+                    && let Some(registry_row) =
+                        cx.files.registry.row(spec.group, spec.created_revision)
                 {
                     // The new row says that the replica is amnesic, and that its folder is
                     // replaced.
-                    cx.files.registry.put(spec.group, known.replacing_folder());
+                    cx.files
+                        .registry
+                        .put(spec.group, registry_row.replacing_folder());
                     refused.refusal = Refusal::Refilling;
                 }
             }
@@ -91,7 +96,7 @@ impl PartitionPlane {
             return;
         }
         let spec = self.end_refusal(group);
-        if self.rereads == Rereads::Never {
+        if self.reread_policy == RereadPolicy::Never {
             self.begin_opening(spec, Recovered::empty(RecoveryOutcome::Absent));
         } else {
             self.queue_reading(spec);
@@ -99,7 +104,7 @@ impl PartitionPlane {
     }
 
     fn unavailable(&self) -> impl Iterator<Item = (&GroupSpec, &str)> {
-        self.refused
+        self.refused_groups
             .iter()
             .filter_map(|group| match self.slots.get(group)? {
                 Slot::Refused(refused) => match &refused.refusal {
@@ -119,10 +124,10 @@ impl PartitionPlane {
     /// Returns the groups that are [`biplane_vsr::Unready::DirectoryMissing`] because the folder at
     /// their path belongs to another cluster history or partition.
     pub fn foreign_folders(&self) -> impl Iterator<Item = GroupId> + '_ {
-        self.refused.iter().copied().filter(|group| {
+        self.refused_groups.iter().copied().filter(|group| {
             matches!(self.slots.get(group), Some(Slot::Refused(refused))
                 if matches!(refused.refusal, Refusal::DirectoryMissing)
-                    && refused.fate != Disposal::Remove)
+                    && refused.disposal != Disposal::Remove)
         })
     }
 
@@ -130,14 +135,14 @@ impl PartitionPlane {
     /// Returns whether any group waits for a job. The host calls it after each tick on which no
     /// such job is queued or running, and finishes its jobs in order.
     pub fn retry_unavailable(&mut self) -> bool {
-        self.rereads = Rereads::AfterTicks;
+        self.reread_policy = RereadPolicy::AfterTicks;
         if !self.cx.now.is_multiple_of(RETRY_TICKS) || self.handovers.is_stopping {
-            return !self.unread.is_empty();
+            return !self.awaiting_job.is_empty();
         }
         let specs: Vec<_> = self.unavailable().map(|(spec, _)| spec.clone()).collect();
         self.rereading.extend(specs.iter().map(|spec| spec.group));
-        self.unread.extend(specs);
-        !self.unread.is_empty()
+        self.awaiting_job.extend(specs);
+        !self.awaiting_job.is_empty()
     }
 
     /// Handles the result of reading a refused group's folder again.
@@ -160,7 +165,7 @@ impl PartitionPlane {
     /// Removes a refused group's slot and returns its spec. The group may have run elsewhere
     /// meanwhile, so it is no longer new.
     fn end_refusal(&mut self, group: GroupId) -> GroupSpec {
-        self.refused.remove(&group);
+        self.refused_groups.remove(&group);
         let Some(Slot::Refused(refused)) = self.slots.remove(&group) else {
             unreachable!("the caller has found the group refused");
         };

@@ -10,7 +10,7 @@ use super::PartitionPlane;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::storage::retention::rule::{self, Pass};
+use crate::storage::retention::rule::{self, RetentionPass};
 
 /// A consumer offset that pins segments which retention or a delete request would otherwise have
 /// removed.
@@ -32,7 +32,7 @@ impl PartitionPlane {
     /// meaningful.
     pub fn has_data(&self, group: GroupId) -> bool {
         let part = self.running(group).map(|it| it.part());
-        part.is_some_and(|part| part.replica.is_member() && !part.needs_state())
+        part.is_some_and(|part| part.replica.is_member() && !part.needs_state_transfer())
     }
 
     /// Returns bounds for the timestamps of the messages that a group retains, or `None` if it has
@@ -71,14 +71,14 @@ impl PartitionPlane {
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
             if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
-                add_pins(part, &self.cx, &mut holds);
+                add_pinning_offsets(part, &self.cx, &mut holds);
             }
         }
         holds
     }
 }
 
-fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
+fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
         // The first offset that this consumer has not read, if it pins anything.
@@ -87,7 +87,7 @@ fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
         };
         let read = part.segments.count_below(first).min(due);
         // Gap batches do not count.
-        let bytes = part.segments.counted_bytes(due) - part.segments.counted_bytes(read);
+        let bytes = part.segments.bytes_toward_limit(due) - part.segments.bytes_toward_limit(read);
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),
@@ -104,7 +104,7 @@ fn add_pins(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 fn count_due(part: &Partition, cx: &Context) -> usize {
     let expired = if cx.limits.retention_enabled {
         // What a retention run would delete now, by age or size.
-        Pass::of(part, cx).due_below(&part.segments)
+        RetentionPass::of(part, cx).due_below(&part.segments)
     } else {
         0
     };

@@ -35,7 +35,7 @@ pub(super) struct Scrub {
     /// The groups that the pass has yet to finish, the current one last.
     pass: Option<Vec<GroupId>>,
     /// How the current group is scrubbed.
-    turn: Option<ScrubMode>,
+    mode: Option<ScrubMode>,
     /// Tick at which the next pass begins, once the first has.
     due: Option<u64>,
     /// When the last pass began, in microseconds since the epoch.
@@ -56,17 +56,17 @@ pub(super) struct Scrub {
 enum Coverage {
     /// The pass counts: it has skipped no group.
     #[default]
-    NoneLeftOut,
+    NoneSkipped,
     /// The pass does not count: it has skipped groups, and found none that was due.
-    LeftOut,
+    SomeSkipped,
     /// The pass counts: it completes what was due.
-    Due,
+    DueCompleted,
     /// The pass does not count: it only has groups that opened after the previous pass had ended.
-    Addendum,
+    LateGroupsOnly,
 }
 
 impl Scrub {
-    pub(super) fn share(&mut self, others: u64) {
+    pub(super) fn set_others_scrubbing(&mut self, others: u64) {
         self.others = others;
     }
 
@@ -75,14 +75,14 @@ impl Scrub {
     pub(super) fn on_opened(&mut self, group: GroupId) {
         if self.due.is_some() {
             if self.pass.is_none() {
-                self.coverage = Coverage::Addendum;
+                self.coverage = Coverage::LateGroupsOnly;
             }
             self.pass.get_or_insert_default().insert(0, group);
         }
     }
 
     /// Decides where the scrub of a group starts. Returns `None` to skip the group.
-    fn turn_of(&mut self, part: &Partition, cx: &Context) -> Option<ScrubMode> {
+    fn mode_for(&mut self, part: &Partition, cx: &Context) -> Option<ScrubMode> {
         // A position is the time at which a pass began, and the offset below which it has verified.
         let from_start = ScrubPosition {
             began: self.began,
@@ -91,7 +91,7 @@ impl Scrub {
         let Some(allowance) = &mut self.allowance else {
             return Some(ScrubMode::From(from_start));
         };
-        let position = part.manifest.scrubbed;
+        let position = part.manifest.scrub_position;
         let age = cx
             .wall_micros
             .checked_sub(position.began)
@@ -108,28 +108,28 @@ impl Scrub {
             part.segments.sums.of(segment).is_none() && !part.faults.affects(segment.start)
         });
         let rest = allowance.checked_sub(part.segments.bytes().max(READ_BYTES_MIN));
-        let (turn, coverage) = match (left, rest) {
+        let (mode, coverage) = match (left, rest) {
             // State transfers need each segment's checksum sum, which the scrub computes.
-            _ if lacks_sum => (Some(ScrubMode::From(from_start)), Coverage::Due),
+            _ if lacks_sum => (Some(ScrubMode::From(from_start)), Coverage::DueCompleted),
             (_, None) if !position.is_finished() => {
                 let began = left.map_or(self.began, |_| position.began);
                 (
                     Some(ScrubMode::From(ScrubPosition { began, ..position })),
-                    Coverage::Due,
+                    Coverage::DueCompleted,
                 )
             }
-            (Some(_), None) => (None, Coverage::LeftOut),
+            (Some(_), None) => (None, Coverage::SomeSkipped),
             (Some(_), Some(_)) if position.is_finished() => {
-                (Some(ScrubMode::Extra), Coverage::NoneLeftOut)
+                (Some(ScrubMode::Extra), Coverage::NoneSkipped)
             }
-            _ => (Some(ScrubMode::From(from_start)), Coverage::Due),
+            _ => (Some(ScrubMode::From(from_start)), Coverage::DueCompleted),
         };
         *allowance = rest.unwrap_or(*allowance);
         self.coverage = self.coverage.max(coverage);
         if let (Some(left), None) = (left, rest) {
             self.due = self.due.min(Some(cx.now.saturating_add(left)));
         }
-        turn
+        mode
     }
 }
 
@@ -167,17 +167,19 @@ impl PartitionPlane {
         for _ in 0..VISITS_MAX {
             let Some(group) = pass.last() else {
                 let coverage = std::mem::take(&mut self.scrub.coverage);
-                let counts = matches!(coverage, Coverage::NoneLeftOut | Coverage::Due);
+                let counts = matches!(coverage, Coverage::NoneSkipped | Coverage::DueCompleted);
                 return self.cx.findings.scrub.passes += u64::from(counts);
             };
-            if self.scrub.turn.is_none()
+            if self.scrub.mode.is_none()
                 && let Some(running) = self.slots.get(group).and_then(|slot| slot.running())
                 && running.part().segments.first_offset().is_some()
             {
-                self.scrub.turn = self.scrub.turn_of(running.part(), &self.cx);
+                self.scrub.mode = self.scrub.mode_for(running.part(), &self.cx);
             }
-            let turn = self.scrub.turn;
-            match turn.and_then(|turn| self.visit(*group, |running, cx| running.scrub(turn, cx))) {
+            let mode = self.scrub.mode;
+            match mode
+                .and_then(|mode| self.call_group(*group, |running, cx| running.scrub(mode, cx)))
+            {
                 Some(ScrubStep::Read(bytes)) => {
                     self.cx.findings.scrub.bytes += bytes;
                     self.scrub.bytes_ahead = bytes.max(READ_BYTES_MIN) * TICKS_PER_SECOND;
@@ -185,7 +187,7 @@ impl PartitionPlane {
                 }
                 Some(ScrubStep::Waiting) => break,
                 Some(ScrubStep::Done) | None => {
-                    self.scrub.turn = None;
+                    self.scrub.mode = None;
                     pass.pop();
                 }
             }
@@ -198,7 +200,7 @@ impl PartitionPlane {
         let due = self.scrub.due.unwrap_or(FIRST_TICK);
         let is_opening =
             !self.opening_or_closing.is_empty() && now < due.saturating_add(OPENING_TICKS);
-        if now < due || is_opening || !self.reading.is_empty() || self.slots.is_empty() {
+        if now < due || is_opening || !self.reading_folders.is_empty() || self.slots.is_empty() {
             return None;
         }
         self.scrub.allowance = self
@@ -214,7 +216,7 @@ impl PartitionPlane {
         groups.sort_by_cached_key(|id| {
             let position = self
                 .running(*id)
-                .map(|group| group.part().manifest.scrubbed);
+                .map(|group| group.part().manifest.scrub_position);
             Reverse(position.map(|position| (position.is_finished(), position.began)))
         });
         Some(groups)

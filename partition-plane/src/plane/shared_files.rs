@@ -20,9 +20,9 @@ use crate::recovery::{Recovered, RecoveryOutcome, Views, tail_log};
 
 /// What this node knows about data that it may have lost.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Amnesia {
+pub(super) struct LossDetector {
     /// Partitions created up to this revision may have run here before the node lost its data.
-    pub(super) refilled_revision: u64,
+    pub(super) may_have_run_through: u64,
     /// Whether this start found a shared file damaged. A partition may then have run here although
     /// the registry has no row for it.
     may_lack_rows: bool,
@@ -30,33 +30,33 @@ pub(super) struct Amnesia {
     pub(super) past_revision: Option<u64>,
     /// Whether the file of views was damaged, and the registry does not yet durably say that all
     /// partitions are amnesic.
-    has_unsynced_marks: bool,
+    has_unsynced_amnesia: bool,
 }
 
 /// The result of comparing a partition's folder with the shared files.
 pub(super) enum FolderCheck {
     /// The group may open: nothing is lost, it is already marked as amnesic, or an operator has
     /// accepted the loss.
-    Intact,
+    MayOpen,
     /// The replica may have lost data. It opens once the registry durably says that it is amnesic.
-    Marking,
+    MarkingAmnesic,
     /// The partition has run here, and its files are gone.
     DirectoryMissing,
 }
 
-impl Amnesia {
-    pub(super) fn record_refilled(&mut self, revision: u64) {
-        self.refilled_revision = self.refilled_revision.max(revision);
+impl LossDetector {
+    pub(super) fn record_may_have_run(&mut self, revision: u64) {
+        self.may_have_run_through = self.may_have_run_through.max(revision);
     }
 
     /// Loads the shared files into the context, unless they are loaded, and handles any damage in
     /// them.
-    pub(super) fn adopt(&mut self, files: SharedFiles, cx: &mut Context) {
+    pub(super) fn load_shared_files(&mut self, files: SharedFiles, cx: &mut Context) {
         if cx.files.is_loaded() {
             return;
         }
-        cx.files.adopt(files);
-        cx.files.tail.report(&mut cx.findings);
+        cx.files.take_over(files);
+        cx.files.tail_log.report(&mut cx.findings);
         if let Some(reason) = cx.files.registry.discard_damage() {
             // Any partition may have been marked as amnesic in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
@@ -67,8 +67,10 @@ impl Amnesia {
             self.may_lack_rows = true;
             if cx.is_replicated() {
                 // Mark all partitions in one write, even those that the host has not opened yet.
-                cx.files.registry.amend_all(|known| known.is_amnesic = true);
-                self.has_unsynced_marks = true;
+                cx.files
+                    .registry
+                    .amend_all(|registry_row| registry_row.is_amnesic = true);
+                self.has_unsynced_amnesia = true;
             }
         }
         // A single node has no peer that knows those views, so it waits for an operator command.
@@ -84,41 +86,42 @@ impl Amnesia {
     /// may the damaged file of views be replaced. It must be, or the next start would make every
     /// partition amnesic again.
     pub(super) fn on_registered(&mut self, change: &Change<RegistryRow>, cx: &mut Context) {
-        if std::mem::take(&mut self.has_unsynced_marks) {
+        if std::mem::take(&mut self.has_unsynced_amnesia) {
             cx.files.views.force_remove(change.group, change.revision);
         }
     }
 
     fn may_lack_row(&self, revision: u64) -> bool {
-        let is_past = self.past_revision.is_none_or(|past| revision <= past);
+        let is_from_before_start = self.past_revision.is_none_or(|past| revision <= past);
         // The mutation lets the damage affect partitions that were created after it was repaired.
-        self.may_lack_rows && (is_past || biplane_vsr::mutated!(HealedDamageCounts))
+        self.may_lack_rows && (is_from_before_start || biplane_vsr::mutated!(HealedDamageCounts))
     }
 
     /// Compares a folder with the shared files, and adds to `found` what they know.
     pub(super) fn check(
         &self,
         spec: &GroupSpec,
-        found: &mut Recovered,
+        recovered: &mut Recovered,
         cx: &mut Context,
     ) -> FolderCheck {
         let (group, revision) = (spec.group, spec.created_revision);
-        let has_superblock = found.superblock.record.is_some();
-        if let RecoveryOutcome::Refused { .. } | RecoveryOutcome::Unavailable { .. } = found.outcome
+        let has_superblock = recovered.superblock.record.is_some();
+        if let RecoveryOutcome::Refused { .. } | RecoveryOutcome::Unavailable { .. } =
+            recovered.outcome
         {
-            return FolderCheck::Intact;
+            return FolderCheck::MayOpen;
         }
         // The tail log from before this start cannot be read, and may have ops of this partition.
         if let Some(reason) = cx
             .files
-            .tail
-            .inherited
+            .tail_log
+            .recovered_records
             .unavailable()
             .filter(|_| has_superblock)
         {
             let reason = reason.to_owned();
-            *found = Recovered::empty(RecoveryOutcome::Refused { reason });
-            return FolderCheck::Intact;
+            *recovered = Recovered::empty(RecoveryOutcome::Refused { reason });
+            return FolderCheck::MayOpen;
         }
         // A partition without files may have persisted a view in the damaged shared file. One that
         // is being created right now has not.
@@ -129,84 +132,99 @@ impl Amnesia {
             .filter(|_| !spec.is_new && !has_superblock)
         {
             let reason = reason.to_owned();
-            *found = Recovered::empty(RecoveryOutcome::Refused { reason });
-            return FolderCheck::Intact;
+            *recovered = Recovered::empty(RecoveryOutcome::Refused { reason });
+            return FolderCheck::MayOpen;
         }
-        let known = cx.files.registry.row(group, revision);
+        let registry_row = cx.files.registry.row(group, revision);
         let lacks_state = !has_superblock && cx.files.dormant.row(group, revision).is_none();
-        let is_missing = lacks_state && found.segments.is_empty();
+        let is_missing = lacks_state && recovered.segments.is_empty();
         if cx.is_replicated() {
-            if let Some(known) = known.filter(|known| !known.is_amnesic) {
+            if let Some(registry_row) = registry_row.filter(|registry_row| !registry_row.is_amnesic)
+            {
                 let is_forced = cx.options.force_lead.includes(group);
                 if is_missing && !is_forced && !biplane_vsr::mutated!(MissingStartsEmpty) {
                     return FolderCheck::DirectoryMissing;
                 }
                 // The registry and the folder both count how often the folder was replaced
                 // (`refills`). If they differ, an earlier folder has reappeared.
-                if is_missing || known.refills() != 0 && known.refills() != found.refills {
-                    cx.files.registry.put(group, known.replacing_folder());
-                    return FolderCheck::Marking;
+                if is_missing
+                    || registry_row.folder_replacements() != 0
+                        && registry_row.folder_replacements() != recovered.folder_replacements
+                {
+                    cx.files
+                        .registry
+                        .put(group, registry_row.replacing_folder());
+                    return FolderCheck::MarkingAmnesic;
                 }
             }
-            let refilled = found.refilled_revision.unwrap_or(self.refilled_revision);
+            let may_have_run_through = recovered
+                .data_loss_revision
+                .unwrap_or(self.may_have_run_through);
             let may_have_run =
-                !spec.is_new && (self.may_lack_row(revision) || revision <= refilled);
-            let has_forgotten = known.map_or(may_have_run, |_| lacks_state) || found.has_lost_log();
-            let needs_mark = match known {
-                Some(known) if known.is_amnesic => self.has_unsynced_marks,
+                !spec.is_new && (self.may_lack_row(revision) || revision <= may_have_run_through);
+            let has_forgotten =
+                registry_row.map_or(may_have_run, |_| lacks_state) || recovered.has_lost_log();
+            let must_become_amnesic = match registry_row {
+                Some(registry_row) if registry_row.is_amnesic => self.has_unsynced_amnesia,
                 _ => has_forgotten,
             };
-            if needs_mark {
-                if known.is_some() && lacks_state && !is_missing && !found.has_lost_log() {
+            if must_become_amnesic {
+                if registry_row.is_some() && lacks_state && !is_missing && !recovered.has_lost_log()
+                {
                     tracing::warn!(%group, "superblock.a and superblock.b are missing");
                 }
-                let mut known = known.unwrap_or(RegistryRow::member(spec, None, &cx.options));
-                known.is_amnesic = true;
-                cx.files.registry.put(group, known);
-                return FolderCheck::Marking;
+                let mut registry_row =
+                    registry_row.unwrap_or(RegistryRow::for_member(spec, None, &cx.options));
+                registry_row.is_amnesic = true;
+                cx.files.registry.put(group, registry_row);
+                return FolderCheck::MarkingAmnesic;
             }
-        } else if let Some(known) = known.filter(|_| is_missing) {
+        } else if let Some(registry_row) = registry_row.filter(|_| is_missing) {
             if !cx.options.force_lead.includes(group) {
                 return FolderCheck::DirectoryMissing;
             }
             // A single node reserves offsets in the registry before it assigns them.
-            found.offset_floor = known.reserved;
+            recovered.offset_floor = registry_row.reserved_until;
             cx.findings.record_loss(Loss {
                 group,
                 cause: LossCause::DirectoryLost,
-                next_offset: known.reserved,
+                next_offset: registry_row.reserved_until,
                 file: None,
             });
-        } else if found.outcome == RecoveryOutcome::Usable {
-            skip_lost_offsets(spec, known, found, cx);
+        } else if recovered.outcome == RecoveryOutcome::Usable {
+            skip_lost_offsets(spec, registry_row, recovered, cx);
         }
-        add_views(spec, found, cx);
-        FolderCheck::Intact
+        add_views(spec, recovered, cx);
+        FolderCheck::MayOpen
     }
 }
 
 /// Makes a node without peers continue above every offset that it may have assigned and lost.
 fn skip_lost_offsets(
     spec: &GroupSpec,
-    known: Option<RegistryRow>,
-    found: &mut Recovered,
+    registry_row: Option<RegistryRow>,
+    recovered: &mut Recovered,
     cx: &mut Context,
 ) {
     // With a `persisted` policy, the files record every message that was acknowledged or polled.
     let is_uncertain = !spec.options.needs_prepare_log()
         && !biplane_vsr::mutated!(LeaseNotSkipped)
-        && (found.superblock.record.is_some() || found.segments.iter().any(|it| it.size > 0))
-        && known.is_some_and(|known| known.may_have_lost_writes(&cx.options));
-    let end = found.segments.last().map_or(0, |segment| segment.next);
+        && (recovered.superblock.record.is_some()
+            || recovered.segments.iter().any(|it| it.size > 0))
+        && registry_row.is_some_and(|registry_row| registry_row.may_have_lost_writes(&cx.options));
+    let end = recovered.segments.last().map_or(0, |segment| segment.next);
     // `lost_through` is set if the files show that messages up to that offset are gone.
-    if is_uncertain || found.lost_through.is_some() {
+    if is_uncertain || recovered.lost_messages_end.is_some() {
         // Skip to the end of the reserved offsets if the registry has it, or else by one lease.
-        let leased = known.and_then(|known| known.leased());
+        let leased = registry_row.and_then(|registry_row| registry_row.lease_end());
         let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
-        found.offset_floor = leased.max(found.lost_through.unwrap_or(0));
+        recovered.offset_floor = leased.max(recovered.lost_messages_end.unwrap_or(0));
     }
     // `skipped` is the first offset of messages that recovery has already given up.
-    if let Some(next_offset) = found.skipped.or((found.offset_floor > end).then_some(end)) {
+    if let Some(next_offset) = recovered
+        .skipped_from
+        .or((recovered.offset_floor > end).then_some(end))
+    {
         cx.findings.record_loss(Loss {
             group: spec.group,
             cause: LossCause::WritesLost,
@@ -217,10 +235,10 @@ fn skip_lost_offsets(
 }
 
 /// Adds to `found` the views from the shared file that are newer than the folder's superblock.
-fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
+fn add_views(spec: &GroupSpec, recovered: &mut Recovered, cx: &mut Context) {
     let row = cx.files.views.row(spec.group, spec.created_revision);
-    let has_lost_log = found.has_lost_log();
-    let (Some(mut row), Some(record)) = (row, &mut found.superblock.record) else {
+    let has_lost_log = recovered.has_lost_log();
+    let (Some(mut row), Some(record)) = (row, &mut recovered.superblock.record) else {
         return;
     };
     if has_lost_log {
@@ -229,8 +247,8 @@ fn add_views(spec: &GroupSpec, found: &mut Recovered, cx: &mut Context) {
         (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
         cx.files.views.put(spec.group, row);
     } else if row > Views::of(row.revision, record) && row.log_view >= record.log_view {
-        found.views = Some(row);
-        found.log.set_commit_point(row.commit_max);
+        recovered.views = Some(row);
+        recovered.log.set_commit_point(row.commit_max);
     }
 }
 

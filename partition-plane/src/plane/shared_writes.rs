@@ -21,20 +21,20 @@ impl PartitionPlane {
         let now = self.cx.now;
         if done.queue == RegistryRow::QUEUE {
             for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
-                self.on_registry(change);
+                self.on_registry_written(change);
             }
             // `pump` starts the next write, with the changes that have accumulated.
-            self.cx.files.registry.pump(now, &mut self.cx.out);
+            self.cx.files.registry.advance_writes(now, &mut self.cx.out);
         } else if done.queue == Views::QUEUE {
             for change in self.cx.files.views.complete(done, now, &self.cx.limits) {
-                self.on_views(change);
+                self.on_views_written(change);
             }
-            self.cx.files.views.pump(now, &mut self.cx.out);
+            self.cx.files.views.advance_writes(now, &mut self.cx.out);
         } else {
             for change in self.cx.files.dormant.complete(done, now, &self.cx.limits) {
-                self.on_dormant(change);
+                self.on_dormant_written(change);
             }
-            self.cx.files.dormant.pump(now, &mut self.cx.out);
+            self.cx.files.dormant.advance_writes(now, &mut self.cx.out);
         }
     }
 
@@ -44,37 +44,41 @@ impl PartitionPlane {
         slot.filter(|slot| slot.revision() == Some(change.revision))
     }
 
-    pub(super) fn on_views(&mut self, change: Change<Views>) {
+    pub(super) fn on_views_written(&mut self, change: Change<Views>) {
         if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
-            self.visit(change.group, |group, cx| group.step(views.persisted(), cx));
+            self.call_group(change.group, |group, cx| {
+                group.step(views.persisted_input(), cx)
+            });
         }
     }
 
-    pub(super) fn on_registry(&mut self, change: Change<RegistryRow>) {
-        self.amnesia.on_registered(&change, &mut self.cx);
+    pub(super) fn on_registry_written(&mut self, change: Change<RegistryRow>) {
+        self.loss_detector.on_registered(&change, &mut self.cx);
         let group = change.group;
         match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
-            (Some(Slot::Marking(_)), Some(true)) => {
-                if let Some(Slot::Marking(marking)) = self.slots.remove(&group) {
+            (Some(Slot::MarkingAmnesic(_)), Some(true)) => {
+                if let Some(Slot::MarkingAmnesic(marking)) = self.slots.remove(&group) {
                     self.opening_or_closing.remove(&group);
                     self.begin_opening(marking.0, marking.1);
                 }
             }
             (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
-            (Some(Slot::Registering(_)), Some(_)) => self.run(group),
+            (Some(Slot::Registering(_)), Some(_)) => self.start_running(group),
             (Some(Slot::Running(_)), Some(false)) => {
-                if let Some(known) = change.row {
-                    self.visit(group, |group, cx| group.on_registered(known, cx));
+                if let Some(registry_row) = change.row {
+                    self.call_group(group, |group, cx| group.on_registered(registry_row, cx));
                 }
             }
             _ => {}
         }
     }
 
-    pub(super) fn on_dormant(&mut self, change: Change<DormantViews>) {
+    pub(super) fn on_dormant_written(&mut self, change: Change<DormantViews>) {
         let group = change.group;
         match (self.slot_of(&change), change.row) {
-            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => self.run(group),
+            (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => {
+                self.start_running(group)
+            }
             (Some(Slot::Running(_)), Some(row)) => {
                 // A dormant group has no log on disk, so its row has no commit point.
                 let persisted = vsr::Input::ViewPersisted {
@@ -82,10 +86,10 @@ impl PartitionPlane {
                     log_view: row.log_view,
                     commit_max: Op::ZERO,
                 };
-                self.visit(group, |group, cx| group.step(persisted, cx));
+                self.call_group(group, |group, cx| group.step(persisted, cx));
             }
             (Some(Slot::Running(_)), None) => {
-                let has_files = self.visit(group, Group::on_row_removed);
+                let has_files = self.call_group(group, Group::on_dormant_row_removed);
                 if has_files == Some(true) {
                     self.release_parked(group);
                 }

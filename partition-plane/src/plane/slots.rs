@@ -19,7 +19,7 @@ use super::shared_files::FolderCheck;
 use crate::config::options::LossCause;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::group::Group;
 use crate::node::context::Context;
 use crate::node::disk::io_sequence::{IoSequence, Progress};
@@ -36,7 +36,7 @@ pub(super) enum Slot {
     /// A recovery job reads its folder, or will.
     Reading(Box<Reading>),
     /// It may have lost data. Nothing is written for it until the registry marks it as amnesic.
-    Marking(Box<(GroupSpec, Recovered)>),
+    MarkingAmnesic(Box<(GroupSpec, Recovered)>),
     /// Its files are being created or cleaned up.
     Opening(Box<Opening>),
     /// Its files are ready, and it waits for its entry in the registry to be durable.
@@ -61,7 +61,7 @@ pub(super) struct Reading {
     pub(super) began: u64,
     /// As of that tick: partitions created up to this revision may have run here before the node
     /// lost its data. A later value says nothing about this folder.
-    pub(super) refilled_revision: u64,
+    pub(super) may_have_run_through: u64,
 }
 
 impl Reading {
@@ -89,9 +89,9 @@ pub(super) struct Refused {
     pub(super) refusal: Refusal,
     /// The first and last tick of the period in which a primary was heard without a heartbeat
     /// timeout.
-    pub(super) heard: Option<(u64, u64)>,
+    pub(super) primary_heard: Option<(u64, u64)>,
     /// Whether the folder is removed or quarantined if the group is closed.
-    pub(super) fate: Disposal,
+    pub(super) disposal: Disposal,
 }
 
 impl Refused {
@@ -115,7 +115,7 @@ pub(super) struct Closing {
     /// If set, the group opens again with this recovery result, which keeps or quarantines the
     /// folder. Otherwise `disposal` says whether the folder is removed or quarantined.
     reopens: Option<Recovered>,
-    fate: Disposal,
+    disposal: Disposal,
     removal: Option<IoSequence>,
 }
 
@@ -124,25 +124,35 @@ impl Closing {
     fn steps(&self, group: GroupId, paths: &Paths, cx: &Context) -> Vec<DiskOp> {
         let dir = paths.dir().clone();
         let mut steps = Vec::new();
-        match self.fate {
+        match self.disposal {
             // The folder has at most some half-created files, without views or messages.
-            Disposal::Remove if self.was_dormant => return vec![Reason::Deleted.remove_tree(dir)],
+            Disposal::Remove if self.was_dormant => {
+                return vec![RemovalReason::Deleted.remove_tree(dir)];
+            }
             Disposal::Remove => {
-                steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number()))
+                steps.extend(RemovalReason::Deleted.remove_folder(paths, cx.unique_number()))
             }
             Disposal::Quarantine(number) => {
                 // Keep the partition's tail log records with the quarantined folder.
-                steps.extend(cx.files.tail.inherited.copy_to_folder(group, paths));
-                steps.push(Reason::Foreign.move_away(dir, paths.fenced(number)));
+                steps.extend(
+                    cx.files
+                        .tail_log
+                        .recovered_records
+                        .copy_to_folder(group, paths),
+                );
+                steps.push(RemovalReason::Foreign.move_away(dir, paths.quarantine_dir(number)));
                 steps.push(paths::sync_dir(paths.parent()));
             }
         }
         // The kept writes, and the file that records their existence.
         let kept = [
-            paths::kept_marker(&paths.kept_writes()),
+            paths::kept_writes_flag_file(&paths.kept_writes()),
             paths.kept_writes(),
         ];
-        steps.splice(..0, kept.map(|file| Reason::Deleted.remove_file(file)));
+        steps.splice(
+            ..0,
+            kept.map(|file| RemovalReason::Deleted.remove_file(file)),
+        );
         steps
     }
 }
@@ -159,7 +169,7 @@ impl Slot {
     pub(super) fn spec(&self) -> Option<&GroupSpec> {
         match self {
             Self::Reading(reading) => reading.spec.as_ref(),
-            Self::Marking(marking) => Some(&marking.0),
+            Self::MarkingAmnesic(marking) => Some(&marking.0),
             Self::Opening(opening) | Self::Registering(opening) => Some(&opening.spec),
             Self::Running(group) => Some(&group.part().spec),
             Self::Refused(refused) => Some(&refused.spec),
@@ -190,7 +200,9 @@ impl Slot {
         let is_recent = |began: u64| cx.now - began <= u64::from(cx.timers.heartbeat);
         match self {
             Self::Running(group) => {
-                let lag = group.lacks_files(cx.now).then_some(Unready::Lagging);
+                let lag = group
+                    .is_late_creating_files(cx.now)
+                    .then_some(Unready::Lagging);
                 group.unready().or(lag)
             }
             Self::Refused(refused) => Some(refused.unready()),
@@ -235,12 +247,13 @@ impl PartitionPlane {
         if spec.is_new && recovered.outcome == RecoveryOutcome::Stale {
             // Any rows with this revision describe the stale folder of another partition.
             cx.files.remove_rows(group, spec.created_revision);
-            cx.files.submit_staged(cx.now, &mut cx.out);
+            cx.files.submit_requested(cx.now, &mut cx.out);
         }
-        match self.amnesia.check(&spec, &mut recovered, cx) {
-            FolderCheck::Intact => {}
-            FolderCheck::Marking => {
-                return self.set_transitional(group, Slot::Marking(Box::new((spec, recovered))));
+        match self.loss_detector.check(&spec, &mut recovered, cx) {
+            FolderCheck::MayOpen => {}
+            FolderCheck::MarkingAmnesic => {
+                return self
+                    .set_transitional(group, Slot::MarkingAmnesic(Box::new((spec, recovered))));
             }
             FolderCheck::DirectoryMissing => {
                 let reason = match recovered.disposal {
@@ -255,7 +268,7 @@ impl PartitionPlane {
                 // `Fenced` tells the host that the partition's files are unusable.
                 cx.out.push(Output::Fenced { group, reason });
                 self.refuse(spec, Refusal::DirectoryMissing);
-                return self.set_fate(group, recovered.disposal);
+                return self.set_disposal(group, recovered.disposal);
             }
         }
         if let Some(reason) = recovered.refusal().map(str::to_owned) {
@@ -270,14 +283,14 @@ impl PartitionPlane {
         );
         let Some(opening) = Opening::start(spec.clone(), recovered, row, queues, &mut self.cx)
         else {
-            self.owners.remove(&queues);
+            self.queue_owners.remove(&queues);
             return self.refuse(spec, Refusal::Unusable);
         };
         // A dormant group runs as soon as its row is durable.
         let wanted = opening.row;
         self.set_transitional(group, Slot::Opening(Box::new(opening)));
         match (wanted, row) {
-            (Some(_), Some(_)) => self.run(group),
+            (Some(_), Some(_)) => self.start_running(group),
             (Some(wanted), None) => self.cx.files.dormant.put(group, wanted),
             (None, _) => {}
         }
@@ -291,12 +304,12 @@ impl PartitionPlane {
     fn new_queues(&mut self, group: GroupId) -> Queues {
         self.next_slot += 1;
         let queues = Queues::of_slot(self.next_slot);
-        self.owners.insert(queues, group);
+        self.queue_owners.insert(queues, group);
         queues
     }
 
     /// Starts a group whose files are ready, or first writes its entry in the registry.
-    pub(super) fn run(&mut self, group: GroupId) {
+    pub(super) fn start_running(&mut self, group: GroupId) {
         let Some(Slot::Opening(opening) | Slot::Registering(opening)) = self.slots.remove(&group)
         else {
             unreachable!("only a group that opens begins to run");
@@ -306,13 +319,14 @@ impl PartitionPlane {
         let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
         let known = cx.files.registry.row(group, spec.created_revision);
         let Some(known) = known.filter(|it| !it.is_outdated(next_offset, &cx.options)) else {
-            cx.files
-                .registry
-                .put(group, RegistryRow::member(&spec, next_offset, &cx.options));
+            cx.files.registry.put(
+                group,
+                RegistryRow::for_member(&spec, next_offset, &cx.options),
+            );
             return self.set_transitional(group, Slot::Registering(opening));
         };
         self.opening_or_closing.remove(&group);
-        self.retired.remove(&group);
+        self.closed_groups.remove(&group);
         if opening.row.is_none() {
             cx.files.dormant.remove(group, spec.created_revision);
         }
@@ -330,13 +344,13 @@ impl PartitionPlane {
         let (wake, is_idle) = (running.next_wake(cx), running.is_idle());
         self.slots.insert(group, Slot::Running(running));
         self.reschedule(group, wake, is_idle);
-        for replica in self.cx.peers.absent().iter() {
-            self.visit(group, |group, cx| group.peer(replica, false, cx));
+        for replica in self.cx.peers.disconnected().iter() {
+            self.call_group(group, |group, cx| group.on_link_change(replica, false, cx));
         }
         self.release_waiting(group);
         // Otherwise the files that the previous stop saved would count as saved by this one.
         if self.handovers.is_stopping {
-            self.visit(group, Group::flush_all);
+            self.call_group(group, Group::flush_all);
         }
     }
 
@@ -344,10 +358,10 @@ impl PartitionPlane {
     pub(super) fn update_spec(&mut self, spec: GroupSpec) {
         match self.slots.get_mut(&spec.group) {
             Some(Slot::Running(_)) => {
-                self.visit(spec.group, |group, cx| group.update(spec, cx));
+                self.call_group(spec.group, |group, cx| group.update(spec, cx));
             }
             Some(Slot::Reading(it)) => update_next(&mut it.spec, spec),
-            Some(Slot::Marking(it)) => it.0 = spec,
+            Some(Slot::MarkingAmnesic(it)) => it.0 = spec,
             Some(Slot::Opening(it) | Slot::Registering(it)) => it.spec = spec,
             Some(Slot::Refused(it)) => it.spec = spec,
             Some(Slot::Closing(it)) => update_next(&mut it.next, spec),
@@ -360,20 +374,20 @@ impl PartitionPlane {
         // Parked items may belong to either incarnation, so drop them. Clients retry their
         // requests, and repair fetches the prepares.
         self.refuse_waiting(group);
-        self.cx.incarnations.forget(group);
+        self.cx.incarnation_guard.forget(group);
         self.cx.barriers.forget(group);
         if next.is_none() {
-            self.cx.owners.forget(group);
+            self.cx.folder_owners.forget(group);
             self.cx.disk.set_preallocating(group, false);
             // "Prompt" retention seals segments before they are full.
-            self.cx.retention.set_prompt(group, false);
-            self.mark_spread(group, false);
+            self.cx.retention.set_rolls_early(group, false);
+            self.record_spread(group, false);
         }
-        self.refused.remove(&group);
+        self.refused_groups.remove(&group);
         let Some(slot) = self.slots.get_mut(&group) else {
             return;
         };
-        self.retired.insert(group);
+        self.closed_groups.insert(group);
         if let Slot::Reading(reading) = slot {
             (reading.is_closed, reading.spec) = (true, next);
             return;
@@ -381,14 +395,14 @@ impl PartitionPlane {
         if let Some(revision) = slot.revision() {
             self.cx.files.remove_rows(group, revision);
         }
-        let fate = match slot {
-            Slot::Marking(marking) => marking.1.disposal,
-            Slot::Refused(refused) => refused.fate,
+        let disposal = match slot {
+            Slot::MarkingAmnesic(marking) => marking.1.disposal,
+            Slot::Refused(refused) => refused.disposal,
             _ => Disposal::Remove,
         };
         let (queues, was_dormant) = match slot {
             Slot::Running(running) => {
-                running.free_space(Reason::Deleted, &mut self.cx);
+                running.remove_segments_for_space(RemovalReason::Deleted, &mut self.cx);
                 running.close(&mut self.cx);
                 (Some(running.part().queues), running.is_dormant())
             }
@@ -400,7 +414,7 @@ impl PartitionPlane {
             _ => (None, false),
         };
         self.begin_closing(group, (queues, was_dormant), next, None);
-        self.set_fate(group, fate);
+        self.set_disposal(group, disposal);
     }
 
     /// Replaces the slot of a group, which may have used `queues`, by one that closes.
@@ -417,20 +431,20 @@ impl PartitionPlane {
             was_dormant,
             next,
             reopens,
-            fate: Disposal::Remove,
+            disposal: Disposal::Remove,
             removal: None,
         };
         self.cx.budgets.elections.forget(group);
         self.active.remove(&group);
         self.closing.insert(group);
         self.set_transitional(group, Slot::Closing(Box::new(closing)));
-        self.review_watches(group);
+        self.update_watches(group);
     }
 
-    pub(super) fn set_fate(&mut self, group: GroupId, fate: Disposal) {
+    pub(super) fn set_disposal(&mut self, group: GroupId, disposal: Disposal) {
         match self.slots.get_mut(&group) {
-            Some(Slot::Closing(closing)) => closing.fate = fate,
-            Some(Slot::Refused(refused)) => refused.fate = fate,
+            Some(Slot::Closing(closing)) => closing.disposal = disposal,
+            Some(Slot::Refused(refused)) => refused.disposal = disposal,
             _ => {}
         }
     }
@@ -442,7 +456,7 @@ impl PartitionPlane {
             Some(Slot::Opening(opening)) if opening.queues == queues => {
                 let is_ready = opening.on_disk(done, cx);
                 if is_ready {
-                    self.run(group);
+                    self.start_running(group);
                 }
             }
             Some(Slot::Closing(closing)) if closing.queues == queues => {
@@ -460,7 +474,7 @@ impl PartitionPlane {
     /// Closes the diverged groups, to quarantine their folders and open them again. This runs on a
     /// tick and not in the step that found the divergence, whose frames were correct when it sent
     /// them.
-    pub(super) fn take_resets(&mut self) {
+    pub(super) fn reopen_diverged_groups(&mut self) {
         for (group, reason) in self.cx.findings.take_resets() {
             if let Some(Slot::Running(running)) = self.slots.get(&group) {
                 running
@@ -489,7 +503,7 @@ impl PartitionPlane {
     pub(super) fn advance_closing(&mut self) {
         let is_quiet = |group: &GroupId| match self.slots.get(group) {
             Some(Slot::Closing(it)) => {
-                it.removal.is_none() && !self.outstanding.contains_key(&it.queues)
+                it.removal.is_none() && !self.open_disk_requests.contains_key(&it.queues)
             }
             _ => false,
         };
@@ -510,7 +524,7 @@ impl PartitionPlane {
         let Some(Slot::Closing(closing)) = self.slots.remove(&group) else {
             return;
         };
-        self.owners.remove(&closing.queues);
+        self.queue_owners.remove(&closing.queues);
         self.closing.remove(&group);
         self.opening_or_closing.remove(&group);
         if let Some(spec) = closing.next {

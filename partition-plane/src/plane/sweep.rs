@@ -18,14 +18,14 @@ use super::slots::Slot;
 use crate::config::history::History;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths::{self, Paths};
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::node::disk::io_sequence::{IoSequence, Progress};
 use crate::node::disk::queues::Queues;
 use crate::recovery::orphan_folders::{self, Disposal, OrphanFolder};
 use crate::recovery::torn_folders;
 
 /// The maximum number of folders into which the history id is written in one tick.
-const NAMED_PER_TICK: usize = 4;
+const HISTORY_IDS_PER_TICK: usize = 4;
 
 /// The part of a recovery job that searches for orphaned folders.
 pub(super) struct Sweep {
@@ -37,8 +37,8 @@ pub(super) struct Sweep {
 
 /// What a [`Sweep`] has found.
 #[derive(Debug)]
-pub(super) struct Swept {
-    strays: Vec<OrphanFolder>,
+pub(super) struct SweepResult {
+    orphans: Vec<OrphanFolder>,
     /// Folders whose removal has begun.
     deleted: Vec<DiskPath>,
 }
@@ -50,9 +50,9 @@ impl fmt::Debug for Sweep {
 }
 
 impl Sweep {
-    pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> Swept {
+    pub(super) fn run(self, node: NodeIdentity, view: &dyn DiskView) -> SweepResult {
         let listing = orphan_folders::list(view);
-        for (group, path) in &listing.fenced {
+        for (group, path) in &listing.quarantined {
             // The recovery of a partition has already dealt with its quarantined directories.
             let is_handled = self.known.contains(group) && listing.groups.contains(group);
             if (self.is_own)(*group) && !is_handled {
@@ -60,15 +60,15 @@ impl Sweep {
             }
         }
         let folders = listing.groups.into_iter();
-        let strays = folders
+        let orphans = folders
             .filter(|group| (self.is_own)(*group) && !self.known.contains(group))
             .filter_map(|group| {
                 OrphanFolder::read(group, (self.history_id, self.revision), node, view)
             });
         let deleted = listing.deleted.into_iter();
         let deleted = deleted.filter_map(|(group, path)| (self.is_own)(group).then_some(path));
-        Swept {
-            strays: strays.collect(),
+        SweepResult {
+            orphans: orphans.collect(),
             deleted: deleted.collect(),
         }
     }
@@ -79,31 +79,31 @@ impl PartitionPlane {
     /// [`created_at`](crate::Log::created_at) records it in its folder, and opens no folder of
     /// another history.
     pub fn set_history(&mut self, history: History) {
-        self.cx.owners.set_history_id(history.id);
+        self.cx.folder_owners.set_history_id(history.id);
     }
 
     /// Writes the history id into the folders that opened without it, as all do after an upgrade or
     /// a restore.
-    pub(super) fn name_history_in_folders(&mut self) {
+    pub(super) fn write_history_ids(&mut self) {
         let cx = &mut self.cx;
         if cx.disk.is_full {
             return;
         }
-        for _ in 0..NAMED_PER_TICK {
-            let Some(group) = cx.owners.awaiting_owner_file.pop_front() else {
+        for _ in 0..HISTORY_IDS_PER_TICK {
+            let Some(group) = cx.folder_owners.awaiting_owner_file.pop_front() else {
                 return;
             };
             match self.slots.get(&group) {
                 Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
                     let part = running.part();
                     // The `owner` file of a folder has the history id.
-                    if let Some(owner) = cx.owners.owner(&part.spec) {
+                    if let Some(owner) = cx.folder_owners.owner(&part.spec) {
                         cx.submit(part.queues.files(), owner.write_unsynced(&part.paths));
                     }
                 }
                 Some(Slot::Running(running)) if running.storage().superblock.is_dormant() => {}
                 Some(Slot::Running(_) | Slot::Opening(_) | Slot::Registering(_)) => {
-                    cx.owners.awaiting_owner_file.push_back(group);
+                    cx.folder_owners.awaiting_owner_file.push_back(group);
                 }
                 // The group writes the id itself when it opens.
                 _ => {}
@@ -124,16 +124,18 @@ impl PartitionPlane {
         is_own: impl Fn(GroupId) -> bool + Send + Sync + RefUnwindSafe + 'static,
     ) {
         self.sweep = Some(Sweep {
-            history_id: self.cx.owners.history_id,
+            history_id: self.cx.folder_owners.history_id,
             revision,
             known: self.slots.keys().copied().collect(),
             is_own: Arc::new(is_own),
         });
     }
 
-    pub(super) fn finish_sweep(&mut self, Swept { strays, deleted }: Swept) {
-        strays.iter().for_each(|stray| self.clear_away(stray));
-        self.sweep_tail();
+    pub(super) fn finish_sweep(&mut self, SweepResult { orphans, deleted }: SweepResult) {
+        orphans
+            .iter()
+            .for_each(|orphan| self.dispose_of_orphan(orphan));
+        self.sweep_tail_log();
         if deleted.is_empty() {
             return;
         }
@@ -147,7 +149,7 @@ impl PartitionPlane {
         let syncs = parents.into_iter().map(paths::sync_dir);
         let removals = deleted
             .into_iter()
-            .map(|it| Reason::Deleted.remove_tree(it));
+            .map(|it| RemovalReason::Deleted.remove_tree(it));
         self.next_slot += 1;
         let (queues, steps) = (Queues::of_slot(self.next_slot), syncs.chain(removals));
         self.resumed_removal = Some(IoSequence::start_removal(
@@ -164,22 +166,22 @@ impl PartitionPlane {
             .take_if(|it| it.complete(done, "removing a partition", cx) == Progress::Done);
     }
 
-    fn clear_away(&mut self, stray: &OrphanFolder) {
-        let group = stray.group;
+    fn dispose_of_orphan(&mut self, orphan: &OrphanFolder) {
+        let group = orphan.group;
         // A partition that was created during the search has dealt with the folder itself.
-        if self.slots.contains_key(&group) || self.retired.contains(&group) {
+        if self.slots.contains_key(&group) || self.closed_groups.contains(&group) {
             return;
         }
-        if let (Disposal::Quarantine(number), Some(key)) = (stray.disposal, group.unpack()) {
+        if let (Disposal::Quarantine(number), Some(key)) = (orphan.disposal, group.unpack()) {
             tracing::warn!(
-                to = %Paths::new(key).fenced(number),
+                to = %Paths::new(key).quarantine_dir(number),
                 "quarantining the folder of a partition that metadata does not know"
             );
         }
-        if let Some(revision) = stray.revision {
+        if let Some(revision) = orphan.revision {
             self.cx.files.remove_rows(group, revision);
         }
         self.begin_closing(group, (None, false), None, None);
-        self.set_fate(group, stray.disposal);
+        self.set_disposal(group, orphan.disposal);
     }
 }

@@ -8,51 +8,51 @@ use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
 use crate::node::disk::write_backlog::PlaneBacklog;
-use crate::node::shared_files::tail_log::{Intake, Relayed, Tail, TailContext};
+use crate::node::shared_files::tail_log::{Intake, Relayed, TailContext, TailLog};
 
 impl PartitionPlane {
     /// Runs a step of the tail log. Every step must go through here, so that the deferring groups
     /// flush if the log fails.
-    pub(super) fn step_tail(
+    pub(super) fn step_tail_log(
         &mut self,
-        step: impl FnOnce(&mut Tail, &mut TailContext<'_>, &mut PlaneBacklog),
+        step: impl FnOnce(&mut TailLog, &mut TailContext<'_>, &mut PlaneBacklog),
     ) {
         // The intake says whether the log accepts records.
-        let before = self.cx.files.tail.intake();
+        let before = self.cx.files.tail_log.intake();
         self.cx.with_tail_log(step);
-        if before != Intake::Failed && self.cx.files.tail.intake() == Intake::Failed {
+        if before != Intake::Failed && self.cx.files.tail_log.intake() == Intake::Failed {
             for deferring in self.cx.deferrals.all() {
-                self.visit(deferring, Group::flush_deferred);
+                self.call_group(deferring, Group::flush_deferred);
             }
         }
     }
 
     /// Passes on the messages between the tail log's writer and the node's other planes.
-    pub(super) fn receive_for_tail(&mut self, all: Vec<Relayed>) {
+    pub(super) fn receive_for_tail_log(&mut self, all: Vec<Relayed>) {
         for relayed in all {
-            self.step_tail(|tail, context, _| tail.receive(relayed, context));
+            self.step_tail_log(|tail, context, _| tail.receive(relayed, context));
         }
     }
 
-    pub(super) fn tick_tail(&mut self) {
-        let tail = &mut self.cx.files.tail;
+    pub(super) fn tick_tail_log(&mut self) {
+        let tail = &mut self.cx.files.tail_log;
         // `inherited` has the records from before this start. Those of deleted partitions (`gone`)
         // count as covered, up to the serial number of the last one.
-        for incarnation @ (group, _) in tail.inherited.gone() {
+        for incarnation @ (group, _) in tail.recovered_records.deleted() {
             // A closing group may still copy its records into its quarantined folder.
             if !self.closing.contains(&group)
-                && let Some(serial) = tail.inherited.take(incarnation)
+                && let Some(serial) = tail.recovered_records.take(incarnation)
             {
                 tail.cover(incarnation, serial);
             }
         }
-        self.step_tail(Tail::tick);
+        self.step_tail_log(TailLog::tick);
     }
 
     /// Marks the records of deleted partitions. After the [search for orphaned
     /// folders](Self::sweep), those are all records that have no group.
-    pub(super) fn sweep_tail(&mut self) {
-        let inherited = &mut self.cx.files.tail.inherited;
+    pub(super) fn sweep_tail_log(&mut self) {
+        let inherited = &mut self.cx.files.tail_log.recovered_records;
         for incarnation @ (group, revision) in inherited.incarnations() {
             let is_kept = match self.slots.get(&group) {
                 Some(Slot::Refused(_)) if mutated!(UnopenedRecordsVoided) => false,
@@ -62,7 +62,7 @@ impl PartitionPlane {
                 slot => slot.and_then(Slot::revision) == Some(revision),
             };
             if !is_kept {
-                inherited.mark_gone(incarnation);
+                inherited.mark_deleted(incarnation);
             }
         }
     }

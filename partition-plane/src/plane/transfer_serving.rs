@@ -22,7 +22,7 @@ const CHECKED_MAX: usize = 64;
 /// The pause between two scans of all groups.
 const SCAN_PAUSE_TICKS: u64 = ticks_from_secs(30);
 /// How long a peer that came back still counts as down. By then it has asked for what it lacks.
-const BACK_TICKS: u64 = ticks_from_secs(10);
+const RECONNECT_GRACE_TICKS: u64 = ticks_from_secs(10);
 
 /// The scan for groups with segments whose digests are not known.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl HashScan {
     /// Handles a peer that connected or disconnected.
     pub(super) fn on_peer(&mut self, connected: bool, now: u64) {
         if connected {
-            self.until = now.saturating_add(BACK_TICKS)
+            self.until = now.saturating_add(RECONNECT_GRACE_TICKS)
         } else {
             (self.cursor, self.paused_until) = (None, now)
         }
@@ -48,10 +48,12 @@ impl HashScan {
 
 impl PartitionPlane {
     /// Runs one tick of the state transfer provider, and of hashing in advance.
-    pub(super) fn tick_serving(&mut self) {
+    pub(super) fn tick_transfer_provider(&mut self) {
         let mut effects = Vec::new();
         let is_busy = self.load.sample(self.cx.now);
-        self.cx.provider.tick(is_busy.then_some(0), &mut effects);
+        self.cx
+            .transfer_provider
+            .tick(is_busy.then_some(0), &mut effects);
         for effect in effects {
             match effect {
                 // No revision check is needed: the request that this answers has passed it.
@@ -59,8 +61,8 @@ impl PartitionPlane {
                     self.cx.out.push(Output::Send { to, message })
                 }
                 ProvideOutput::Read { group, .. } => {
-                    self.visit(group, |group, cx| {
-                        group.serve(|offers, part| offers.carry_out(vec![effect], part, cx));
+                    self.call_group(group, |group, cx| {
+                        group.with_offers(|offers, part| offers.carry_out(vec![effect], part, cx));
                     });
                 }
             }
@@ -73,15 +75,15 @@ impl PartitionPlane {
     /// Searches for the next group whose segments should be hashed before a peer asks.
     fn hash_ahead(&mut self, is_busy: bool) {
         let now = self.cx.now;
-        let are_all_here = self.cx.peers.absent().is_empty() && now >= self.hash_scan.until;
+        let are_all_here = self.cx.peers.disconnected().is_empty() && now >= self.hash_scan.until;
         // Peers that compare segments by sums need no digests.
-        if are_all_here || self.cx.peers.know_sums {
-            return self.cx.provider.stop_hashing_ahead();
+        if are_all_here || self.cx.peers.all_support_sums {
+            return self.cx.transfer_provider.stop_hashing_ahead();
         }
         let has_time = !is_busy
             && now >= self.hash_scan.paused_until
-            && !self.cx.provider.is_hashing_ahead()
-            && self.cx.provider.groups_served().is_empty();
+            && !self.cx.transfer_provider.is_hashing_ahead()
+            && self.cx.transfer_provider.groups_served().is_empty();
         if !has_time {
             return;
         }
@@ -106,8 +108,8 @@ impl PartitionPlane {
             }
         }
         if let Some(id) = found {
-            self.visit(id, |group, cx| {
-                group.serve(|offers, part| offers.hash_ahead(part, cx))
+            self.call_group(id, |group, cx| {
+                group.with_offers(|offers, part| offers.hash_ahead(part, cx))
             });
         }
     }

@@ -71,7 +71,7 @@ impl PartitionPlane {
         self.watches.all.len()
     }
 
-    pub(super) fn review_watches(&mut self, group: GroupId) {
+    pub(super) fn update_watches(&mut self, group: GroupId) {
         if !self.watches.all.is_empty() {
             self.report(group, 0, u64::MAX);
         }
@@ -82,7 +82,7 @@ impl PartitionPlane {
         let running = self.slots.get(&group).and_then(Slot::running);
         for (&(_, token), watch) in self.watches.all.range_mut((group, first)..=(group, last)) {
             let running = running.ok_or(NOT_PRIMARY);
-            let found = running.and_then(|it| it.prospect(&watch.query, &watch.terms, &self.cx));
+            let found = running.and_then(|it| it.poll_range(&watch.query, &watch.terms, &self.cx));
             if watch.reported.replace(found) != Some(found) {
                 self.watches.reports.push(WatchReport {
                     token,

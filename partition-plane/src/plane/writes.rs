@@ -27,7 +27,7 @@ impl PartitionPlane {
     /// Records that the host itself has refused this write, so that the plane refuses the writes
     /// that follow it.
     pub fn note_refused(&mut self, token: u64) {
-        self.cx.refused.record(token);
+        self.cx.refused_writes.record(token);
     }
 
     /// Withdraws the writes of a client that has disconnected, because the host no longer bounds
@@ -35,7 +35,7 @@ impl PartitionPlane {
     /// of a group that is opening.
     pub fn withdraw(&mut self, group: GroupId, tokens: &[u64], out: &mut Outputs) {
         let is_selected = |token| tokens.contains(&token);
-        self.act(out, |plane| {
+        self.with_outputs(out, |plane| {
             for parked in plane.parking.take(group) {
                 match parked {
                     Parked::Request(mut request, deadline) if is_selected(request.token) => {
@@ -48,7 +48,9 @@ impl PartitionPlane {
                     other => plane.parking.put_back(group, [other]),
                 }
             }
-            plane.visit(group, |running, cx| running.withdraw(is_selected, cx));
+            plane.call_group(group, |running, cx| {
+                running.refuse_queued_writes(is_selected, cx)
+            });
         });
     }
 }

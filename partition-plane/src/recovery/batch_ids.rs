@@ -26,8 +26,8 @@ impl Folder<'_> {
             let (mut before, mut batch_ids) = (Segment::empty(segment.start), Vec::new());
             (before.size, before.next) = (position, offset);
             let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);
-            scan::run(
-                self.view,
+            scan::run_walk(
+                self.disk,
                 &self.paths.log(segment.start),
                 &mut walk,
                 |_, header| {

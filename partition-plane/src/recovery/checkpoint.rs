@@ -16,7 +16,7 @@ use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint, Entry};
 use crate::format::paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::Segment;
 use crate::format::sums;
 
@@ -40,11 +40,11 @@ impl Checkpoints {
 impl Folder<'_> {
     pub(super) fn read_checkpoints(&self) -> Result<Checkpoints, Unreadable> {
         let path = self.paths.file(CHECKPOINTS_FILE);
-        let bytes = scan::read(self.view, &path, 0, u64::MAX)?;
+        let bytes = scan::read(self.disk, &path, 0, u64::MAX)?;
         let entries = checkpoint::decode(&bytes, self.spec.created_revision);
         let intact = entries.last().map_or(0, |entry| entry.end as usize);
         Ok(Checkpoints {
-            len: self.view.len(&path)?,
+            len: self.disk.len(&path)?,
             entries,
             has_bad_entry: checkpoint::begins_with_whole_entry(&bytes[intact..]),
         })
@@ -62,8 +62,8 @@ impl Folder<'_> {
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
         let lacks_synced = ops.max().unwrap_or_default() < found.manifest.checkpoint_op;
         // If no write can have been lost, a complete entry that does not verify is damage.
-        let is_corrupt = checkpoints.has_bad_entry && found.has_all_writes;
-        if !found.is_partial && (lacks_synced || is_corrupt) {
+        let is_corrupt = checkpoints.has_bad_entry && found.page_cache_survived;
+        if !found.is_install_unfinished && (lacks_synced || is_corrupt) {
             // A clean stop has written every applied op to the segments and the offset files.
             if self.options.stopped_cleanly {
                 found.redundant_files.push(CHECKPOINTS_FILE);
@@ -87,26 +87,28 @@ impl Folder<'_> {
             entries.pop();
         }
         let (kept, is_empty) = (entries.last().map_or(0, |it| it.end), entries.is_empty());
-        let mut checkpoint = Checkpoint::after(entries);
-        let is_valid = !found.is_partial
+        let mut checkpoint = Checkpoint::from_entries(entries);
+        let is_valid = !found.is_install_unfinished
             && (starts_empty || !is_empty)
-            && checkpoint.is_position()
-            && checkpoint.generation == found.applied_generation
+            && checkpoint.is_valid_position()
+            && checkpoint.purge_generation == found.purge_generation
             && checkpoint.next_offset >= first.max(found.manifest.synced.next);
         if !is_valid {
             return Ok(());
         }
-        let mut cuts = Vec::new();
+        let mut truncations = Vec::new();
         if len > Some(kept) {
             // Drop the later entries first. New messages will reuse their offsets, which would make
             // those entries appear valid again.
             let path = self.paths.file(CHECKPOINTS_FILE);
-            cuts.push(removal::trim(path, kept));
+            truncations.push(removal::trim(path, kept));
         }
-        if checkpoint.next_offset < end && !self.cut_to(checkpoint.next_offset, &mut cuts, found)? {
+        if checkpoint.next_offset < end
+            && !self.truncate_to(checkpoint.next_offset, &mut truncations, found)?
+        {
             return Ok(());
         }
-        found.repairs.extend(cuts);
+        found.fixups.extend(truncations);
         self.undo_early_roll(found);
         // `is_member` says that the replica has acknowledged no op that the checkpoint lacks. After
         // a clean stop the file is empty only if the partition's files were still being created.
@@ -128,18 +130,18 @@ impl Folder<'_> {
         {
             before.sealed = false;
             found
-                .repairs
-                .extend(Reason::BeyondCheckpoint.remove_segment(&self.paths, last.start));
-            found.repairs.push(self.paths.sync_dir());
+                .fixups
+                .extend(RemovalReason::BeyondCheckpoint.remove_segment(&self.paths, last.start));
+            found.fixups.push(self.paths.sync_dir());
             found.segments.pop();
         }
     }
 
     /// Plans to truncate the segments at offset `next`. Returns `false` if no batch ends there.
-    fn cut_to(
+    fn truncate_to(
         &self,
         next: u64,
-        cuts: &mut Vec<DiskOp>,
+        truncations: &mut Vec<DiskOp>,
         found: &mut Recovered,
     ) -> Result<bool, Unreadable> {
         let count = found.segments.partition_point(|it| it.start <= next);
@@ -156,23 +158,23 @@ impl Folder<'_> {
         }
         // Remove the newest first, so that a crash in between leaves contiguous segments.
         let later = found.segments.drain(count..).rev();
-        cuts.extend(later.flat_map(|segment| {
-            Reason::BeyondCheckpoint.remove_segment(&self.paths, segment.start)
+        truncations.extend(later.flat_map(|segment| {
+            RemovalReason::BeyondCheckpoint.remove_segment(&self.paths, segment.start)
         }));
-        cuts.push(self.paths.sync_dir());
+        truncations.push(self.paths.sync_dir());
         let new = last.index.iter().filter(|it| it.position >= known.size);
         let entries: Vec<u8> = new.flat_map(|entry| entry.encode()).collect();
         last.index_size = known.index_size + entries.len() as u64;
         let [log, index] = self.paths.segment(start);
         let entries = vec![Chunk::from(entries)];
-        cuts.push(paths::write(
+        truncations.push(paths::write(
             index.clone(),
             known.index_size,
             entries,
             false,
         ));
-        cuts.push(removal::trim(index, last.index_size));
-        cuts.push(Reason::BeyondCheckpoint.truncate(log, last.size));
+        truncations.push(removal::trim(index, last.index_size));
+        truncations.push(RemovalReason::BeyondCheckpoint.truncate(log, last.size));
         found.sums.set(&last, sums::join(known_sum, added));
         found.segments[count - 1] = last;
         found.faults.retain(|it| it <= start);

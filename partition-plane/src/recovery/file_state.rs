@@ -23,20 +23,20 @@ pub(crate) struct SegmentManifest {
     /// advances `synced` without syncing the index.
     pub(crate) indexed_below: u64,
     /// How far the scrub has come.
-    pub(crate) scrubbed: ScrubPosition,
+    pub(crate) scrub_position: ScrubPosition,
     /// The sequence number of the last write of `segments.end`.
     pub(crate) sequence: u64,
     /// In a cluster: that write had no sync of its own, and no background sync has followed yet.
     pub(crate) is_end_unsynced: bool,
     /// The offset after the last message that was submitted to the disk.
-    pub(crate) written: u64,
+    pub(crate) written_end: u64,
     /// The checksum of `segments.table` as it is on disk.
-    pub(crate) table: u64,
+    pub(crate) table_checksum: u64,
     /// The start of the segment that was active when the directory was last synced.
     pub(crate) dir_synced_for: Option<u64>,
     /// Whether bytes after `synced` were found at startup, or their sync failed. They may then not
     /// be on the disk, even under a policy that syncs every flush.
-    pub(crate) has_unsynced: bool,
+    pub(crate) has_uncertain_bytes: bool,
     /// Whether a sync has failed. The operating system may have dropped the bytes after `synced`,
     /// and would report the next sync as a success. So they must be written again.
     pub(crate) needs_rewrite: bool,
@@ -44,11 +44,11 @@ pub(crate) struct SegmentManifest {
     pub(crate) early_synced: Option<u64>,
     /// Whether startup found segments without `segments.end`, and no sync round has made that file
     /// durable since.
-    pub(crate) lacks_end: bool,
+    pub(crate) lacks_end_file: bool,
     /// The number of purges and installs. Work that began under an earlier number is obsolete.
     pub(crate) epoch: u64,
     /// The op in `purge.floor`.
-    pub(crate) purged_at: Op,
+    pub(crate) purge_floor: Op,
     /// An op for which `checkpoints` has a synced entry, or a later one. Zero if that is unknown.
     pub(crate) checkpoint_op: Op,
     /// The consumer offsets whose file was written, and whose removal has not begun.
@@ -64,18 +64,18 @@ impl SegmentManifest {
             synced: Segment::empty(0),
             synced_sum: None,
             indexed_below: 0,
-            scrubbed: ScrubPosition::default(),
+            scrub_position: ScrubPosition::default(),
             sequence: 0,
             is_end_unsynced: false,
-            written: 0,
-            table: 0,
+            written_end: 0,
+            table_checksum: 0,
             dir_synced_for: None,
-            has_unsynced: false,
+            has_uncertain_bytes: false,
             needs_rewrite: false,
             early_synced: None,
-            lacks_end: false,
+            lacks_end_file: false,
             epoch: 0,
-            purged_at: Op::ZERO,
+            purge_floor: Op::ZERO,
             checkpoint_op: Op::ZERO,
             offset_files: BTreeSet::new(),
             keeps_tombstones: false,
@@ -86,8 +86,8 @@ impl SegmentManifest {
     pub(crate) fn reset(&mut self) {
         *self = Self {
             epoch: self.epoch + 1,
-            scrubbed: self.scrubbed,
-            purged_at: self.purged_at,
+            scrub_position: self.scrub_position,
+            purge_floor: self.purge_floor,
             offset_files: std::mem::take(&mut self.offset_files),
             keeps_tombstones: self.keeps_tombstones,
             ..Self::new()
@@ -95,7 +95,7 @@ impl SegmentManifest {
     }
 
     pub(crate) fn on_failed_sync(&mut self) {
-        (self.has_unsynced, self.needs_rewrite) = (true, true);
+        (self.has_uncertain_bytes, self.needs_rewrite) = (true, true);
     }
 
     /// Records that a sync of `segments.end` has completed, which followed the write with this
@@ -136,22 +136,24 @@ pub(crate) struct Faults {
     pub(crate) suspect_ranges: BTreeMap<u64, SuspectRange>,
     /// Segments without a sign of damage that are verified at once, for example to rebuild an
     /// index.
-    pub(crate) unchecked: BTreeSet<u64>,
+    pub(crate) to_verify: BTreeSet<u64>,
     /// Segments whose index has lost entries. The first poll that needs such an index triggers a
     /// verification.
-    pub(crate) coarse: BTreeSet<u64>,
+    pub(crate) sparse_indexes: BTreeSet<u64>,
     /// Segments whose end is lost and was not recorded. Their size is an estimate, and their
     /// offsets may include those of further missing segments.
-    pub(crate) estimated: BTreeSet<u64>,
+    pub(crate) estimated_sizes: BTreeSet<u64>,
     /// The segment and byte position at which a peer's request last found no batch.
     last_peer_miss: Option<(u64, u64)>,
     /// Consumer offsets whose file is damaged or missing.
-    pub(crate) lost_offsets: BTreeSet<ConsumerKey>,
+    pub(crate) lost_consumer_offsets: BTreeSet<ConsumerKey>,
 }
 
 impl Faults {
     pub(crate) fn is_damaged(&self) -> bool {
-        !self.holes.is_empty() || !self.suspects.is_empty() || !self.lost_offsets.is_empty()
+        !self.holes.is_empty()
+            || !self.suspects.is_empty()
+            || !self.lost_consumer_offsets.is_empty()
     }
 
     pub(crate) fn holes_in(&self, segment: u64) -> impl Iterator<Item = &Hole> {
@@ -220,7 +222,7 @@ impl Faults {
     /// will repeat its request, but the segment is verified only once.
     pub(crate) fn on_peer_miss(&mut self, segment: u64, position: u64) {
         if self.last_peer_miss.replace((segment, position)) != Some((segment, position)) {
-            self.unchecked.insert(segment);
+            self.to_verify.insert(segment);
         }
     }
 
@@ -230,16 +232,16 @@ impl Faults {
         self.suspect_ranges.retain(|start, _| stays(*start));
         for set in [
             &mut self.suspects,
-            &mut self.unchecked,
-            &mut self.coarse,
-            &mut self.estimated,
+            &mut self.to_verify,
+            &mut self.sparse_indexes,
+            &mut self.estimated_sizes,
         ] {
             set.retain(|start| stays(*start));
         }
     }
 
     pub(crate) fn damage(&self, group: GroupId) -> impl Iterator<Item = Damage> {
-        let offsets = self.lost_offsets.iter();
+        let offsets = self.lost_consumer_offsets.iter();
         let holes = self.holes.iter().map(move |it| Damage::of_hole(group, it));
         holes.chain(offsets.map(move |key| Damage::of_file(group, key.file())))
     }

@@ -22,18 +22,18 @@ impl Folder<'_> {
                 // The segment may have unknown runs: it is too small for its messages to have
                 // payloads, or has enough of them for a full gap batch and may begin with one. It
                 // then counts as 0 bytes (unmeasured) until it is verified.
-            } else if gap::is_payload_free(segment.size, segment.messages)
+            } else if gap::is_too_small_for_payloads(segment.size, segment.messages)
                 || segment.messages >= GapSegment::COUNT
                     && self.may_begin_with_gap_batches(segment.start)?
             {
-                found.gap_runs.mark_unmeasured(segment.start);
-                found.faults.unchecked.insert(segment.start);
+                found.gap_runs.mark_runs_unknown(segment.start);
+                found.faults.to_verify.insert(segment.start);
             }
         }
         // Missing offsets may be a gap. Their estimated size must not make retention remove
         // messages.
-        for start in &found.faults.estimated {
-            found.gap_runs.mark_unmeasured(*start);
+        for start in &found.faults.estimated_sizes {
+            found.gap_runs.mark_runs_unknown(*start);
         }
         found.lacks_gap_runs = listed.is_none() && found.segments.len() > 1;
         Ok(())
@@ -42,10 +42,10 @@ impl Folder<'_> {
     /// Whether the segment may begin with gap batches for skipped offsets. The header is not
     /// verified, so any one indication is enough.
     fn may_begin_with_gap_batches(&self, start: u64) -> Result<bool, Unreadable> {
-        let bytes = scan::read(self.view, &self.paths.log(start), 0, BATCH_HEADER as u64)?;
+        let bytes = scan::read(self.disk, &self.paths.log(start), 0, BATCH_HEADER as u64)?;
         Ok(BatchHeader::read(&bytes).is_none_or(|header| {
             gap::is_gap(&bytes)
-                || gap::is_payload_free(header.length, header.count.into())
+                || gap::is_too_small_for_payloads(header.length, header.count.into())
                 || header.base_offset != start
         }))
     }

@@ -19,7 +19,7 @@ use biplane_wire::xxh3;
 
 use super::scan;
 use crate::format::paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 
 /// The result of [`kept_writes`].
 #[derive(Debug, Default)]
@@ -44,13 +44,13 @@ impl KeptWrites {
     }
 
     fn add_marker(&mut self, file: &DiskPath, log: &DiskPath) {
-        let marker = paths::replace(paths::kept_marker(file), log.as_str());
+        let marker = paths::replace(paths::kept_writes_flag_file(file), log.as_str());
         self.records.push(marker);
     }
 
     fn remove_marker(&mut self, file: &DiskPath) {
         self.steps.extend([
-            removal::discard(paths::kept_marker(file)),
+            removal::discard(paths::kept_writes_flag_file(file)),
             paths::sync_dir(DiskPath::root()),
         ]);
     }
@@ -62,28 +62,28 @@ impl KeptWrites {
 /// # Errors
 ///
 /// If the kept writes cannot be read.
-pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, DiskError> {
+pub fn kept_writes(replay: &Replay, disk: &dyn DiskView) -> Result<KeptWrites, DiskError> {
     let mut plan = KeptWrites::default();
-    for entry in view.list(&DiskPath::root())? {
-        if let Some(name) = entry.name.strip_suffix(paths::KEPT_MARKER_SUFFIX)
-            && let Ok(file) = paths::kept_folder().join(name)
+    for entry in disk.list(&DiskPath::root())? {
+        if let Some(name) = entry.name.strip_suffix(paths::KEPT_WRITES_FLAG_SUFFIX)
+            && let Ok(file) = paths::kept_writes_dir().join(name)
             && !entry.is_dir
-            && view.len(&file)?.is_none()
+            && disk.len(&file)?.is_none()
         {
-            check_missing(&file, view, &mut plan)?;
+            check_missing(&file, disk, &mut plan)?;
         }
     }
-    for entry in view.list(&paths::kept_folder())? {
-        if let Ok(file) = paths::kept_folder().join(&entry.name)
+    for entry in disk.list(&paths::kept_writes_dir())? {
+        if let Ok(file) = paths::kept_writes_dir().join(&entry.name)
             && !entry.name.ends_with(".tmp")
         {
-            put_back(file, view, &mut plan)?;
+            put_back(file, disk, &mut plan)?;
         }
     }
     let mut kept: BTreeMap<DiskPath, (&DiskPath, Vec<u8>)> = BTreeMap::new();
     // The orphans are the writes to files that do not exist.
     for (path, writes) in replay.orphans() {
-        if let Some(folder) = missing_folder(path, view)? {
+        if let Some(folder) = missing_folder(path, disk)? {
             let (_, bytes) = kept.entry(folder).or_insert((path, Vec::new()));
             for (offset, data) in writes {
                 encode(path, *offset, data, bytes);
@@ -95,7 +95,7 @@ pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, D
         bytes.extend(xxh3(&bytes).to_le_bytes());
         plan.add_marker(&file, log);
         plan.steps.push(DiskOp::CreateDirs {
-            path: paths::kept_folder(),
+            path: paths::kept_writes_dir(),
         });
         plan.steps.push(paths::replace(file, bytes));
     }
@@ -103,28 +103,28 @@ pub fn kept_writes(replay: &Replay, view: &dyn DiskView) -> Result<KeptWrites, D
 }
 
 /// Returns the partition folder of a prepare log or its witness, if that folder is missing.
-fn missing_folder(path: &DiskPath, view: &dyn DiskView) -> Result<Option<DiskPath>, DiskError> {
+fn missing_folder(path: &DiskPath, disk: &dyn DiskView) -> Result<Option<DiskPath>, DiskError> {
     let Some(folder) = path.parent().and_then(|prepares| prepares.parent()) else {
         return Ok(None);
     };
-    Ok(view.list(&folder)?.is_empty().then_some(folder))
+    Ok(disk.list(&folder)?.is_empty().then_some(folder))
 }
 
 /// Handles a marker whose `file` is missing. That is a loss only once the prepare log has returned:
 /// a deleted partition no longer needs the writes, and the log of its successor has another path.
 fn check_missing(
     file: &DiskPath,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
     plan: &mut KeptWrites,
 ) -> Result<(), DiskError> {
-    let text = scan::read(view, &paths::kept_marker(file), 0, u64::MAX)?;
+    let text = scan::read(disk, &paths::kept_writes_flag_file(file), 0, u64::MAX)?;
     if let Ok(log) = DiskPath::new(&String::from_utf8_lossy(&text))
         && !text.is_empty()
     {
-        if missing_folder(&log, view)?.is_some() {
+        if missing_folder(&log, disk)?.is_some() {
             return Ok(());
         }
-        if view.len(&log)?.is_some() {
+        if disk.len(&log)?.is_some() {
             plan.add_damaged(file);
         }
     }
@@ -133,23 +133,23 @@ fn check_missing(
 }
 
 /// Plans to apply and then remove one file of kept writes, unless its folder is still missing.
-fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Result<(), DiskError> {
-    let bytes = scan::read(view, &file, 0, u64::MAX)?;
+fn put_back(file: DiskPath, disk: &dyn DiskView, plan: &mut KeptWrites) -> Result<(), DiskError> {
+    let bytes = scan::read(disk, &file, 0, u64::MAX)?;
     let Some(writes) = decode(&bytes) else {
         quarantine(file, &bytes, plan);
         return Ok(());
     };
     if let Some(first) = writes.first()
-        && missing_folder(first.path(), view)?.is_some()
+        && missing_folder(first.path(), disk)?.is_some()
     {
-        if view.len(&paths::kept_marker(&file))?.is_none() {
+        if disk.len(&paths::kept_writes_flag_file(&file))?.is_none() {
             plan.add_marker(&file, first.path());
         }
         return Ok(());
     }
     let mut written = BTreeSet::new();
     for write in writes {
-        if view.len(write.path())?.is_some() {
+        if disk.len(write.path())?.is_some() {
             written.insert(write.path().clone());
             plan.steps.push(write);
         }
@@ -160,7 +160,7 @@ fn put_back(file: DiskPath, view: &dyn DiskView, plan: &mut KeptWrites) -> Resul
     plan.remove_marker(&file);
     plan.steps.extend([
         removal::discard(file),
-        paths::sync_dir(paths::kept_folder()),
+        paths::sync_dir(paths::kept_writes_dir()),
     ]);
     Ok(())
 }
@@ -173,12 +173,12 @@ fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     plan.remove_marker(&file);
     plan.steps.extend([
         match DiskPath::new(&name) {
-            Ok(fenced) => Reason::Damaged.move_away(file, fenced),
+            Ok(fenced) => RemovalReason::Damaged.move_away(file, fenced),
             // The name is too long, so no node can have written this file.
             Err(_) => removal::discard(file),
         },
         paths::sync_dir(DiskPath::root()),
-        paths::sync_dir(paths::kept_folder()),
+        paths::sync_dir(paths::kept_writes_dir()),
     ]);
 }
 
@@ -226,7 +226,7 @@ mod tests {
     fn writes_read_back_unless_a_byte_has_changed() {
         let mut bytes = Vec::new();
         encode(
-            &paths::kept_folder(),
+            &paths::kept_writes_dir(),
             7,
             &[Chunk::from(vec![1, 2])],
             &mut bytes,

@@ -20,7 +20,7 @@ impl Folder<'_> {
     ) -> Result<(), Unreadable> {
         let files = self.list_offsets(found)?;
         let mut listed = BTreeSet::from_iter(table.keys.iter().copied());
-        found.has_outdated_keys = listed != files;
+        found.has_outdated_offset_list = listed != files;
         for key in &found.tombstones {
             listed.remove(key);
         }
@@ -29,12 +29,20 @@ impl Folder<'_> {
         }
         // `has_exact_keys` says that deletions leave tombstones. Without them, a crash may leave a
         // table that still lists a deleted offset.
-        if self.options.stopped_cleanly || table.has_exact_keys && !found.is_partial {
-            found.faults.lost_offsets.extend(listed.difference(&files));
+        if self.options.stopped_cleanly
+            || table.offset_files_must_exist && !found.is_install_unfinished
+        {
+            found
+                .faults
+                .lost_consumer_offsets
+                .extend(listed.difference(&files));
         }
         let intact = found.offsets.iter().map(|(key, _)| key);
-        found.manifest.offset_files = intact.chain(&found.faults.lost_offsets).copied().collect();
-        found.manifest.keeps_tombstones = table.has_exact_keys;
+        found.manifest.offset_files = intact
+            .chain(&found.faults.lost_consumer_offsets)
+            .copied()
+            .collect();
+        found.manifest.keeps_tombstones = table.offset_files_must_exist;
         Ok(())
     }
 
@@ -43,13 +51,13 @@ impl Folder<'_> {
         let mut files = BTreeSet::new();
         let consumers = (CONSUMERS, ConsumerKey::Consumer as fn(u32) -> ConsumerKey);
         for (folder, key_of) in [consumers, (GROUPS, ConsumerKey::Group)] {
-            for entry in self.view.list(&self.paths.file(folder))? {
+            for entry in self.disk.list(&self.paths.file(folder))? {
                 if let Some(id) = entry.name.strip_suffix(TOMBSTONE) {
                     found.tombstones.extend(id.parse().map(key_of));
                 } else if entry.name.ends_with(".tmp") && !entry.is_dir {
                     // A crash has interrupted the replacement of a file.
                     let path = self.paths.file(folder).join(&entry.name);
-                    found.repairs.extend(path.map(removal::discard));
+                    found.fixups.extend(path.map(removal::discard));
                 } else {
                     files.extend(entry.name.parse().map(key_of));
                 }
@@ -65,7 +73,7 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let path = self.paths.offset(key);
-        let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
+        let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
         // A `persisted` offset file gets its name only after its sync, so it is never empty.
         let may_be_unwritten =
             !is_listed && !self.options.stopped_cleanly && !self.spec.options.needs_prepare_log();
@@ -77,11 +85,11 @@ impl Folder<'_> {
                 .push((key, key.clamp_to_end(offset, end).unwrap_or(0)));
         } else if bytes.is_empty() && may_be_unwritten {
             // The crash came between the creation of the file and its first write or sync.
-            found.repairs.push(removal::discard(path));
+            found.fixups.push(removal::discard(path));
         } else {
             // The file stays until the replica has repaired it, or has reported its loss.
-            self.keep_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
-            found.faults.lost_offsets.insert(key);
+            self.quarantine_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
+            found.faults.lost_consumer_offsets.insert(key);
         }
         Ok(())
     }

@@ -8,12 +8,12 @@
 use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_superblock};
 use biplane_wire::GroupId;
 
-use super::quarantine::fence_number;
+use super::quarantine::quarantine_number;
 use super::{Folder, NodeIdentity, Recovered, RecoveryOutcome, SUPERBLOCKS, scan, torn_folders};
 use crate::config::history::Kinship;
-use crate::format::owner::{self, Owner};
+use crate::format::owner::{self, OwnerRecord};
 use crate::format::paths::Paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::{purge_record, segment_manifest};
 
 /// What to do with a folder that belongs to no current partition.
@@ -39,24 +39,24 @@ impl OrphanFolder {
         group: GroupId,
         (history_id, revision): (Option<u64>, u64),
         node: NodeIdentity,
-        view: &dyn DiskView,
+        disk: &dyn DiskView,
     ) -> Option<Self> {
         let paths = Paths::new(group.unpack()?);
-        let owner = read_owner(&paths, view).ok()?;
-        let superblock = load_superblock(view, paths.dir(), &node.journal());
-        let marked = superblock
+        let owner = read_owner(&paths, disk).ok()?;
+        let superblock = load_superblock(disk, paths.dir(), &node.journal());
+        let recorded_revision = superblock
             .ok()
             .and_then(|loaded| superblock_revision(loaded.record));
-        let is_empty = view.list(paths.dir()).ok()?.is_empty();
+        let is_empty = disk.list(paths.dir()).ok()?.is_empty();
         let may_remove = was_deleted(owner, history_id, revision)
-            || owner.is_none() && !may_hold_data(paths.dir(), view);
+            || owner.is_none() && !may_have_data(paths.dir(), disk);
         (!is_empty).then(|| Self {
             group,
-            revision: owner.map(|owner| owner.revision).or(marked),
+            revision: owner.map(|owner| owner.revision).or(recorded_revision),
             disposal: if may_remove {
                 Disposal::Remove
             } else {
-                Disposal::Quarantine(fence_number(&paths, view))
+                Disposal::Quarantine(quarantine_number(&paths, disk))
             },
         })
     }
@@ -64,14 +64,14 @@ impl OrphanFolder {
 
 /// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. It
 /// must be of the same history (`Kinship::Same`), and newer than the owner's creation.
-fn was_deleted(owner: Option<Owner>, history_id: Option<u64>, revision: u64) -> bool {
+fn was_deleted(owner: Option<OwnerRecord>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
         owner.revision < revision && owner.compare_history(history_id) == Kinship::Same
     })
 }
 
 /// Returns `false` if each file below `folder` is empty, or only describes other files.
-fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
+fn may_have_data(folder: &DiskPath, disk: &dyn DiskView) -> bool {
     const DESCRIPTIONS: [&str; 6] = [
         owner::FILE_NAME,
         segment_manifest::END_NAME,
@@ -80,14 +80,14 @@ fn may_hold_data(folder: &DiskPath, view: &dyn DiskView) -> bool {
         ".index",
         ".tmp",
     ];
-    let Ok(entries) = view.list(folder) else {
+    let Ok(entries) = disk.list(folder) else {
         return true;
     };
     entries.iter().any(|entry| match folder.join(&entry.name) {
-        Ok(path) if entry.is_dir => may_hold_data(&path, view),
+        Ok(path) if entry.is_dir => may_have_data(&path, disk),
         Ok(path) => {
             let is_description = DESCRIPTIONS.iter().any(|it| entry.name.ends_with(it));
-            !is_description && view.len(&path) != Ok(Some(0))
+            !is_description && disk.len(&path) != Ok(Some(0))
         }
         Err(_) => true,
     })
@@ -111,8 +111,8 @@ impl FolderOwner {
 
     /// Reads the owner of a partition's folder. Returns `None` if the file is missing or cannot be
     /// read.
-    pub fn read(group: GroupId, view: &dyn DiskView) -> Option<Self> {
-        let owner = read_owner(&Paths::new(group.unpack()?), view).ok()??;
+    pub fn read(group: GroupId, disk: &dyn DiskView) -> Option<Self> {
+        let owner = read_owner(&Paths::new(group.unpack()?), disk).ok()??;
         Some(Self {
             created_revision: owner.revision,
             created_at: owner.created_at,
@@ -127,16 +127,16 @@ pub(crate) struct Listing {
     /// The partitions that have a folder.
     pub(crate) groups: Vec<GroupId>,
     /// The quarantine folders.
-    pub(crate) fenced: Vec<(GroupId, DiskPath)>,
+    pub(crate) quarantined: Vec<(GroupId, DiskPath)>,
     /// The folders whose removal has begun.
     pub(crate) deleted: Vec<(GroupId, DiskPath)>,
 }
 
-pub(crate) fn list(view: &dyn DiskView) -> Listing {
+pub(crate) fn list(disk: &dyn DiskView) -> Listing {
     let names = |folder: &str| {
         let entries = DiskPath::new(folder)
             .ok()
-            .and_then(|path| view.list(&path).ok());
+            .and_then(|path| disk.list(&path).ok());
         entries.into_iter().flatten().map(|entry| entry.name)
     };
     let numbers = |folder: String| names(&folder).filter_map(|name| name.parse::<u32>().ok());
@@ -152,7 +152,7 @@ pub(crate) fn list(view: &dyn DiskView) -> Listing {
                     Some((group, DiskPath::new(&format!("{parent}/{name}")).ok()?))
                 };
                 listing
-                    .fenced
+                    .quarantined
                     .extend(entry(torn_folders::partition_of(&name)));
                 (listing.deleted).extend(entry(removal::deleted_partition(&name)));
             }
@@ -161,37 +161,44 @@ pub(crate) fn list(view: &dyn DiskView) -> Listing {
     listing
 }
 
-pub(super) fn read_owner(paths: &Paths, view: &dyn DiskView) -> Result<Option<Owner>, DiskError> {
-    let bytes = scan::read(view, &paths.file(owner::FILE_NAME), 0, owner::FILE_BYTES)?;
-    Ok(Owner::decode(&bytes))
+pub(super) fn read_owner(
+    paths: &Paths,
+    disk: &dyn DiskView,
+) -> Result<Option<OwnerRecord>, DiskError> {
+    let bytes = scan::read(disk, &paths.file(owner::FILE_NAME), 0, owner::FILE_BYTES)?;
+    Ok(OwnerRecord::decode(&bytes))
 }
 
 /// Returns the created revision that a partition's superblock records. It is kept in a field that
 /// otherwise only the metadata group uses.
 pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u64> {
-    let mark = record?.checkpoint_checksum;
-    (!mark.is_zero()).then_some(mark.0 as u64)
+    let field = record?.checkpoint_checksum;
+    (!field.is_zero()).then_some(field.0 as u64)
 }
 
 impl Folder<'_> {
     /// Returns the result that replaces `found` if the folder belongs to another partition.
-    pub(super) fn of_another(&self, found: &Recovered) -> Option<Recovered> {
+    pub(super) fn stale_if_foreign(&self, found: &Recovered) -> Option<Recovered> {
         let revision = self.spec.created_revision;
-        let marked = superblock_revision(found.superblock.record);
-        let predates_owners = || self.view.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
+        let recorded_revision = superblock_revision(found.superblock.record);
+        let predates_owners = || self.disk.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
         let is_owner = match (self.owner, found.owner) {
             (Some(own), Some(stored)) => own.is_same_partition(stored),
             // A folder from a release without `owner` files cannot belong to a partition that is
             // being created now.
-            (Some(_), None) => !(self.spec.is_new && marked.is_some() && predates_owners()),
+            (Some(_), None) => {
+                !(self.spec.is_new && recorded_revision.is_some() && predates_owners())
+            }
             (None, stored) => stored.is_none_or(|stored| stored.revision == revision),
         };
-        if is_owner && marked.is_none_or(|marked| marked == revision) {
+        if is_owner
+            && recorded_revision.is_none_or(|recorded_revision| recorded_revision == revision)
+        {
             return None;
         }
         let is_deleted = match self.owner {
             Some(own) => was_deleted(found.owner, own.history_id, revision),
-            None => marked.or(found.owner.map(|owner| owner.revision)) < Some(revision),
+            None => recorded_revision.or(found.owner.map(|owner| owner.revision)) < Some(revision),
         };
         Some(Recovered::stale(&self.paths, self.disposal(is_deleted)))
     }
@@ -200,23 +207,23 @@ impl Folder<'_> {
     /// applies if it belongs to another partition. Only the partition registry can tell whether it
     /// is this partition's folder, and has lost both.
     pub(super) fn disposal_if_unnamed(&self, found: &Recovered) -> Option<Disposal> {
-        let is_absent = |name: &&str| self.view.len(&self.paths.file(name)) == Ok(None);
+        let is_absent = |name: &&str| self.disk.len(&self.paths.file(name)) == Ok(None);
         let is_unnamed = found.owner.is_none()
             && !matches!(
                 found.outcome,
                 RecoveryOutcome::Absent | RecoveryOutcome::Stale
             )
             && SUPERBLOCKS.iter().all(is_absent)
-            && read_owner(&self.paths, self.view) == Ok(None)
-            && (self.view.list(self.paths.dir())).is_ok_and(|entries| !entries.is_empty());
-        is_unnamed.then(|| self.disposal(!may_hold_data(self.paths.dir(), self.view)))
+            && read_owner(&self.paths, self.disk) == Ok(None)
+            && (self.disk.list(self.paths.dir())).is_ok_and(|entries| !entries.is_empty());
+        is_unnamed.then(|| self.disposal(!may_have_data(self.paths.dir(), self.disk)))
     }
 
     fn disposal(&self, may_remove: bool) -> Disposal {
         if may_remove {
             Disposal::Remove
         } else {
-            Disposal::Quarantine(self.fence_number())
+            Disposal::Quarantine(self.quarantine_number())
         }
     }
 }
@@ -227,8 +234,9 @@ impl Recovered {
         let mut stale = Self::empty(RecoveryOutcome::Stale);
         stale.disposal = disposal;
         if let Disposal::Quarantine(number) = disposal {
-            let rename = Reason::Foreign.move_away(paths.dir().clone(), paths.fenced(number));
-            stale.repairs.push(rename);
+            let rename =
+                RemovalReason::Foreign.move_away(paths.dir().clone(), paths.quarantine_dir(number));
+            stale.fixups.push(rename);
             stale.add_quarantine_reason(
                 "the folder is of a partition that metadata does not know".to_owned(),
             );

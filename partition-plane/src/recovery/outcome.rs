@@ -14,7 +14,7 @@ use super::torn_folders::TornFolder;
 use crate::format::checkpoint::Checkpoint;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
-use crate::format::owner::Owner;
+use crate::format::owner::OwnerRecord;
 use crate::format::purge_record::Floor;
 use crate::format::segments::Segment;
 use crate::format::staged::{ProgressLog, StagedSegment};
@@ -42,7 +42,7 @@ impl Views {
     }
 
     /// Returns the input that tells the replica that these views are durable.
-    pub(crate) fn persisted(self) -> vsr::Input {
+    pub(crate) fn persisted_input(self) -> vsr::Input {
         vsr::Input::ViewPersisted {
             view: self.view,
             log_view: self.log_view,
@@ -51,7 +51,7 @@ impl Views {
     }
 
     /// Returns `record` with these views in it.
-    pub(crate) fn over(self, record: SuperblockRecord) -> SuperblockRecord {
+    pub(crate) fn applied_to(self, record: SuperblockRecord) -> SuperblockRecord {
         SuperblockRecord {
             view: self.view,
             log_view: self.log_view,
@@ -87,7 +87,7 @@ pub struct Recovered {
     pub(crate) outcome: RecoveryOutcome,
     pub(crate) superblock: LoadedSuperblock,
     /// The folder's `owner` file, which names its partition's creation and the cluster's history.
-    pub(crate) owner: Option<Owner>,
+    pub(crate) owner: Option<OwnerRecord>,
     /// What to do with the folder if its partition is deleted before it opens.
     pub(crate) disposal: Disposal,
     /// What to do with a folder that names no partition, if it turns out to belong to another one.
@@ -108,16 +108,16 @@ pub struct Recovered {
     pub(crate) batch_ids: Vec<BatchId>,
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
     /// The purge generation of the files.
-    pub(crate) applied_generation: u64,
+    pub(crate) purge_generation: u64,
     /// Whether that generation is above the one in metadata, and no checksum confirms it.
     pub(crate) is_generation_unverified: bool,
     /// The generation and op of the last purge.
-    pub(crate) purged: Option<Floor>,
+    pub(crate) purge_floor: Option<Floor>,
     /// Whether `purge.floor` says that this purge has finished.
     pub(super) is_purge_finished: bool,
     pub(crate) log: RecoveredLog,
     /// Whether an install was interrupted. Parts of both the old and the new state may be missing.
-    pub(crate) is_partial: bool,
+    pub(crate) is_install_unfinished: bool,
     /// The checkpoint at which a replica without a prepare log restarts, or `None` if it has no
     /// position.
     pub(crate) checkpoint: Option<Checkpoint>,
@@ -128,14 +128,14 @@ pub struct Recovered {
     pub(crate) offset_floor: u64,
     /// Partitions created up to this topology revision may have run here before the node lost its
     /// data. It is the node's value from when this recovery began.
-    pub(crate) refilled_revision: Option<u64>,
+    pub(crate) data_loss_revision: Option<u64>,
     /// How often the node had replaced a lost folder of the partition when it created this one. It
     /// is stored in the file `refills`.
-    pub(crate) refills: u64,
+    pub(crate) folder_replacements: u64,
     /// The content of the file `receipts`.
     pub(crate) receipts: Vec<u8>,
     /// The disk ops that must run, in order, before the replica starts.
-    pub(crate) repairs: Vec<DiskOp>,
+    pub(crate) fixups: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
     pub(crate) quarantine_reason: Option<String>,
     pub(crate) torn_folders: Vec<TornFolder>,
@@ -143,12 +143,12 @@ pub struct Recovered {
     /// The known and the suspected damage.
     pub(crate) faults: Faults,
     /// Whether `segments.table` lists other offset files than the folder has.
-    pub(crate) has_outdated_keys: bool,
+    pub(crate) has_outdated_offset_list: bool,
     /// The deleted consumer offsets whose file remains under another name, as a tombstone.
     pub(crate) tombstones: Vec<ConsumerKey>,
     /// Whether the files have all writes of the last process, synced or not, because the page cache
     /// has survived.
-    pub(super) has_all_writes: bool,
+    pub(super) page_cache_survived: bool,
     /// Damaged or missing files that may have cost data.
     pub(crate) lost_files: Vec<&'static str>,
     /// Damaged or missing files whose content other files have too.
@@ -157,15 +157,15 @@ pub struct Recovered {
     pub(crate) damaged_files: Vec<String>,
     /// Whether the fixups drop index entries of the synced segment that are wrong, and not merely
     /// unwritten.
-    pub(super) drops_wrong_entries: bool,
+    pub(super) has_wrong_index_entries: bool,
     /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The
     /// segments stay.
     pub(crate) is_amnesic: bool,
     /// On a single node: messages were written at least up to this offset, and are gone.
-    pub(crate) lost_through: Option<u64>,
+    pub(crate) lost_messages_end: Option<u64>,
     /// On a single node: the first offset from which polls skip messages that were lost in a power
     /// cut.
-    pub(crate) skipped: Option<u64>,
+    pub(crate) skipped_from: Option<u64>,
 }
 
 impl Recovered {
@@ -188,12 +188,12 @@ impl Recovered {
             lacks_gap_runs: false,
             batch_ids: Vec::new(),
             offsets: Vec::new(),
-            applied_generation: 0,
+            purge_generation: 0,
             is_generation_unverified: false,
-            purged: None,
+            purge_floor: None,
             is_purge_finished: false,
             log: RecoveredLog::default(),
-            is_partial: false,
+            is_install_unfinished: false,
             // A replica without files has acknowledged nothing, so it has forgotten nothing.
             checkpoint: Some(Checkpoint {
                 is_member: true,
@@ -201,24 +201,24 @@ impl Recovered {
             }),
             checkpoints_len: Some(0),
             offset_floor: 0,
-            refilled_revision: None,
-            refills: 0,
+            data_loss_revision: None,
+            folder_replacements: 0,
             receipts: Vec::new(),
-            repairs: Vec::new(),
+            fixups: Vec::new(),
             quarantine_reason: None,
             torn_folders: Vec::new(),
             manifest: SegmentManifest::new(),
             faults: Faults::default(),
-            has_outdated_keys: false,
+            has_outdated_offset_list: false,
             tombstones: Vec::new(),
-            has_all_writes: false,
+            page_cache_survived: false,
             lost_files: Vec::new(),
             redundant_files: Vec::new(),
             damaged_files: Vec::new(),
-            drops_wrong_entries: false,
+            has_wrong_index_entries: false,
             is_amnesic: false,
-            lost_through: None,
-            skipped: None,
+            lost_messages_end: None,
+            skipped_from: None,
         }
     }
 
@@ -237,16 +237,16 @@ impl Recovered {
 
     /// Returns the op up to which the prepare log need not be applied again: the files have the
     /// effects of those ops, or a purge has discarded them.
-    pub(crate) fn applied(&self) -> Op {
+    pub(crate) fn applied_op(&self) -> Op {
         let recorded = self.superblock.record.map(|record| record.checkpoint_op);
-        let purged = self.purged.map(|floor| floor.op);
+        let purged = self.purge_floor.map(|floor| floor.op);
         recorded.max(purged).unwrap_or_default()
     }
 
     /// Whether the prepare log has lost a record whose effect the other files lack.
     pub(crate) fn has_damaged_prepares(&self) -> bool {
         let mut entries = self.log.entries().into_iter();
-        entries.any(|entry| matches!(entry, vsr::LogEntry::Damaged(op) if op > self.applied()))
+        entries.any(|entry| matches!(entry, vsr::LogEntry::Damaged(op) if op > self.applied_op()))
     }
 
     /// Returns the prepares above the applied op, from the prepare log or from the last clean stop.
@@ -258,7 +258,7 @@ impl Recovered {
     /// Returns those of the partition's tail log `records` that continue the checkpoint. If there
     /// are any, the replica has run since the checkpoint, so what a clean stop saved in it is
     /// outdated.
-    pub(crate) fn continue_with(&mut self, records: &[Record]) -> Vec<Record> {
+    pub(crate) fn records_to_replay(&mut self, records: &[Record]) -> Vec<Record> {
         let Some(checkpoint) = &mut self.checkpoint else {
             return Vec::new();
         };
@@ -278,7 +278,7 @@ impl Recovered {
             .as_ref()
             .filter(|_| self.checkpoints_len > Some(0))
         {
-            Some(checkpoint) => checkpoint.offsets.clone().into_iter().collect(),
+            Some(checkpoint) => checkpoint.consumer_offsets.clone().into_iter().collect(),
             None => {
                 let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
                 let mut offsets = self.offsets.clone();

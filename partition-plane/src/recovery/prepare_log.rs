@@ -34,10 +34,10 @@ impl RecoveredLog {
     pub(super) fn read(
         config: &WalConfig,
         options: &RecoveryOptions,
-        view: &dyn DiskView,
+        disk: &dyn DiskView,
         floor: Op,
     ) -> Result<Self, LogError> {
-        let found = journal::recover_witnessed(config, witnessing(options), view, floor)?;
+        let found = journal::recover_witnessed(config, witnessing(options), disk, floor)?;
         for path in found.fenced() {
             tracing::warn!(%path, "quarantined unreadable bytes of a prepare log");
         }

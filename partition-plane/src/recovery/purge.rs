@@ -15,14 +15,14 @@ use crate::format::checkpoint::Checkpoint;
 use crate::format::marker::Marker;
 use crate::format::paths::{self, OFFSETS};
 use crate::format::purge_record::{self, FILE_NAME, FLOOR_NAME, Floor};
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::format::segment_manifest;
 
 /// Whether the messages and consumer offsets in the folder survive recovery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Data {
-    Stays,
-    Goes,
+    Kept,
+    Removed,
 }
 
 /// The progress of a purge that `purge.gen` does not record.
@@ -36,12 +36,12 @@ enum Progress {
 
 impl Folder<'_> {
     /// Reads `purge.floor`.
-    pub(super) fn read_floor(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+    pub(super) fn read_purge_floor(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let path = self.paths.file(FLOOR_NAME);
-        let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
-        found.purged = Floor::decode(&bytes, self.spec.created_revision);
-        found.is_purge_finished = found.purged.is_some() && purge_record::is_finished(&bytes);
-        if found.purged.is_none() && self.view.len(&path)?.is_some() {
+        let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
+        found.purge_floor = Floor::decode(&bytes, self.spec.created_revision);
+        found.is_purge_finished = found.purge_floor.is_some() && purge_record::is_finished(&bytes);
+        if found.purge_floor.is_none() && self.disk.len(&path)?.is_some() {
             found.redundant_files.push(FLOOR_NAME);
         }
         Ok(())
@@ -55,47 +55,47 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<Data, Unreadable> {
         let (path, revision) = (self.paths.file(FILE_NAME), self.spec.created_revision);
-        let bytes = scan::read(self.view, &path, 0, RECORD_BYTES_MAX)?;
+        let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
         let readable = purge_record::generation(&bytes, revision);
         let stored = readable.unwrap_or(0);
-        let of_floor = found.purged.map(|floor| floor.generation);
-        let proven = of_floor.max(checkpoint.map(|it| it.generation));
+        let of_floor = found.purge_floor.map(|floor| floor.generation);
+        let proven = of_floor.max(checkpoint.map(|it| it.purge_generation));
         // A state transfer by an older release raises `purge.gen` without updating `purge.floor`.
         // So in a cluster, only a checkpoint can overrule a higher value.
         let is_current = self.node.replica_count == 1 || checkpoint.is_some();
-        let mut data = Data::Stays;
+        let mut data = Data::Kept;
         if let Some(generation) = proven.filter(|proven| *proven >= stored || is_current) {
-            found.applied_generation = generation;
+            found.purge_generation = generation;
             if generation > stored {
                 data = self.finish_purge(self.progress(checkpoint, found)?, found)?;
             }
-            if generation != stored && data == Data::Stays {
+            if generation != stored && data == Data::Kept {
                 found.redundant_files.push(FILE_NAME);
             }
         } else {
             // A single node writes the file only after a purge, so never with generation 0.
             let is_plausible = readable.is_some() && (stored > 0 || self.node.replica_count > 1);
-            let is_damaged = !is_plausible && self.view.len(&path)?.is_some();
+            let is_damaged = !is_plausible && self.disk.len(&path)?.is_some();
             self.accept_unproven(stored, is_damaged, found);
         }
-        if found.purged.is_none() {
+        if found.purge_floor.is_none() {
             self.find_floor_in_log(found)?;
         }
-        found.manifest.purged_at = found.purged.map_or(Op::ZERO, |floor| floor.op);
-        if let Some(checkpoint) = checkpoint.filter(|_| data == Data::Goes) {
+        found.manifest.purge_floor = found.purge_floor.map_or(Op::ZERO, |floor| floor.op);
+        if let Some(checkpoint) = checkpoint.filter(|_| data == Data::Removed) {
             // The crash may have come before `purge.floor` was written.
-            found.manifest.purged_at = checkpoint.op;
+            found.manifest.purge_floor = checkpoint.op;
         }
-        let (generation, op) = (found.applied_generation, found.manifest.purged_at);
+        let (generation, op) = (found.purge_generation, found.manifest.purge_floor);
         // These are the writes of `purge.gen` and of `purge.floor`.
         let [record, proof] = self.paths.record_purge(generation, op, revision);
         let is_proven = of_floor == Some(generation) && found.is_purge_finished;
         let needs_proof = generation > 0 || found.redundant_files.contains(&FLOOR_NAME);
         found
-            .repairs
+            .fixups
             .extend((generation != stored).then_some(record));
         if needs_proof && !is_proven && !found.is_generation_unverified {
-            found.repairs.push(proof);
+            found.fixups.push(proof);
         }
         Ok(data)
     }
@@ -108,12 +108,12 @@ impl Folder<'_> {
         let is_just_restored = found.owner.is_none()
             && found.superblock.sequence == 1
             && (found.superblock.record).is_some_and(|record| record.offset_frontier > 0);
-        found.applied_generation = stored;
+        found.purge_generation = stored;
         found.is_generation_unverified = stored > committed;
         if stored < committed && (is_damaged || is_just_restored) {
             // Purging again could remove later messages. But if the last purge was still due, its
             // messages now stay, so the operator has to be told.
-            found.applied_generation = committed;
+            found.purge_generation = committed;
             found.lost_files.push(FILE_NAME);
         }
     }
@@ -124,21 +124,23 @@ impl Folder<'_> {
         checkpoint: Option<&Checkpoint>,
         found: &Recovered,
     ) -> Result<Progress, Unreadable> {
-        let generation = found.applied_generation;
-        let floor = found.purged.filter(|floor| floor.generation == generation);
+        let generation = found.purge_generation;
+        let floor = found
+            .purge_floor
+            .filter(|floor| floor.generation == generation);
         if floor.is_some() && found.is_purge_finished {
             return Ok(Progress::Finished);
         }
         // A flush writes its checkpoint before its messages, and no flush starts during a purge.
-        if let Some(checkpoint) = checkpoint.filter(|it| it.generation == generation) {
+        if let Some(checkpoint) = checkpoint.filter(|it| it.purge_generation == generation) {
             return Ok(finished_if(checkpoint.next_offset > 0));
         }
         // Until its checkpoint passes the purge, the prepare log has every later op.
-        if let Some(floor) = floor.filter(|_| self.has_log() && !found.is_amnesic) {
-            return Ok(finished_if(found.applied() > floor.op));
+        if let Some(floor) = floor.filter(|_| self.has_prepare_log() && !found.is_amnesic) {
+            return Ok(finished_if(found.applied_op() > floor.op));
         }
         // A purge empties `segments.end` before it removes anything.
-        Ok(if self.view.len(&self.paths.end())? == Some(0) {
+        Ok(if self.disk.len(&self.paths.end_file())? == Some(0) {
             Progress::Interrupted
         } else if self.options.stopped_cleanly {
             Progress::Finished
@@ -149,16 +151,17 @@ impl Folder<'_> {
 
     /// Plans the remaining steps of a purge, except for writing the two purge files.
     fn finish_purge(&self, progress: Progress, found: &mut Recovered) -> Result<Data, Unreadable> {
-        let entries = self.view.list(self.paths.dir())?.into_iter();
+        let entries = self.disk.list(self.paths.dir())?.into_iter();
         let names = entries.map(|entry| entry.name);
         let segments = names.filter(|name| name.ends_with(".log") || name.ends_with(".index"));
         match progress {
-            Progress::Finished => return Ok(Data::Stays),
+            Progress::Finished => return Ok(Data::Kept),
             Progress::Interrupted => {
-                found.repairs.extend(segment_manifest::reset(&self.paths));
-                let remove = |name: String| Reason::Purged.remove_file(self.paths.file(&name));
-                found.repairs.extend(segments.map(remove));
-                found.repairs.push(self.paths.sync_dir());
+                found.fixups.extend(segment_manifest::reset(&self.paths));
+                let remove =
+                    |name: String| RemovalReason::Purged.remove_file(self.paths.file(&name));
+                found.fixups.extend(segments.map(remove));
+                found.fixups.push(self.paths.sync_dir());
                 self.remove_offsets(found)?;
             }
             Progress::Unknown => {
@@ -168,26 +171,30 @@ impl Folder<'_> {
                 found.lost_files.push(FILE_NAME);
                 // The manifest is cleared last. Once it is empty, the next startup would remove the
                 // remaining files instead of quarantining them.
-                self.quarantine(Reason::Damaged, segments.chain([OFFSETS.to_owned()]), found)?;
-                found.repairs.extend(segment_manifest::reset(&self.paths));
+                self.quarantine(
+                    RemovalReason::Damaged,
+                    segments.chain([OFFSETS.to_owned()]),
+                    found,
+                )?;
+                found.fixups.extend(segment_manifest::reset(&self.paths));
             }
         }
         if let Some(record) = &mut found.superblock.record {
             record.offset_frontier = 0;
         }
-        Ok(Data::Goes)
+        Ok(Data::Removed)
     }
 
     /// Removes every file in the offset folders, whatever its name.
     fn remove_offsets(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         for folder in self.paths.offset_folders() {
-            let entries = self.view.list(&folder)?;
+            let entries = self.disk.list(&folder)?;
             let files = entries.iter().flat_map(|entry| folder.join(&entry.name));
             found
-                .repairs
-                .extend(files.map(|file| Reason::Purged.remove_file(file)));
+                .fixups
+                .extend(files.map(|file| RemovalReason::Purged.remove_file(file)));
             found
-                .repairs
+                .fixups
                 .extend((!entries.is_empty()).then(|| paths::sync_dir(folder)));
         }
         Ok(())
@@ -196,13 +203,13 @@ impl Folder<'_> {
     /// Recovers a lost `purge.floor` from the purge marker in the prepare log, which has the same
     /// op. Without it, the replica would apply the purged ops again.
     fn find_floor_in_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
-        let generation = found.applied_generation;
-        let marker = (found.log.prepares_above(found.applied()))
+        let generation = found.purge_generation;
+        let marker = (found.log.prepares_above(found.applied_op()))
             .find(|prepare| Marker::purge_generation(prepare) == Some(generation));
         let Some(op) = marker.map(|prepare| prepare.header::<PrepareHeader>().op()) else {
             return Ok(());
         };
-        found.purged = Some(Floor::at(generation, op));
+        found.purge_floor = Some(Floor::at(generation, op));
         self.read_log(found)
     }
 }

@@ -8,15 +8,15 @@ use biplane_journal::{DiskError, DiskOp, DiskPath, DiskView};
 
 use super::{Folder, Recovered, scan};
 use crate::format::paths::{self, Paths};
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 
 impl Folder<'_> {
     /// Returns the quarantine folder of this recovery. The first call plans its creation.
-    fn fenced(&self, found: &mut Recovered) -> DiskPath {
-        let path = self.fenced.get_or_init(|| {
-            let path = self.paths.fenced(self.fence_number());
+    fn ensure_quarantine_folder(&self, found: &mut Recovered) -> DiskPath {
+        let path = self.quarantine_folder.get_or_init(|| {
+            let path = self.paths.quarantine_dir(self.quarantine_number());
             let create = DiskOp::CreateDirs { path: path.clone() };
-            found.repairs.push(create);
+            found.fixups.push(create);
             path
         });
         path.clone()
@@ -25,52 +25,58 @@ impl Folder<'_> {
     /// Plans to quarantine those of the named files or directories that exist.
     pub(super) fn quarantine(
         &self,
-        reason: Reason,
+        reason: RemovalReason,
         names: impl IntoIterator<Item = String>,
         found: &mut Recovered,
     ) -> Result<(), DiskError> {
-        let (entries, mut target) = (self.view.list(self.paths.dir())?, None);
+        let (entries, mut target) = (self.disk.list(self.paths.dir())?, None);
         for name in names {
             if entries.binary_search_by(|it| it.name.cmp(&name)).is_ok()
-                && let Ok(to) = target.insert(self.fenced(found)).join(&name)
+                && let Ok(to) = target
+                    .insert(self.ensure_quarantine_folder(found))
+                    .join(&name)
             {
                 let from = self.paths.file(&name);
-                found.repairs.push(reason.move_away(from, to));
+                found.fixups.push(reason.move_away(from, to));
             }
         }
         if let Some(target) = target {
             let syncs = [paths::sync_dir(target), self.paths.sync_dir()];
-            found.repairs.extend(syncs);
+            found.fixups.extend(syncs);
         }
         Ok(())
     }
 
     /// Plans a quarantined copy of bytes that are about to be truncated or overwritten, unless they
     /// are all zero.
-    pub(super) fn keep_copy(
+    pub(super) fn quarantine_copy(
         &self,
         file: &str,
         bytes: Range<u64>,
         found: &mut Recovered,
     ) -> Result<(), DiskError> {
         let len = bytes.end.saturating_sub(bytes.start);
-        let copy = scan::read(self.view, &self.paths.file(file), bytes.start, len)?;
+        let copy = scan::read(self.disk, &self.paths.file(file), bytes.start, len)?;
         if copy.iter().any(|byte| *byte != 0) {
-            let path = paths::excerpt(&self.fenced(found), file, bytes.start);
-            found.repairs.push(paths::replace(path, copy));
+            let path = paths::quarantined_bytes_file(
+                &self.ensure_quarantine_folder(found),
+                file,
+                bytes.start,
+            );
+            found.fixups.push(paths::replace(path, copy));
         }
         Ok(())
     }
 
-    pub(super) fn fence_number(&self) -> u64 {
-        fence_number(&self.paths, self.view)
+    pub(super) fn quarantine_number(&self) -> u64 {
+        quarantine_number(&self.paths, self.disk)
     }
 }
 
 /// Returns the number for the partition's next quarantine folder.
-pub(super) fn fence_number(paths: &Paths, view: &dyn DiskView) -> u64 {
+pub(super) fn quarantine_number(paths: &Paths, disk: &dyn DiskView) -> u64 {
     let prefix = format!("{}.fenced.", paths.dir().name());
-    let used = view.list(&paths.parent()).unwrap_or_default();
+    let used = disk.list(&paths.parent()).unwrap_or_default();
     let numbers = used.iter().filter_map(|entry| {
         entry
             .name

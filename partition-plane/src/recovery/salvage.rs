@@ -24,7 +24,7 @@ impl Recovered {
     /// position. Any such record shows that `checkpoints` is damaged, so this also reports that
     /// file as lost.
     pub(crate) fn stranded(&mut self, records: &[Record]) -> Vec<Record> {
-        let has_lost_position = self.checkpoint.is_none() && !self.is_partial;
+        let has_lost_position = self.checkpoint.is_none() && !self.is_install_unfinished;
         let Some(last) = self.segments.last().filter(|_| has_lost_position) else {
             return Vec::new();
         };
@@ -72,14 +72,14 @@ impl Recovered {
             }
         }
         let write = |(key, offset)| paths.write_offset(key, offset, true);
-        self.repairs.extend(changed.into_iter().map(write));
+        self.fixups.extend(changed.into_iter().map(write));
     }
 
     /// Returns the newest record and its ancestors, oldest first. It leaves out the ops that a
     /// purge has discarded or a sync has covered, because their stores may be older than the offset
     /// files.
     fn newest_chain<'a>(&self, records: &'a [Record]) -> Vec<&'a Record> {
-        let covered = self.manifest.purged_at.max(self.manifest.checkpoint_op);
+        let covered = self.manifest.purge_floor.max(self.manifest.checkpoint_op);
         let by_op = BTreeMap::from_iter(records.iter().map(|it| (it.header().op(), it)));
         let parent_of = |child: &&Record| {
             let parent = *by_op.get(&child.header().op().previous()?)?;
@@ -122,11 +122,11 @@ impl Recovered {
         let index_position = segment.index_size;
         segment.index_size += entries.len() as u64;
         let [log, index] = paths.segment(segment.start);
-        self.repairs.extend([
+        self.fixups.extend([
             paths::write(log, position, bodies, true),
             paths::write(index, index_position, vec![Chunk::from(entries)], false),
         ]);
         self.sums.set(segment, sum);
-        self.manifest.has_unsynced = true;
+        self.manifest.has_uncertain_bytes = true;
     }
 }

@@ -18,7 +18,7 @@ pub(crate) type BatchId = (u64, u64);
 pub(crate) const BATCH_IDS_MAX: usize = 4096;
 
 /// The size of one read.
-pub(super) const WINDOW: usize = 1 << 20;
+pub(super) const READ_BYTES: usize = 1 << 20;
 /// The unit in which a disk either completes or loses a write.
 const SECTOR: u64 = 512;
 /// The unit in which reads of a disk fail.
@@ -50,24 +50,24 @@ pub(crate) fn is_medium_error(error: &DiskError) -> bool {
 /// Reads up to `len` bytes at position `at`. A missing file reads as empty, and unreadable blocks
 /// read as zeros.
 pub(super) fn read(
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
     path: &DiskPath,
     at: u64,
     len: u64,
 ) -> Result<Vec<u8>, DiskError> {
-    let len = len.min(view.len(path)?.unwrap_or(0).saturating_sub(at));
+    let len = len.min(disk.len(path)?.unwrap_or(0).saturating_sub(at));
     let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
     if bytes.is_empty() {
         return Ok(bytes);
     }
-    match view.read(path, at, &mut bytes) {
+    match disk.read(path, at, &mut bytes) {
         Ok(read) => bytes.truncate(read),
         Err(error) if is_medium_error(&error) => {
             // Retry block by block, so that only the bad blocks are lost.
             let (head, rest) = bytes.split_at_mut((BLOCK - at % BLOCK).min(len) as usize);
             let mut at = at;
             for block in std::iter::once(head).chain(rest.chunks_mut(BLOCK as usize)) {
-                if view.read(path, at, block).is_err() {
+                if disk.read(path, at, block).is_err() {
                     block.fill(0);
                 }
                 at += block.len() as u64;
@@ -79,14 +79,14 @@ pub(super) fn read(
 }
 
 /// Runs a segment walk to its end.
-pub(super) fn run(
-    view: &dyn DiskView,
+pub(super) fn run_walk(
+    disk: &dyn DiskView,
     path: &DiskPath,
     walk: &mut Walk,
     mut on_batch: impl FnMut(u64, &BatchHeader),
 ) -> Result<(), DiskError> {
-    while let Some((at, len)) = walk.next_read(WINDOW) {
-        walk.feed(&read(view, path, at, len)?, len, &mut on_batch);
+    while let Some((at, len)) = walk.next_read(READ_BYTES) {
+        walk.feed(&read(disk, path, at, len)?, len, &mut on_batch);
     }
     Ok(())
 }
@@ -94,15 +94,15 @@ pub(super) fn run(
 /// Whether bytes that are not a valid batch resemble a write that did not reach the disk: the file
 /// ends within the batch, or a sector is all zeros.
 pub(super) fn looks_unwritten(
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
     path: &DiskPath,
     bytes: &Range<u64>,
     is_at_end: bool,
 ) -> Result<bool, DiskError> {
     /// A valid header may begin with zeros, but has a timestamp within this many bytes.
     const NONZERO_WITHIN: usize = 24;
-    let len = (bytes.end - bytes.start).min(16 * WINDOW as u64);
-    let found = read(view, path, bytes.start, len)?;
+    let len = (bytes.end - bytes.start).min(16 * READ_BYTES as u64);
+    let found = read(disk, path, bytes.start, len)?;
     let head = (SECTOR - bytes.start % SECTOR) as usize;
     let (head, rest) = found.split_at(head.min(found.len()));
     let is_blank =

@@ -17,7 +17,7 @@ use super::scan::{self, BatchId};
 use super::{Folder, Recovered};
 use crate::format::gap;
 use crate::format::paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::segment_manifest::{self, EndRecord, SegmentTable};
 use crate::format::segments::{self, INDEX_BYTES_MAX, INDEX_STRIDE, Segment};
 use crate::format::sums;
@@ -35,7 +35,7 @@ struct SyncEvidence {
     /// Segments that start below this offset were completely synced.
     synced_below: u64,
     /// Whether the files have all writes of the last process, synced or not.
-    has_all_writes: bool,
+    page_cache_survived: bool,
     /// From this offset on the prepare log has every message.
     logged_from: Option<u64>,
     /// The first offset of each run of gap batches for skipped offsets.
@@ -73,7 +73,7 @@ impl Folder<'_> {
                     |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
                 // Move the newest first, so that a crash in between leaves contiguous segments.
                 self.quarantine(
-                    Reason::Torn,
+                    RemovalReason::Torn,
                     starts[at + 1..].iter().rev().flat_map(names),
                     found,
                 )?;
@@ -81,7 +81,7 @@ impl Folder<'_> {
             }
         }
         if !evidence.exists && !starts.is_empty() {
-            found.manifest.lacks_end = true;
+            found.manifest.lacks_end_file = true;
         }
         let listed: BTreeSet<u64> = found.segments.iter().map(|it| it.start).collect();
         let damaged = table.damaged.iter().filter(|it| listed.contains(it));
@@ -90,18 +90,18 @@ impl Folder<'_> {
         for (at, segment) in found.segments.iter_mut().rev().enumerate() {
             segment.sealed = at > 0;
             // The timestamp of a lost end is unknown, so use that of the next segment as a bound.
-            if found.faults.estimated.contains(&segment.start) {
+            if found.faults.estimated_sizes.contains(&segment.start) {
                 segment.max_timestamp = segment.max_timestamp.max(later_time);
             }
             later_time = segment.max_timestamp;
-            found.manifest.has_unsynced |= !found.manifest.unsynced(segment).is_empty();
+            found.manifest.has_uncertain_bytes |= !found.manifest.unsynced(segment).is_empty();
         }
         let next = found.segments.last().map_or(0, |segment| segment.next);
         let written = evidence.end.map_or(0, |end| end.written);
         if self.node.replica_count > 1 && self.spec.options.needs_prepare_log() {
             self.read_batch_ids(found)?;
         } else if self.node.replica_count == 1 && written > next {
-            found.lost_through = Some(written);
+            found.lost_messages_end = Some(written);
         }
         Ok(table)
     }
@@ -112,7 +112,7 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(SyncEvidence, SegmentTable), Unreadable> {
         let revision = self.spec.created_revision;
-        let read = |name, most| scan::read(self.view, &self.paths.file(name), 0, most);
+        let read = |name, most| scan::read(self.disk, &self.paths.file(name), 0, most);
         let end = EndRecord::decode(
             &read(segment_manifest::END_NAME, segment_manifest::END_BYTES_MAX)?,
             revision,
@@ -128,10 +128,10 @@ impl Folder<'_> {
                 .push(segment_manifest::TABLE_NAME.to_owned());
         }
         let mut table = table.unwrap_or_default();
-        found.manifest.table = table.fingerprint(&bytes);
+        found.manifest.table_checksum = table.content_checksum(&bytes);
         if let Some(end) = &end {
             found.sums.set(&end.synced, end.sum);
-            found.manifest.scrubbed = end.scrubbed;
+            found.manifest.scrub_position = end.scrubbed;
             found.manifest.checkpoint_op = end.checkpoint_op;
         }
         for (at, segment) in table.sealed.iter().enumerate() {
@@ -164,16 +164,16 @@ impl Folder<'_> {
         let evidence = SyncEvidence {
             skipped_run_starts: skipped_runs.map(|run| run.offsets.start).collect(),
             exists: self
-                .view
+                .disk
                 .len(&self.paths.file(segment_manifest::END_NAME))?
                 .is_some(),
-            has_all_writes: id != 0 && end.as_ref().is_some_and(|end| end.page_cache_id == id),
+            page_cache_survived: id != 0 && end.as_ref().is_some_and(|end| end.page_cache_id == id),
             synced_below: found.manifest.synced.start,
             logged_from: self.written_again_from(found),
             end,
             sealed,
         };
-        found.has_all_writes = evidence.has_all_writes;
+        found.page_cache_survived = evidence.page_cache_survived;
         Ok((evidence, table))
     }
 
@@ -188,7 +188,7 @@ impl Folder<'_> {
             let digits = name.strip_suffix(".log").filter(|it| it.len() == 20)?;
             digits.parse::<u64>().ok()
         };
-        let entries = self.view.list(self.paths.dir())?;
+        let entries = self.disk.list(self.paths.dir())?;
         let mut starts: BTreeSet<u64> = entries.iter().filter_map(|it| start(&it.name)).collect();
         let names: BTreeSet<&String> = entries.iter().map(|entry| &entry.name).collect();
         let lacks_index = |start: &&u64| {
@@ -200,7 +200,7 @@ impl Folder<'_> {
         };
         // Move the scrub back to a segment without an index file, so that it rebuilds the file.
         if let Some(start) = starts.iter().find(lacks_index) {
-            found.manifest.scrubbed.below = found.manifest.scrubbed.below.min(*start);
+            found.manifest.scrub_position.below = found.manifest.scrub_position.below.min(*start);
         }
         let first = evidence.end.as_ref().map(|end| end.first);
         let Some(first) = first.or(starts.first().copied()) else {
@@ -208,8 +208,8 @@ impl Folder<'_> {
         };
         let expired = starts
             .range(..first)
-            .flat_map(|start| Reason::RemovalResumed.remove_segment(&self.paths, *start));
-        found.repairs.extend(expired);
+            .flat_map(|start| RemovalReason::RemovalResumed.remove_segment(&self.paths, *start));
+        found.fixups.extend(expired);
         starts.extend(evidence.sealed.keys());
         starts.extend([first, found.manifest.synced.start]);
         Ok(starts.split_off(&first).into_iter().collect())
@@ -224,12 +224,12 @@ impl Folder<'_> {
         evidence: &SyncEvidence,
         found: &mut Recovered,
     ) -> Result<NextAction, Unreadable> {
-        let file_len = self.view.len(&self.paths.log(start))?;
+        let file_len = self.disk.len(&self.paths.log(start))?;
         let is_sealed = evidence.sealed.contains_key(&start);
         let known = match evidence.sealed.get(&start) {
             Some(sealed) => sealed.clone(),
             None if found.manifest.synced.start == start => {
-                self.shorten_torn_index(evidence.has_all_writes, found)?;
+                self.shorten_torn_index(evidence.page_cache_survived, found)?;
                 found.manifest.synced.clone()
             }
             None => Segment::empty(start),
@@ -241,7 +241,7 @@ impl Folder<'_> {
             found.faults.suspects.insert(start);
         }
         if file_len.is_none() && following.is_none() {
-            found.repairs.extend(self.paths.create_segment(start));
+            found.fixups.extend(self.paths.create_segment(start));
         }
         if is_sealed && (known.size == 0 || following.is_none_or(|it| it == known.next)) {
             found.segments.push(known);
@@ -270,23 +270,25 @@ impl Folder<'_> {
         let Segment { size, next, .. } = scanned.segment;
         let rest = (start, size..scanned.file_len.max(size), next);
         let is_single_node = self.node.replica_count == 1;
-        let is_skip = file_len == Some(0) && self.has_no_index(start)? && size == 0;
-        let mut lacks = following.filter(|following| *following > next && !is_skip);
+        let marks_gap = file_len == Some(0) && self.has_no_index(start)? && size == 0;
+        let mut missing_until = following.filter(|following| *following > next && !marks_gap);
         let is_torn = match action {
             NextAction::Stop => true,
             _ if following.is_none() => !rest.1.is_empty(),
             _ => {
-                lacks.is_some() && is_unsynced && self.is_torn(&rest, following, evidence, found)?
+                missing_until.is_some()
+                    && is_unsynced
+                    && self.is_torn(&rest, following, evidence, found)?
             }
         };
         if is_torn {
             // In a cluster, a `replicated` topic begins its next segment before this one is synced.
-            let was_overtaken = !is_single_node
+            let may_have_rolled_unsynced = !is_single_node
                 && !self.spec.options.needs_prepare_log()
-                && !evidence.has_all_writes;
-            let is_last =
-                matches!(action, NextAction::Continue) && (following.is_none() || was_overtaken);
-            self.cut(&rest, is_last, evidence, found)?;
+                && !evidence.page_cache_survived;
+            let is_last = matches!(action, NextAction::Continue)
+                && (following.is_none() || may_have_rolled_unsynced);
+            self.truncate_at_defect(&rest, is_last, evidence, found)?;
             if !is_single_node || self.is_unacknowledged(next, evidence) {
                 action = NextAction::Stop;
             }
@@ -298,14 +300,14 @@ impl Folder<'_> {
             && evidence.skipped_run_starts.contains(&next)
         {
             found
-                .repairs
-                .push(Reason::Shed.truncate(self.paths.log(start), size));
+                .fixups
+                .push(RemovalReason::Shed.truncate(self.paths.log(start), size));
         }
         if following.is_none() {
             self.check_index_for_loss(&scanned, evidence, found);
         }
         if !is_sealed {
-            self.repair_index(&known, &mut scanned, found)?;
+            self.fix_index(&known, &mut scanned, found)?;
         }
         if scanned.segment.size - known.size < INDEX_STRIDE || found.faults.affects(start) {
             found.batch_ids.clear();
@@ -315,19 +317,19 @@ impl Folder<'_> {
         let sum = sums::join(found.sums.of(&known), scanned.sum);
         found.sums.set(&scanned.segment, sum);
         found.segments.push(scanned.segment);
-        match lacks
+        match missing_until
             .take()
             .filter(|_| matches!(action, NextAction::Continue))
         {
             // An empty segment marks offsets that were skipped.
             Some(_) if is_torn => {
-                found.repairs.extend(self.paths.create_segment(next));
+                found.fixups.extend(self.paths.create_segment(next));
                 found
                     .segments
                     .extend((size > 0).then(|| Segment::empty(next)));
-                found.skipped = found.skipped.into_iter().chain([next]).min();
+                found.skipped_from = found.skipped_from.into_iter().chain([next]).min();
             }
-            Some(following) => self.estimate(following, rest.1.end, found)?,
+            Some(following) => self.estimate_missing(following, rest.1.end, found)?,
             None => {}
         }
         Ok(action)
@@ -340,11 +342,11 @@ impl Folder<'_> {
         (file_len, following): (u64, Option<u64>),
     ) -> Result<Scanned, Unreadable> {
         let [log, index] = self.paths.segment(known.start);
-        let entries = scan::read(self.view, &index, known.index_size, INDEX_BYTES_MAX)?;
+        let entries = scan::read(self.disk, &index, known.index_size, INDEX_BYTES_MAX)?;
         let (mut index, mut batch_ids) = (IndexCheck::new(&entries), Vec::new());
         let next = following.unwrap_or(u64::MAX);
         let mut walk = Walk::new(self.key.partition, known, file_len, next);
-        scan::run(self.view, &log, &mut walk, |position, header| {
+        scan::run_walk(self.disk, &log, &mut walk, |position, header| {
             index.on_batch(position, header);
             scan::push_batch_id(&mut batch_ids, (header.base_offset, header.checksum));
         })?;
@@ -373,7 +375,7 @@ impl Folder<'_> {
     }
 
     fn has_no_index(&self, start: u64) -> Result<bool, Unreadable> {
-        Ok(self.view.len(&self.paths.index(start))?.unwrap_or(0) == 0)
+        Ok(self.disk.len(&self.paths.index(start))?.unwrap_or(0) == 0)
     }
 
     /// Whether a defect in bytes that are not recorded as synced is a torn write.
@@ -384,7 +386,7 @@ impl Folder<'_> {
         evidence: &SyncEvidence,
         found: &Recovered,
     ) -> Result<bool, Unreadable> {
-        if found.is_partial
+        if found.is_install_unfinished
             || evidence.is_logged(*offset)
             || self.is_unacknowledged(*offset, evidence)
         {
@@ -396,8 +398,8 @@ impl Folder<'_> {
             return Ok(false);
         }
         let path = self.paths.log(*start);
-        Ok(evidence.exists && !evidence.has_all_writes
-            || scan::looks_unwritten(self.view, &path, bytes, false)?)
+        Ok(evidence.exists && !evidence.page_cache_survived
+            || scan::looks_unwritten(self.disk, &path, bytes, false)?)
     }
 
     /// Whether no message from `offset` on was acknowledged or polled. A single node with a
@@ -413,7 +415,7 @@ impl Folder<'_> {
 
     /// Plans to truncate a segment at a defect. If `is_last`, the defect may be an ordinary
     /// incomplete last write, which is not reported.
-    fn cut(
+    fn truncate_at_defect(
         &self,
         (start, bytes, offset): &DefectLocation,
         is_last: bool,
@@ -423,9 +425,10 @@ impl Folder<'_> {
         let (path, is_logged) = (self.paths.log(*start), evidence.is_logged(*offset));
         // The renames of an install share one sync, so a power cut may preserve only later ones.
         let [staged, _] = self.paths.staged(*offset);
-        let is_unnamed = found.is_partial && bytes.is_empty() && self.view.len(&staged)?.is_some();
+        let is_rename_lost =
+            found.is_install_unfinished && bytes.is_empty() && self.disk.len(&staged)?.is_some();
         let is_expected =
-            is_unnamed || is_last && scan::looks_unwritten(self.view, &path, bytes, true)?;
+            is_rename_lost || is_last && scan::looks_unwritten(self.disk, &path, bytes, true)?;
         if !is_expected && !is_logged && !self.is_unacknowledged(*offset, evidence) {
             found.add_quarantine_reason(format!("segment {start} is cut at offset {offset}"));
             // The replica may have acknowledged these messages as durable, so it becomes amnesic.
@@ -433,15 +436,15 @@ impl Folder<'_> {
                 self.node.replica_count > 1 && self.spec.options.needs_prepare_log();
         }
         if self.node.replica_count == 1 && evidence.end.is_none() && !self.has_no_index(*start)? {
-            found.lost_through = Some(*offset);
+            found.lost_messages_end = Some(*offset);
         }
         if !bytes.is_empty() {
             if !is_logged {
-                self.keep_copy(path.name(), bytes.clone(), found)?;
+                self.quarantine_copy(path.name(), bytes.clone(), found)?;
             }
             let (group, len) = (self.spec.group, bytes.start);
             tracing::info!(%group, %path, len, "truncating a torn write");
-            found.repairs.push(Reason::Torn.truncate(path, len));
+            found.fixups.push(RemovalReason::Torn.truncate(path, len));
         }
         Ok(())
     }
@@ -455,10 +458,12 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) {
         let Segment { start, next, .. } = scanned.segment;
-        let beyond = scanned.index.beyond(&scanned.segment);
+        let beyond = scanned.index.entries_beyond(&scanned.segment);
         if self.node.replica_count == 1 {
             let lost = beyond.last().filter(|_| evidence.end.is_none());
-            found.lost_through = found.lost_through.max(lost.map(|entry| entry.offset + 1));
+            found.lost_messages_end = found
+                .lost_messages_end
+                .max(lost.map(|entry| entry.offset + 1));
         } else if beyond.len() > 1
             && self.spec.options.needs_prepare_log()
             && !evidence.is_logged(next)
@@ -472,17 +477,21 @@ impl Folder<'_> {
     /// data.
     fn fill_with_gap(&self, hole: &Hole, found: &mut Recovered) -> Result<(), Unreadable> {
         let path = self.paths.log(hole.segment);
-        self.keep_copy(path.name(), hole.bytes.clone(), found)?;
+        self.quarantine_copy(path.name(), hole.bytes.clone(), found)?;
         let data = hole.gap_batches(self.key.partition).map(Chunk::from);
-        let write = Reason::Torn.overwrite(path, hole.bytes.start, data.collect());
-        found.repairs.push(write);
-        found.skipped = found.skipped.into_iter().chain([hole.offsets.start]).min();
+        let write = RemovalReason::Torn.overwrite(path, hole.bytes.start, data.collect());
+        found.fixups.push(write);
+        found.skipped_from = found
+            .skipped_from
+            .into_iter()
+            .chain([hole.offsets.start])
+            .min();
         Ok(())
     }
 
     /// Handles synced messages that are missing between the last segment and `following`. Their
     /// size is unknown, so it assumes one, and marks the segment as damaged.
-    fn estimate(
+    fn estimate_missing(
         &self,
         following: u64,
         file_len: u64,
@@ -505,19 +514,19 @@ impl Folder<'_> {
             following,
         );
         found.faults.suspects.insert(last.start);
-        found.faults.estimated.insert(last.start);
+        found.faults.estimated_sizes.insert(last.start);
         Ok(())
     }
 
     /// Brings the index file in line with the part of the segment after `known`.
-    fn repair_index(
+    fn fix_index(
         &self,
         known: &Segment,
         scanned: &mut Scanned,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let (segment, path) = (&mut scanned.segment, self.paths.index(known.start));
-        let (mut file_len, from) = (self.view.len(&path)?, known.index_size);
+        let (mut file_len, from) = (self.disk.len(&path)?, known.index_size);
         let good = scanned.index.good_bytes();
         let bytes = match good.filter(|bytes| *bytes > 0 || segment.size == known.size) {
             Some(bytes) => bytes,
@@ -526,7 +535,7 @@ impl Folder<'_> {
                 let bytes: Vec<u8> = new.flat_map(|entry| entry.encode()).collect();
                 let len = bytes.len() as u64;
                 let write = paths::write(path.clone(), from, vec![Chunk::from(bytes)], false);
-                found.repairs.push(write);
+                found.fixups.push(write);
                 file_len = file_len.max(Some(from + len));
                 len
             }
@@ -534,7 +543,7 @@ impl Folder<'_> {
         segment.index_size = from + bytes;
         if file_len > Some(segment.index_size) {
             let len = segment.index_size;
-            found.repairs.push(removal::trim(path, len));
+            found.fixups.push(removal::trim(path, len));
         }
         Ok(())
     }

@@ -11,8 +11,8 @@ use crate::format::removal;
 use crate::format::staged::{PROGRESS_LOG_BYTES_MAX, PROGRESS_LOG_NAME, ProgressLog};
 
 impl Folder<'_> {
-    pub(super) fn sweep_staging(&self, found: &mut Recovered) -> Result<(), Unreadable> {
-        let mut entries = self.view.list(self.paths.dir())?;
+    pub(super) fn remove_temporary_files(&self, found: &mut Recovered) -> Result<(), Unreadable> {
+        let mut entries = self.disk.list(self.paths.dir())?;
         entries.retain(|entry| entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp"));
         let has_progress_log = entries
             .iter()
@@ -24,7 +24,7 @@ impl Folder<'_> {
         };
         for entry in entries.iter().filter(|entry| !kept.contains(&entry.name)) {
             let path = self.paths.file(&entry.name);
-            found.repairs.push(if entry.is_dir {
+            found.fixups.push(if entry.is_dir {
                 removal::discard_folder(path)
             } else {
                 removal::discard(path)
@@ -33,7 +33,7 @@ impl Folder<'_> {
         if has_progress_log {
             // Make the removals durable. A progress log that reappeared after a crash would wrongly
             // describe new files with the same names.
-            found.repairs.push(self.paths.sync_dir());
+            found.fixups.push(self.paths.sync_dir());
         }
         Ok(())
     }
@@ -42,15 +42,15 @@ impl Folder<'_> {
     /// keep. Bytes beyond the recorded length may be unsynced, so they are truncated.
     fn read_progress_log(&self, found: &mut Recovered) -> Result<BTreeSet<String>, Unreadable> {
         let path = self.paths.file(PROGRESS_LOG_NAME);
-        let bytes = scan::read(self.view, &path, 0, PROGRESS_LOG_BYTES_MAX)?;
+        let bytes = scan::read(self.disk, &path, 0, PROGRESS_LOG_BYTES_MAX)?;
         let (progress_log, recorded) = ProgressLog::decode(&bytes, self.spec.created_revision);
         let mut kept = BTreeSet::new();
-        let mut cuts = vec![removal::trim(path, progress_log.bytes())];
+        let mut truncations = vec![removal::trim(path, progress_log.bytes())];
         for staged in recorded {
             let [log, index] = self.paths.staged(staged.segment.start);
             let files = [
-                (self.view.len(&log)?, staged.log_bytes(), log),
-                (self.view.len(&index)?, staged.segment.index_size, index),
+                (self.disk.len(&log)?, staged.log_bytes(), log),
+                (self.disk.len(&index)?, staged.segment.index_size, index),
             ];
             if files
                 .iter()
@@ -60,13 +60,13 @@ impl Folder<'_> {
             }
             for (len, recorded, file) in files {
                 kept.insert(file.name().to_owned());
-                cuts.extend((len > Some(recorded)).then(|| removal::trim(file, recorded)));
+                truncations.extend((len > Some(recorded)).then(|| removal::trim(file, recorded)));
             }
             found.staged.push(staged);
         }
         if !kept.is_empty() {
             kept.insert(PROGRESS_LOG_NAME.to_owned());
-            found.repairs.extend(cuts);
+            found.fixups.extend(truncations);
             found.progress_log = progress_log;
         }
         Ok(kept)

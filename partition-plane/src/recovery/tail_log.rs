@@ -42,7 +42,7 @@ pub(crate) fn read(view: &dyn DiskView) -> Result<Found, DiskError> {
             let bytes = scan::read(view, &name.path(), 0, u64::MAX)?;
             let listed_len = listed.get(&name).copied().unwrap_or(0);
             files.insert(name, name.decode(&bytes, listed_len));
-        } else if entry.name.ends_with(tail_log::FENCED_SUFFIX) {
+        } else if entry.name.ends_with(tail_log::QUARANTINE_SUFFIX) {
             quarantined.extend(tail_log::folder().join(&entry.name));
         }
     }
@@ -80,9 +80,9 @@ pub(crate) fn stranded(
     let is_unread = matches!(found.outcome, RecoveryOutcome::Quarantine { .. });
     let has_lost_checkpoint = is_unread || found.checkpoint.is_none();
     // A purge or an install makes all records obsolete, even before it is finished.
-    let is_purged = spec.purge_generation > found.applied_generation && !is_unread;
+    let is_purged = spec.purge_generation > found.purge_generation && !is_unread;
     let checkpoint = found.checkpoint.clone().unwrap_or_default();
-    let is_replaced = is_purged || found.is_partial || checkpoint.invalidates_records;
+    let is_replaced = is_purged || found.is_install_unfinished || checkpoint.invalidates_tail_log;
     if is_replaced || !(has_lost_checkpoint || is_log_damaged) {
         return Vec::new();
     }
@@ -94,7 +94,7 @@ pub(crate) fn stranded(
     // are its successors.
     let next = records.iter().rfind(|it| it.header().op() == op.next());
     let obsolete_view = next.map(|record| record.views.log_view);
-    let purged = found.purged.map(|floor| floor.op);
+    let purged = found.purge_floor.map(|floor| floor.op);
     let is_stranded = |record: &&Record| {
         let is_in_segments = BatchHeader::of_prepare(&record.prepare)
             .is_some_and(|batch| batch.base_offset < found.manifest.synced.next);
@@ -115,7 +115,7 @@ pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Rec
     }
     let mut chain = Vec::new();
     let mut op = checkpoint.op;
-    let mut identity = checkpoint.parent_of_records();
+    let mut identity = checkpoint.tail_log_parent();
     let mut views = checkpoint.views();
     let mut end = checkpoint.next_offset;
     while let Some(&record) = newest.get(&op.next()) {
@@ -183,7 +183,7 @@ mod tests {
         let mut records = vec![record(5, 40, 50, 1), record(6, 50, 60, 1)];
         assert!(identities(|at| at.identity = Checksum(41), &records).is_empty());
         assert!(identities(|at| at.view = View(2), &records).is_empty());
-        assert!(identities(|at| at.invalidates_records = true, &records).is_empty());
+        assert!(identities(|at| at.invalidates_tail_log = true, &records).is_empty());
         records.push(record(5, 40, 50, 2));
         assert_eq!(identities(|_| {}, &records), [50]);
         records.push(record(5, 40, 51, 1));

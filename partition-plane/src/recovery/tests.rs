@@ -17,7 +17,7 @@ use crate::config::limits::DurabilityPolicy::{Persisted, Replicated};
 use crate::config::limits::TopicOptions;
 use crate::format::consumer_offsets::{ConsumerKey, encode_file};
 use crate::format::segments::IndexEntry;
-use crate::format::testing::{T, segment_of_two, stamped};
+use crate::format::testing::{T, stamped, two_batch_segment};
 
 const DIR: &str = "streams/1/topics/2/partitions/3";
 
@@ -56,9 +56,9 @@ fn recover_as(replica_count: u8, disk: &MemoryDisk) -> Recovered {
 }
 
 /// Runs the fixups, recovers again, and asserts that no fixup is left.
-fn repaired(disk: &mut MemoryDisk) -> Recovered {
+fn after_fixups(disk: &mut MemoryDisk) -> Recovered {
     let found = recover_as(3, disk);
-    for (token, op) in (0..).zip(found.repairs) {
+    for (token, op) in (0..).zip(found.fixups) {
         disk.submit(DiskRequest {
             queue: QueueId(1),
             token,
@@ -70,7 +70,7 @@ fn repaired(disk: &mut MemoryDisk) -> Recovered {
     }
     let again = recover_as(3, disk);
     assert_eq!(again.outcome, RecoveryOutcome::Usable);
-    assert!(again.repairs.is_empty(), "{:?}", again.repairs);
+    assert!(again.fixups.is_empty(), "{:?}", again.fixups);
     again
 }
 
@@ -100,11 +100,7 @@ fn assert_damaged(disk: &MemoryDisk, offsets: std::ops::Range<u64>) {
         let found = recover(node(count), &Limits::tiny(), &spec, disk);
         assert!(found.faults.is_damaged() && !found.is_amnesic);
         let changes_log = |op: &DiskOp| op.path().name().ends_with(".log");
-        assert!(
-            !found.repairs.iter().any(changes_log),
-            "{:?}",
-            found.repairs
-        );
+        assert!(!found.fixups.iter().any(changes_log), "{:?}", found.fixups);
         let damage = verify(node(count), &Limits::tiny(), &spec, disk, &mut |_| {}).unwrap();
         let listed: Vec<_> = damage.into_iter().filter_map(|it| it.offsets).collect();
         assert_eq!(listed, std::slice::from_ref(&offsets));
@@ -119,7 +115,7 @@ fn assert_quarantined(log: &[u8], kept: usize) {
     spec.options.consumer_offset_durability = Persisted;
     assert!(recover(node(3), &Limits::tiny(), &spec, &disk).is_amnesic);
     assert!(recover_as(3, &disk).refusal().is_some());
-    assert_eq!(repaired(&mut disk).segments[0].size, kept as u64);
+    assert_eq!(after_fixups(&mut disk).segments[0].size, kept as u64);
     let copy = format!("{DIR}.fenced.1/00000000000000000000.log.{kept}");
     assert_eq!(
         disk.get(&DiskPath::new(&copy).unwrap()).unwrap(),
@@ -136,8 +132,8 @@ fn absent_folder_is_new() {
 }
 
 #[test]
-fn whole_segment_and_its_index_need_no_repair() {
-    let mut disk = with_log(&segment_of_two());
+fn whole_segment_and_its_index_need_no_fixup() {
+    let mut disk = with_log(&two_batch_segment());
     put(
         &mut disk,
         "00000000000000000000.index",
@@ -145,20 +141,23 @@ fn whole_segment_and_its_index_need_no_repair() {
     );
     let found = recover_as(3, &disk);
     assert_eq!(found.outcome, RecoveryOutcome::Usable);
-    assert!(found.repairs.is_empty(), "{:?}", found.repairs);
+    assert!(found.fixups.is_empty(), "{:?}", found.fixups);
     let segment = &found.segments[0];
     assert_eq!((segment.size, segment.next, segment.messages), (672, 3, 3));
     assert_eq!((segment.max_timestamp, segment.index_size), (T + 200, 48));
-    assert_eq!(segment.digest, Some(biplane_wire::xxh3(&segment_of_two())));
+    assert_eq!(
+        segment.digest,
+        Some(biplane_wire::xxh3(&two_batch_segment()))
+    );
     assert!(!segment.sealed);
 }
 
 #[test]
 fn every_cut_of_the_last_batch_is_a_torn_tail() {
-    let log = segment_of_two();
+    let log = two_batch_segment();
     for len in 364..672 {
         let mut disk = with_log(&log[..len]);
-        let found = repaired(&mut disk);
+        let found = after_fixups(&mut disk);
         assert_eq!(
             (found.segments[0].size, found.segments[0].next),
             (363, 2),
@@ -171,30 +170,30 @@ fn every_cut_of_the_last_batch_is_a_torn_tail() {
 
 #[test]
 fn unwritten_tail_of_zeros_is_cut() {
-    let mut log = segment_of_two();
+    let mut log = two_batch_segment();
     log.extend([0; 5000]);
-    let found = repaired(&mut with_log(&log));
+    let found = after_fixups(&mut with_log(&log));
     assert_eq!(found.segments[0].size, 672);
 }
 
 #[test]
 fn damage_in_the_middle_costs_its_batch_at_every_byte() {
     for at in (0..363).step_by(7) {
-        let mut bytes = segment_of_two();
+        let mut bytes = two_batch_segment();
         bytes[at] ^= 0x20;
         assert_damaged(&with_log(&bytes), 0..2);
     }
 }
 
 #[test]
-fn residue_that_is_no_torn_tail_is_quarantined() {
-    let mut log = segment_of_two();
+fn trailing_bytes_that_are_no_torn_tail_are_quarantined() {
+    let mut log = two_batch_segment();
     log[500] ^= 1;
     assert_quarantined(&log, 363);
-    let mut log = segment_of_two();
+    let mut log = two_batch_segment();
     log.extend([0xAB; 300]);
     assert_quarantined(&log, 672);
-    let mut log = segment_of_two()[..363 + 290].to_vec();
+    let mut log = two_batch_segment()[..363 + 290].to_vec();
     log.extend(stamped(&[0], T, 3, 3, T + 300));
     assert_quarantined(&log, 363);
 }
@@ -224,7 +223,7 @@ fn holes_and_empty_segments_in_the_chain_are_damage() {
     }
     let mut chain = with_log(&batch);
     put(&mut chain, "00000000000000000002.log", &[]);
-    let found = repaired(&mut chain);
+    let found = after_fixups(&mut chain);
     assert_eq!(found.segments.len(), 2);
     assert!(found.segments[0].sealed && !found.segments[1].sealed);
     assert_eq!(found.segments[1].start, 2);
@@ -247,12 +246,12 @@ fn index_is_a_hint_and_is_rebuilt_when_it_disagrees() {
         ("garbage", garbage, 24),
         ("empty", vec![], 24),
     ] {
-        let mut disk = with_log(&segment_of_two());
+        let mut disk = with_log(&two_batch_segment());
         put(&mut disk, "00000000000000000000.index", &bytes);
-        let found = repaired(&mut disk);
+        let found = after_fixups(&mut disk);
         assert_eq!(found.segments[0].index_size, size, "{name}");
     }
-    let found = repaired(&mut with_log(&segment_of_two()));
+    let found = after_fixups(&mut with_log(&two_batch_segment()));
     assert_eq!(found.segments[0].index_size, 24, "missing");
 }
 
@@ -260,23 +259,23 @@ fn index_is_a_hint_and_is_rebuilt_when_it_disagrees() {
 fn an_index_reveals_lost_synced_data() {
     let mut spec = spec();
     spec.options.durability = Persisted;
-    let mut disk = with_log(&segment_of_two()[..363]);
+    let mut disk = with_log(&two_batch_segment()[..363]);
     let entries = [(0, T + 100, 0), (2, T + 200, 363), (3, T + 300, 672)];
-    for (count, is_forgotten) in [(2, false), (3, true)] {
+    for (count, is_amnesic) in [(2, false), (3, true)] {
         put(
             &mut disk,
             "00000000000000000000.index",
             &index(&entries[..count]),
         );
         let recover = |count| recover(node(count), &Limits::tiny(), &spec, &disk);
-        assert_eq!(recover(1).lost_through, Some(count as u64 + 1));
-        assert_eq!(recover(3).is_amnesic, is_forgotten);
+        assert_eq!(recover(1).lost_messages_end, Some(count as u64 + 1));
+        assert_eq!(recover(3).is_amnesic, is_amnesic);
     }
 }
 
 #[test]
 fn offsets_are_clamped_and_damaged_ones_recorded() {
-    let mut disk = with_log(&segment_of_two());
+    let mut disk = with_log(&two_batch_segment());
     put(&mut disk, "offsets/consumers/1", &encode_file(1));
     put(&mut disk, "offsets/consumers/2", &encode_file(99));
     put(&mut disk, "offsets/groups/1", &encode_file(2)[..8]);
@@ -285,7 +284,7 @@ fn offsets_are_clamped_and_damaged_ones_recorded() {
     put(&mut disk, "offsets/consumers/name", &encode_file(1));
     let found = recover_as(3, &disk);
     let lost = [4, 5].map(ConsumerKey::Consumer);
-    assert_eq!(found.faults.lost_offsets, lost.into());
+    assert_eq!(found.faults.lost_consumer_offsets, lost.into());
     let want = [
         (ConsumerKey::Consumer(1), 1),
         (ConsumerKey::Consumer(2), 2),
@@ -295,11 +294,11 @@ fn offsets_are_clamped_and_damaged_ones_recorded() {
 }
 
 #[test]
-fn leftovers_of_a_transfer_are_swept() {
-    let mut disk = with_log(&segment_of_two());
+fn leftovers_of_a_transfer_are_removed() {
+    let mut disk = with_log(&two_batch_segment());
     put(&mut disk, "00000000000000000009.log.staging", &[1, 2]);
     put(&mut disk, "purge.gen.tmp", &[1, 2]);
-    repaired(&mut disk);
+    after_fixups(&mut disk);
     let path = |name: &str| DiskPath::new(&format!("{DIR}/{name}")).unwrap();
     assert_eq!(disk.get(&path("00000000000000000009.log.staging")), None);
     assert_eq!(disk.get(&path("purge.gen.tmp")), None);
@@ -307,7 +306,7 @@ fn leftovers_of_a_transfer_are_swept() {
 
 #[test]
 fn files_of_another_incarnation_are_stale() {
-    let mut disk = with_log(&segment_of_two());
+    let mut disk = with_log(&two_batch_segment());
     let record = biplane_journal::SuperblockRecord {
         checkpoint_checksum: encode_incarnation(6),
         ..biplane_journal::SuperblockRecord::fresh(node(3).journal())
@@ -326,20 +325,20 @@ fn files_of_another_incarnation_are_stale() {
 }
 
 #[test]
-fn fence_numbers_go_up() {
-    let mut log = segment_of_two();
+fn quarantine_numbers_go_up() {
+    let mut log = two_batch_segment();
     log[500] ^= 1;
     let mut disk = with_log(&log);
     for n in [1, 4] {
         let name = format!("{DIR}.fenced.{n}/x");
         disk.put(&DiskPath::new(&name).unwrap(), &[1]);
     }
-    let repairs = recover_as(3, &disk).repairs;
+    let repairs = recover_as(3, &disk).fixups;
     assert_eq!(repairs[0].path().as_str(), format!("{DIR}.fenced.5"));
 }
 
 #[test]
-fn files_of_the_captured_peer_are_read() {
+fn golden_files_of_another_server_are_read() {
     let mut disk = MemoryDisk::new();
     let dir = "streams/0/topics/0/partitions/0";
     let mut put = |name: &str, bytes: &[u8]| {
@@ -363,7 +362,7 @@ fn files_of_the_captured_peer_are_read() {
     };
     let found = recover(node(3), &Limits::tiny(), &spec, &disk);
     assert_eq!(found.outcome, RecoveryOutcome::Usable);
-    assert!(found.repairs.is_empty(), "{:?}", found.repairs);
+    assert!(found.fixups.is_empty(), "{:?}", found.fixups);
     assert_eq!(
         (found.segments[0].size, found.segments[0].messages),
         (727, 4)

@@ -50,20 +50,20 @@ impl QuarantineScanner {
         &mut self,
         key: PartitionKey,
         found: &Recovered,
-        view: &dyn DiskView,
+        disk: &dyn DiskView,
     ) -> Vec<TornFolder> {
         let paths = Paths::new(key);
-        self.list(paths.parent(), view);
+        self.list(paths.parent(), disk);
         let is_own = |path: &&DiskPath| partition_of(path.name()) == Some(key.partition);
         let earlier = self.folders.iter().filter(is_own);
-        let earlier = earlier.map(|path| (path, earlier_offsets(path, key, view)));
-        let created = found.repairs.iter().filter_map(|repair| match repair {
+        let earlier = earlier.map(|path| (path, earlier_offsets(path, key, disk)));
+        let created = found.fixups.iter().filter_map(|fixup| match fixup {
             DiskOp::CreateDirs { path } => Some(path),
             _ => None,
         });
         let planned = created.filter(is_own).map(|path| {
-            let names = planned_names(path, &found.repairs);
-            (path, torn_offsets(&names, paths.dir(), key, view))
+            let names = planned_names(path, &found.fixups);
+            (path, torn_offsets(&names, paths.dir(), key, disk))
         });
         let mut torn = Vec::new();
         for (path, offsets) in earlier.chain(planned) {
@@ -76,19 +76,21 @@ impl QuarantineScanner {
         torn
     }
 
-    fn list(&mut self, parent: DiskPath, view: &dyn DiskView) {
+    fn list(&mut self, parent: DiskPath, disk: &dyn DiskView) {
         if self.parent.as_ref() != Some(&parent) {
-            let entries = view.list(&parent).unwrap_or_default().into_iter();
-            let fenced = entries.filter(|entry| partition_of(&entry.name).is_some());
-            self.folders = fenced.flat_map(|entry| parent.join(&entry.name)).collect();
+            let entries = disk.list(&parent).unwrap_or_default().into_iter();
+            let quarantined = entries.filter(|entry| partition_of(&entry.name).is_some());
+            self.folders = quarantined
+                .flat_map(|entry| parent.join(&entry.name))
+                .collect();
             self.parent = Some(parent);
         }
     }
 }
 
 /// Returns the names of the files that `fixups` put into `folder`.
-fn planned_names<'a>(folder: &DiskPath, repairs: &'a [DiskOp]) -> Vec<&'a str> {
-    let targets = repairs.iter().map(removal::target);
+fn planned_names<'a>(folder: &DiskPath, fixups: &'a [DiskOp]) -> Vec<&'a str> {
+    let targets = fixups.iter().map(removal::target);
     let inside = targets.filter(|path| path.parent().as_ref() == Some(folder));
     inside.map(DiskPath::name).collect()
 }
@@ -97,16 +99,16 @@ fn planned_names<'a>(folder: &DiskPath, repairs: &'a [DiskOp]) -> Vec<&'a str> {
 fn earlier_offsets(
     folder: &DiskPath,
     key: PartitionKey,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
 ) -> Option<Vec<Range<u64>>> {
-    let entries = view.list(folder).ok()?;
+    let entries = disk.list(folder).ok()?;
     let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
     // An install quarantines diverged segments without their indexes. Those folders must stay.
     let has_index = names.iter().any(|name| name.ends_with(".index"));
     if !has_index || entries.iter().any(|entry| entry.is_dir) {
         return None;
     }
-    torn_offsets(&names, folder, key, view)
+    torn_offsets(&names, folder, key, disk)
 }
 
 /// Returns the offsets that these files may contain. Returns `None` unless they are readable
@@ -115,7 +117,7 @@ fn torn_offsets(
     names: &[&str],
     folder: &DiskPath,
     key: PartitionKey,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
 ) -> Option<Vec<Range<u64>>> {
     let mut starts = BTreeSet::new();
     let mut cut_segments = Vec::new();
@@ -138,13 +140,13 @@ fn torn_offsets(
     }
     while let Some(start) = starts.pop_first() {
         let path = folder.join(&segments::log_name(start)).ok()?;
-        let len = view.len(&path).ok()?.unwrap_or(0);
+        let len = disk.len(&path).ok()?.unwrap_or(0);
         match starts.first() {
             _ if len == 0 => {}
             Some(following) => offsets.push(start..*following),
             None => {
                 let mut walk = Walk::new(key.partition, Segment::empty(start), len, u64::MAX);
-                scan::run(view, &path, &mut walk, |_, _| {}).ok()?;
+                scan::run_walk(disk, &path, &mut walk, |_, _| {}).ok()?;
                 let (whole, _) = walk.finish();
                 // One offset suffices for a torn batch: a replica with its first message has all of
                 // them.

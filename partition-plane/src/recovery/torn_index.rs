@@ -20,17 +20,17 @@ impl Folder<'_> {
     /// the segment manifest.
     pub(super) fn shorten_torn_index(
         &self,
-        has_all_writes: bool,
+        page_cache_survived: bool,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let synced = &mut found.manifest.synced;
         let path = self.paths.index(synced.start);
-        let file_len = self.view.len(&path)?;
+        let file_len = self.disk.len(&path)?;
         let counted = synced.index_size.min(INDEX_BYTES_MAX);
-        if has_all_writes && counted > SMALL_BYTES && file_len >= Some(synced.index_size) {
+        if page_cache_survived && counted > SMALL_BYTES && file_len >= Some(synced.index_size) {
             return Ok(());
         }
-        let entries = IndexEntry::decode_all(&scan::read(self.view, &path, 0, counted)?);
+        let entries = IndexEntry::decode_all(&scan::read(self.disk, &path, 0, counted)?);
         let mut reached = None;
         let mut continues = |entry: &IndexEntry| {
             let fits = reached < Some(entry.position) && entry.position < synced.size;
@@ -43,7 +43,7 @@ impl Folder<'_> {
             .iter()
             .enumerate()
             // A blank entry has zeros where its write did not reach the disk.
-            .filter(|(number, entry)| !entry.is_blank(*number));
+            .filter(|(number, entry)| !entry.is_unwritten(*number));
         let mut good: Vec<IndexEntry> = written
             .clone()
             .map(|(_, entry)| *entry)
@@ -52,7 +52,7 @@ impl Folder<'_> {
         if good.len() as u64 == counted / INDEX_ENTRY_BYTES as u64 {
             return Ok(());
         }
-        found.drops_wrong_entries = good.len() < written.count();
+        found.has_wrong_index_entries = good.len() < written.count();
         // `segments.end` has a copy of the last entry.
         good.extend(synced.index.last().copied().filter(continues));
         let unmoved = good
@@ -66,15 +66,16 @@ impl Folder<'_> {
             .collect();
         let position = (unmoved * INDEX_ENTRY_BYTES) as u64;
         synced.index_size = position + bytes.len() as u64;
-        if synced.lacks_index() {
-            found.faults.coarse.insert(synced.start);
+        if synced.has_index_entries_only_on_disk() {
+            found.faults.sparse_indexes.insert(synced.start);
             // Move the scrub back to this segment.
-            found.manifest.scrubbed.below = found.manifest.scrubbed.below.min(synced.start);
+            found.manifest.scrub_position.below =
+                found.manifest.scrub_position.below.min(synced.start);
         }
         found
             .damaged_files
             .extend(file_len.is_none().then(|| path.name().to_owned()));
-        found.repairs.push(paths::write(
+        found.fixups.push(paths::write(
             path,
             position,
             vec![Chunk::from(bytes)],

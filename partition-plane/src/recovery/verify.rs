@@ -21,17 +21,17 @@ pub fn verify(
     node: NodeIdentity,
     limits: &Limits,
     spec: &GroupSpec,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    verify_found(&recover(node, limits, spec, view), spec, view, progress)
+    verify_found(&recover(node, limits, spec, disk), spec, disk, progress)
 }
 
 /// Works like [`verify`], for a folder that recovery has already read.
 pub(crate) fn verify_found(
     found: &Recovered,
     spec: &GroupSpec,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
     if let RecoveryOutcome::Quarantine { reason, .. }
@@ -57,11 +57,11 @@ pub(crate) fn verify_found(
         damage.push(of_file(super::prepare_log::directory(spec)));
     }
     for segment in &found.segments {
-        let listed = verify_segment(segment, spec, found, view, progress);
+        let listed = verify_segment(segment, spec, found, disk, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);
     }
     // Report messages that a single node had written, and no longer has.
-    if let (Some(last), Some(end)) = (found.segments.last(), found.lost_through) {
+    if let (Some(last), Some(end)) = (found.segments.last(), found.lost_messages_end) {
         damage.extend((end > last.next).then(|| Damage {
             offsets: Some(last.next..end),
             ..of_file(segments::log_name(last.start))
@@ -75,25 +75,25 @@ fn verify_segment(
     segment: &Segment,
     spec: &GroupSpec,
     found: &Recovered,
-    view: &dyn DiskView,
+    disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, DiskError> {
     let key = spec.group.unpack().expect("only partitions have segments");
     let [log, index] = Paths::new(key).segment(segment.start);
     // Recovery has planned a fixup, a disk op, for an index that it rebuilds.
     let is_rebuilt = |op: &DiskOp| *op.path() == index;
-    let entries = scan::read(view, &index, 0, segment.index_size.min(INDEX_BYTES_MAX))?;
+    let entries = scan::read(disk, &index, 0, segment.index_size.min(INDEX_BYTES_MAX))?;
     let (mut check, mut done) = (IndexCheck::new(&entries), 0);
     let empty = Segment::empty(segment.start);
     let mut walk = Walk::new(key.partition, empty, segment.size, segment.next);
-    scan::run(view, &log, &mut walk, |position, header| {
+    scan::run_walk(disk, &log, &mut walk, |position, header| {
         check.on_batch(position, header);
         let end = position + header.length;
         progress(end - std::mem::replace(&mut done, end));
     })?;
     progress(segment.size - done);
     let (good, mut holes) = walk.finish();
-    holes.extend(Hole::after(&good, segment));
+    holes.extend(Hole::after_good_prefix(&good, segment));
     let mut damage: Vec<_> = holes
         .iter()
         .map(|it| Damage::of_hole(spec.group, it))
@@ -102,12 +102,12 @@ fn verify_segment(
     // that.
     let is_torn = segment.start >= found.manifest.synced.start
         && check.is_good_as_far_as_written()
-        && view.len(&index)?.is_some();
+        && disk.len(&index)?.is_some();
     let has_wrong_entries =
-        found.drops_wrong_entries && segment.start == found.manifest.synced.start;
+        found.has_wrong_index_entries && segment.start == found.manifest.synced.start;
     let is_unusable = !is_torn
         && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
-        && !found.repairs.iter().any(is_rebuilt);
+        && !found.fixups.iter().any(is_rebuilt);
     if holes.is_empty() && (has_wrong_entries || is_unusable) {
         damage.push(Damage::of_file(spec.group, index.name().to_owned()));
     }

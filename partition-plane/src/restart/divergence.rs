@@ -20,12 +20,12 @@ use crate::recovery::Recovered;
 
 /// Remembers which ops the next view must contain, for a replica with a prepare log.
 #[derive(Debug)]
-pub(crate) struct ForkDetector {
+pub(crate) struct DivergenceDetector {
     /// The highest op that was committed before this start, or before the current view change.
     committed: Op,
 }
 
-impl ForkDetector {
+impl DivergenceDetector {
     /// Computes the committed op after a restart. No later prepare records that the last batches
     /// were committed, but their presence in a segment proves it.
     pub(crate) fn recovered(found: &Recovered, part: &Partition) -> Self {
@@ -45,7 +45,7 @@ impl ForkDetector {
     }
 
     /// Updates the committed op after the replica's status has changed.
-    pub(crate) fn on_role(&mut self, part: &Partition) {
+    pub(crate) fn on_role_change(&mut self, part: &Partition) {
         self.committed = match part.replica.status().status {
             Status::Normal => Op::ZERO,
             Status::ViewChange => self.committed.max(part.replica.commit_max()),
@@ -69,7 +69,7 @@ impl ForkDetector {
         // No quorum elects the first primary, which may have restarted with an empty disk.
         let has_quorum = view > part.spec.created_view || header.commit() > Op::ZERO;
         // `is_persisted`: the replica has a prepare log.
-        if !(part.state.is_persisted() && is_of_primary && has_quorum) {
+        if !(part.state.has_prepare_log() && is_of_primary && has_quorum) {
             return None;
         }
         let suffix = Suffix::of_start_view(frame).ok()?;
@@ -85,10 +85,10 @@ impl ForkDetector {
             return Some(Divergence::OtherLog { view, applied });
         }
         // `broken_chain` finds a header that contradicts the identity of the applied op.
-        let named = [replica.commit_min(), replica.commit_min().next()];
-        named
+        let checked_ops = [replica.commit_min(), replica.commit_min().next()];
+        checked_ops
             .into_iter()
-            .find_map(|op| part.broken_chain(suffix.at(op)?.header?))
+            .find_map(|op| part.check_hash_chain(suffix.at(op)?.header?))
     }
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn in_prepare(header: &PrepareHeader, part: &Partition) -> Option<Div
     let replica = &part.replica;
     let is_of_view =
         replica.is_normal() && !replica.leads() && header.frame.view() == replica.view();
-    let found = part.broken_chain(header);
+    let found = part.check_hash_chain(header);
     found.filter(|_| is_of_view && header.identity_is_valid())
 }
 
@@ -109,8 +109,8 @@ pub(crate) fn in_repair(
     part: &Partition,
 ) -> Option<Divergence> {
     let (replica, op) = (&part.replica, header.op());
-    let is_named = replica.expected_identity(op) == Some(header.frame.checksum());
+    let is_expected = replica.expected_identity(op) == Some(header.frame.checksum());
     let is_served = from == replica.primary() && op <= replica.commit_max();
-    let counts = replica.is_normal() && op > replica.commit_min() && (is_named || is_served);
-    part.broken_chain(header).filter(|_| counts)
+    let counts = replica.is_normal() && op > replica.commit_min() && (is_expected || is_served);
+    part.check_hash_chain(header).filter(|_| counts)
 }

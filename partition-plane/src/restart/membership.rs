@@ -43,16 +43,16 @@ impl Membership {
 
     /// On a single node: returns the offset up to which the reservation is durable, whether or not
     /// a pending write completes.
-    pub(crate) fn reserved(&self) -> u64 {
+    pub(crate) fn reserved_until(&self) -> u64 {
         match self.0 {
-            Stage::Member(row, next) => row.reserved.min(next.unwrap_or(row).reserved),
+            Stage::Member(row, next) => row.reserved_until.min(next.unwrap_or(row).reserved_until),
             Stage::Amnesic | Stage::Refilled => u64::MAX,
         }
     }
 
     /// Writes a new row if one is needed. The group calls this after every step. While a purge is
     /// due, the offsets from before its marker stay reserved.
-    pub(crate) fn maintain(
+    pub(crate) fn update_row(
         &mut self,
         (is_refilled, is_purging): (bool, bool),
         part: &Partition,
@@ -68,24 +68,24 @@ impl Membership {
             ),
             false => Some(part.state.next_offset),
         };
-        let mut wanted = RegistryRow::member(&part.spec, next_offset, &cx.options);
+        let mut wanted = RegistryRow::for_member(&part.spec, next_offset, &cx.options);
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
                 // All replicas are empty, and too few are members to prove that nothing was
                 // committed. Report the loss now: as a member, the replica would hide it from the
                 // next election.
-                if part.state.is_in_memory() && part.replica.may_have_lost_all() {
+                if part.state.has_memory_log() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
                 // In a cluster, this field counts how often the node has replaced a lost folder,
                 // which the new row must keep.
                 let row = cx.files.registry.row(part.id(), part.spec.created_revision);
-                wanted.reserved = row.map_or(0, RegistryRow::refills);
+                wanted.reserved_until = row.map_or(0, RegistryRow::folder_replacements);
                 Stage::Refilled
             }
             Stage::Member(row, None)
                 if row.is_outdated(next_offset, &cx.options)
-                    && (!is_purging || wanted.reserved > row.reserved) =>
+                    && (!is_purging || wanted.reserved_until > row.reserved_until) =>
             {
                 Stage::Member(row, Some(wanted))
             }
@@ -112,9 +112,9 @@ mod tests {
     #[test]
     fn amnesia_ends_only_when_the_refill_is_registered() {
         let ((part, mut cx), mut entry) = (partition(3), Membership(Stage::Amnesic));
-        let row = RegistryRow::member(&part.spec, None, &cx.options);
+        let row = RegistryRow::for_member(&part.spec, None, &cx.options);
         assert!(!entry.on_registered(row));
-        entry.maintain((true, false), &part, &mut cx);
+        entry.update_row((true, false), &part, &mut cx);
         assert!(!entry.is_member() && entry.on_registered(row) && entry.is_member());
     }
 }

@@ -17,10 +17,10 @@ const RETRY_TICKS: u64 = ticks_from_secs(1);
 
 /// A backup's query to a primary that may be an older one.
 #[derive(Debug)]
-pub(crate) struct OlderPrimaryProbe {
+pub(crate) struct OlderPrimaryQuery {
     /// Whether the replica started at op 0 in a group that ran before, and no primary has since
     /// confirmed that the state at op 0 is empty.
-    may_lack_base: bool,
+    may_lack_base_state: bool,
     asked: Option<Box<PeerQuery>>,
     /// The tick at which the next query may be sent.
     due: u64,
@@ -28,42 +28,42 @@ pub(crate) struct OlderPrimaryProbe {
 
 /// What the group has to do after an answer.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ProbeAction {
+pub(crate) enum QueryAction {
     Nothing,
     /// Fetch the primary's state.
-    Pull,
+    FetchState,
     /// Use the local state as the state at op 0. If the messages differ after all, the first batch
     /// will not continue them, which reveals it.
-    Attach,
+    UseLocalState,
 }
 
-impl OlderPrimaryProbe {
-    pub(crate) fn new(may_lack_base: bool) -> Self {
+impl OlderPrimaryQuery {
+    pub(crate) fn new(may_lack_base_state: bool) -> Self {
         Self {
-            may_lack_base,
+            may_lack_base_state,
             asked: None,
             due: 0,
         }
     }
 
-    pub(crate) fn may_lack_base(&self) -> bool {
-        self.may_lack_base
+    pub(crate) fn may_lack_base_state(&self) -> bool {
+        self.may_lack_base_state
     }
 
     /// Records that the replica lacks no base: it is the primary, or has a primary's state.
     pub(crate) fn on_base_known(&mut self) {
-        self.may_lack_base = false;
+        self.may_lack_base_state = false;
     }
 
     /// Forgets the pending query, because the replica has a new primary.
-    pub(crate) fn on_role(&mut self) {
+    pub(crate) fn on_role_change(&mut self) {
         (self.asked, self.due) = (None, 0);
     }
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         let may_ask =
-            self.may_lack_base || part.replica.is_detached() || part.state.has_pending_purge;
+            self.may_lack_base_state || part.replica.is_detached() || part.state.has_pending_purge;
         if may_ask && part.replica.is_normal() {
             self.due
         } else {
@@ -78,13 +78,13 @@ impl OlderPrimaryProbe {
         if !replica.is_normal() || replica.leads() || cx.now < self.due {
             return;
         }
-        self.may_lack_base &= !cx.peers.current().contains(primary);
+        self.may_lack_base_state &= !cx.peers.current_release().contains(primary);
         let is_known = cx.peers.has_shown_release(primary);
         let is_needed = if replica.is_detached() {
             // The query also tells a current primary that even an empty state is worth offering.
             replica.commit_max() == Op::ZERO
         } else {
-            self.may_lack_base || part.state.has_pending_purge && !is_known
+            self.may_lack_base_state || part.state.has_pending_purge && !is_known
         };
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
@@ -103,26 +103,26 @@ impl OlderPrimaryProbe {
         &mut self,
         header: &StateTransferTargetHeader,
         part: &Partition,
-    ) -> Option<ProbeAction> {
+    ) -> Option<QueryAction> {
         let replica = &part.replica;
         let status = self.asked.as_ref()?.read(replica.config(), header)?;
         self.asked = None;
         let is_in_view = status.is_normal && status.view == replica.view();
         Some(match replica.is_detached() {
-            _ if !replica.is_normal() => ProbeAction::Nothing,
+            _ if !replica.is_normal() => QueryAction::Nothing,
             // `has_positions`: the primary runs a current release, which keeps checkpoints.
-            true if status.has_positions => ProbeAction::Pull,
-            false if status.has_positions || !self.may_lack_base => {
-                self.may_lack_base = false;
-                ProbeAction::Nothing
+            true if status.has_positions => QueryAction::FetchState,
+            false if status.has_positions || !self.may_lack_base_state => {
+                self.may_lack_base_state = false;
+                QueryAction::Nothing
             }
-            _ if !is_in_view => ProbeAction::Nothing,
+            _ if !is_in_view => QueryAction::Nothing,
             _ => self.compare(&status, header.available(), part),
         })
     }
 
     /// Compares the messages of an older primary with the local ones.
-    fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> ProbeAction {
+    fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> QueryAction {
         let has_log = older.commit_max > Op::ZERO;
         let own = if has_log {
             0
@@ -133,14 +133,14 @@ impl OlderPrimaryProbe {
         let has_more = older.extent.map_or(has_offered, |extent| extent > own);
         let is_detached = part.replica.is_detached();
         // The local messages are incomplete after an interrupted install.
-        if has_more || is_detached && (has_log || part.state.message_status.is_incomplete()) {
-            return ProbeAction::Pull;
+        if has_more || is_detached && (has_log || part.state.stored_messages.is_incomplete()) {
+            return QueryAction::FetchState;
         }
-        self.may_lack_base &= has_log && older.extent.is_none();
+        self.may_lack_base_state &= has_log && older.extent.is_none();
         if is_detached {
-            ProbeAction::Attach
+            QueryAction::UseLocalState
         } else {
-            ProbeAction::Nothing
+            QueryAction::Nothing
         }
     }
 }

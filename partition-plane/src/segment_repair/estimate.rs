@@ -11,17 +11,21 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 
 /// The size of a peer's segment, and the start of the segment after it.
-pub(super) type Bounds = (u64, Option<u64>);
+pub(super) type SegmentBounds = (u64, Option<u64>);
 
 /// Whether a hole is the estimated end of its segment.
 pub(super) fn is_estimated(hole: &Hole, part: &Partition) -> bool {
     let segment = part.segments.get(hole.segment);
-    part.faults.estimated.contains(&hole.segment)
+    part.faults.estimated_sizes.contains(&hole.segment)
         && segment.is_some_and(|segment| segment.next == hole.offsets.end)
 }
 
 /// Adopts the bounds of a peer's segment at `start`, if they are consistent with the local hole.
-pub(super) fn correct(start: u64, (size, following): Bounds, part: &mut Partition) {
+pub(super) fn adopt_peer_bounds(
+    start: u64,
+    (size, following): SegmentBounds,
+    part: &mut Partition,
+) {
     let is_full = size >= part.spec.options.segment_size;
     let Some((segment, hole)) = part
         .segments
@@ -35,7 +39,7 @@ pub(super) fn correct(start: u64, (size, following): Bounds, part: &mut Partitio
     let count = next.checked_sub(hole.offsets.start);
     let fits = bytes
         .zip(count)
-        .is_some_and(|(bytes, count)| gap::can_contain(bytes, count));
+        .is_some_and(|(bytes, count)| gap::can_contain_messages(bytes, count));
     if fits && next <= segment.next && (following.is_some() || is_full) {
         end_segment(start, (size, next), next, part);
     }
@@ -60,7 +64,7 @@ pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut 
     for step in part.paths.create_segment(first) {
         cx.submit(part.queues.files(), step);
     }
-    cx.provider.forget(part.id());
+    cx.transfer_provider.forget(part.id());
     cx.findings.scrub.repaired += 1;
     tracing::info!(group = %part.id(), first, last = end - 1, "missing offsets were skipped ones");
 }
@@ -84,9 +88,9 @@ fn end_segment(start: u64, (size, next): (u64, u64), unexplained: u64, part: &mu
     part.faults.suspects.insert(start);
     if rest.size > 0 {
         part.faults.suspects.insert(unexplained);
-        part.faults.estimated.insert(unexplained);
+        part.faults.estimated_sizes.insert(unexplained);
         // The gap batches of the new segment are not known yet.
-        part.segments.gap_runs.mark_unmeasured(unexplained);
+        part.segments.gap_runs.mark_runs_unknown(unexplained);
         part.segments.insert(rest);
     }
 }

@@ -15,10 +15,12 @@ use biplane_wire::{
     RequestStateChunkHeader, RequestStateTransferHeader,
 };
 
-use super::estimate::{self, Bounds};
+use super::estimate::{self, SegmentBounds};
 use crate::format::batch::{self, BatchError};
 use crate::format::gap;
-use crate::format::range_request::{self, BY_OFFSETS, Edge, OFFSETS, RangeRequest};
+use crate::format::range_request::{
+    self, CONSUMER_OFFSETS_REQUEST, HoleEdge, RangeRequest, SUPPORTS_OFFSET_REQUESTS,
+};
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -36,11 +38,11 @@ pub(super) struct Fetch {
     /// The artifact's index and entry in the peer's manifest, once that has arrived.
     artifact: Option<(u32, ManifestEntry)>,
     /// The bounds of the peer's segment, if that manifest lists it.
-    bounds: Option<Bounds>,
+    bounds: Option<SegmentBounds>,
     /// Whether that manifest says that the peer supports requests by offset.
     serves_offsets: bool,
     /// The end of the hole that the current request names, if it is a request by offset.
-    edge: Option<Edge>,
+    edge: Option<HoleEdge>,
     /// The received bytes that do not form a batch yet.
     bytes: Vec<u8>,
     /// The position of the first of those bytes in the artifact.
@@ -54,7 +56,7 @@ pub(super) enum Fetched {
     /// The peer does not have the data.
     Refused,
     /// The manifest has arrived, with the bounds of the segment if it lists that.
-    Listed(Option<Bounds>),
+    Listed(Option<SegmentBounds>),
     /// A hole of estimated size begins with skipped offsets, which end at this offset.
     Gap(u64),
     /// No message ever had the offsets of the hole.
@@ -95,7 +97,7 @@ impl Fetch {
     }
 
     /// Requests `hole` from its start. Returns `false` if the peer cannot have it.
-    pub(super) fn pull(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
+    pub(super) fn request_hole(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
         (self.position, self.bytes) = (hole.bytes.start, Vec::new());
         self.edge = None;
         self.ask(hole.bytes.end, part, cx) || self.ask_next_edge(hole, part, cx)
@@ -105,12 +107,12 @@ impl Fetch {
     fn ask_next_edge(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
         let edge = match self.edge {
             // Batches cannot be placed in a hole whose size is only an estimate.
-            _ if !self.serves_offsets || part.faults.estimated.contains(&hole.segment) => {
+            _ if !self.serves_offsets || part.faults.estimated_sizes.contains(&hole.segment) => {
                 return false;
             }
-            None => Edge::Front,
-            Some(Edge::Front) => Edge::Back,
-            Some(Edge::Back) => return false,
+            None => HoleEdge::Front,
+            Some(HoleEdge::Front) => HoleEdge::Back,
+            Some(HoleEdge::Back) => return false,
         };
         self.edge = Some(edge);
         let len = hole.bytes.end - hole.bytes.start;
@@ -164,9 +166,14 @@ impl Fetch {
         match (self.handle_frame(frame, hole, part, cx), hole) {
             (Fetched::Listed(bounds), Some(hole)) if is_estimated && self.serves_offsets => {
                 self.bounds = bounds;
-                self.edge = Some(Edge::Front);
+                self.edge = Some(HoleEdge::Front);
                 // No batch fits into one byte, so the answer is the end of a gap or a refusal.
-                self.send((Edge::Front.artifact(), hole.offsets.start), 1, part, cx);
+                self.send(
+                    (HoleEdge::Front.artifact(), hole.offsets.start),
+                    1,
+                    part,
+                    cx,
+                );
                 Fetched::Pending
             }
             (Fetched::Refused, _) if is_estimated && self.bounds.is_some() => {
@@ -199,7 +206,7 @@ impl Fetch {
             }
             ReplicaFrame::StateChunk(it) if it.header().nonce() == self.nonce => {
                 let offset = it.header().offset();
-                if Edge::of(it.header().artifact()) != self.edge {
+                if HoleEdge::of(it.header().artifact()) != self.edge {
                     return Fetched::Pending;
                 }
                 if let Some((edge, hole)) = self.edge.zip(hole) {
@@ -232,13 +239,16 @@ impl Fetch {
     }
 
     /// Handles the answer to a request by offset.
-    fn at_edge(&mut self, edge: Edge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
+    fn at_edge(&mut self, edge: HoleEdge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
         if let Some(end) = range_request::decode_skip(body) {
             if estimate::is_estimated(hole, part) && end > hole.offsets.start {
                 return Fetched::Gap(end);
             }
             // A hole that is too small for messages with payloads can only have had gap batches.
-            return if edge == Edge::Front && end >= hole.offsets.end && hole.is_payload_free() {
+            return if edge == HoleEdge::Front
+                && end >= hole.offsets.end
+                && hole.is_too_small_for_payloads()
+            {
                 Fetched::Skipped
             } else {
                 Fetched::Refused
@@ -246,8 +256,8 @@ impl Fetch {
         }
         self.bytes = body.to_vec();
         self.position = match edge {
-            Edge::Front => hole.bytes.start,
-            Edge::Back => hole.bytes.end.saturating_sub(body.len() as u64),
+            HoleEdge::Front => hole.bytes.start,
+            HoleEdge::Back => hole.bytes.end.saturating_sub(body.len() as u64),
         };
         match self.batches(hole, part) {
             Fetched::Pending => Fetched::Refused,
@@ -259,15 +269,17 @@ impl Fetch {
         let Ok(manifest) = Manifest::decode(body) else {
             return Fetched::Refused;
         };
-        self.serves_offsets = manifest.iter().any(|entry| entry.kind == BY_OFFSETS);
+        self.serves_offsets = manifest
+            .iter()
+            .any(|entry| entry.kind == SUPPORTS_OFFSET_REQUESTS);
         let start = self.request.segment;
         let is_segment = |entry: &ManifestEntry| entry.kind == artifact_kind::SEGMENT_LOG;
         self.artifact = (0..).zip(manifest.iter()).find(|(_, entry)| match start {
-            OFFSETS => entry.kind == artifact_kind::CONSUMER_OFFSETS,
+            CONSUMER_OFFSETS_REQUEST => entry.kind == artifact_kind::CONSUMER_OFFSETS,
             _ => is_segment(entry) && entry.frontier == start,
         });
         match self.artifact {
-            Some(_) if start == OFFSETS => {
+            Some(_) if start == CONSUMER_OFFSETS_REQUEST => {
                 if self.ask(OFFSETS_BYTES_MAX, part, cx) {
                     Fetched::Pending
                 } else {
@@ -295,7 +307,7 @@ impl Fetch {
     fn batches(&mut self, hole: &Hole, part: &Partition) -> Fetched {
         // A request `insists` once several rounds have found no copy of the messages.
         let accepts_gaps = self.request.insists;
-        match fit(hole, (self.position, &self.bytes), accepts_gaps, part) {
+        match verify_for_hole(hole, (self.position, &self.bytes), accepts_gaps, part) {
             Ok(filled) => {
                 let mut bytes = std::mem::take(&mut self.bytes);
                 bytes.truncate((filled.bytes.end - filled.bytes.start) as usize);
@@ -307,10 +319,10 @@ impl Fetch {
     }
 }
 
-fn offset_at(edge: Edge, hole: &Hole) -> u64 {
+fn offset_at(edge: HoleEdge, hole: &Hole) -> u64 {
     match edge {
-        Edge::Front => hole.offsets.start,
-        Edge::Back => hole.offsets.end,
+        HoleEdge::Front => hole.offsets.start,
+        HoleEdge::Back => hole.offsets.end,
     }
 }
 
@@ -319,14 +331,14 @@ fn offset_at(edge: Edge, hole: &Hole) -> u64 {
 ///
 /// It checks the timestamps too: batches from a diverged replica can have the same sizes and
 /// offsets, but not the same timestamps.
-pub(super) fn fit(
+pub(super) fn verify_for_hole(
     hole: &Hole,
     (position, bytes): (u64, &[u8]),
     accepts_gaps: bool,
     part: &Partition,
 ) -> Result<Hole, BatchError> {
     // The timestamps of the good batches before and after the hole.
-    let (earliest, latest) = hole.times;
+    let (earliest, latest) = hole.neighbour_timestamps;
     let mut filled: Option<Hole> = None;
     loop {
         let at = filled.as_ref().map_or(position, |it| it.bytes.end);
@@ -339,7 +351,7 @@ pub(super) fn fit(
         let can_contain = |bytes: Option<u64>, count: Option<u64>| {
             bytes
                 .zip(count)
-                .is_some_and(|it| gap::can_contain(it.0, it.1))
+                .is_some_and(|it| gap::can_contain_messages(it.0, it.1))
         };
         let begins = match &filled {
             Some(filled) => filled.offsets.end == meta.base_offset,

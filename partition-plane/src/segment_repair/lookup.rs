@@ -9,13 +9,13 @@ use biplane_journal::DiskOp;
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::index_search::IndexSearch;
 use crate::format::poll::Start;
-use crate::format::range_request::{self, Edge};
+use crate::format::range_request::{self, HoleEdge};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
 /// One request by offset, from its first read to its answer.
 pub(super) struct Lookup {
-    pub(super) edge: Edge,
+    pub(super) edge: HoleEdge,
     pub(super) offset: u64,
     /// The maximum size of the answer.
     len_max: u64,
@@ -28,16 +28,16 @@ pub(super) struct Lookup {
 }
 
 /// What the caller does next.
-pub(super) enum Step {
+pub(super) enum LookupStep {
     Read(DiskOp),
     /// Send these bytes to the peer. An empty answer is a refusal.
     Answer(Vec<u8>),
 }
 
-const REFUSAL: Step = Step::Answer(Vec::new());
+const REFUSAL: LookupStep = LookupStep::Answer(Vec::new());
 
 impl Lookup {
-    pub(super) fn new(edge: Edge, offset: u64, len_max: u64) -> Self {
+    pub(super) fn new(edge: HoleEdge, offset: u64, len_max: u64) -> Self {
         Self {
             edge,
             offset,
@@ -51,15 +51,16 @@ impl Lookup {
 
     /// Returns the offset of the message just inside the hole's edge.
     fn wanted(&self) -> u64 {
-        self.offset.saturating_sub((self.edge == Edge::Back).into())
+        self.offset
+            .saturating_sub((self.edge == HoleEdge::Back).into())
     }
 
     /// Starts the lookup, or continues it after a read of the index.
-    pub(super) fn begin(&mut self, part: &Partition, cx: &Context) -> Step {
+    pub(super) fn begin(&mut self, part: &Partition, cx: &Context) -> LookupStep {
         let wanted = self.wanted();
         let end = after_skipped(wanted, part);
         if end > wanted {
-            return Step::Answer(range_request::encode_skip(end).into());
+            return LookupStep::Answer(range_request::encode_skip(end).into());
         }
         let Some(location) = part
             .segments
@@ -83,7 +84,7 @@ impl Lookup {
         let mut bytes = location.position..location.size;
         if let Some(search) = &self.search {
             match search.read(&part.paths) {
-                Some(read) => return Step::Read(read),
+                Some(read) => return LookupStep::Read(read),
                 None => bytes.start = search.before.position,
             }
         }
@@ -100,13 +101,19 @@ impl Lookup {
         self.read(bytes, 0, part, cx)
     }
 
-    fn read(&mut self, bytes: Range<u64>, needed: u64, part: &Partition, cx: &Context) -> Step {
+    fn read(
+        &mut self,
+        bytes: Range<u64>,
+        needed: u64,
+        part: &Partition,
+        cx: &Context,
+    ) -> LookupStep {
         let chunk = cx.limits.read_chunk_bytes.max(BATCH_HEADER) as u64;
         let offset = bytes.start;
         self.asked = chunk.max(needed).min(bytes.end.saturating_sub(offset));
         self.bytes = Some(bytes);
         match u32::try_from(self.asked) {
-            Ok(len) if len > 0 => Step::Read(DiskOp::Read {
+            Ok(len) if len > 0 => LookupStep::Read(DiskOp::Read {
                 path: part.paths.log(self.segment),
                 offset,
                 len,
@@ -116,7 +123,12 @@ impl Lookup {
     }
 
     /// Continues the lookup with the bytes of the last read.
-    pub(super) fn on_read(&mut self, read: &[u8], part: &mut Partition, cx: &Context) -> Step {
+    pub(super) fn on_read(
+        &mut self,
+        read: &[u8],
+        part: &mut Partition,
+        cx: &Context,
+    ) -> LookupStep {
         if part.segments.get(self.segment).is_none() {
             return REFUSAL;
         }
@@ -140,7 +152,7 @@ impl Lookup {
             .last()
             .is_some_and(|(next, _)| *next > self.wanted())
         {
-            return Step::Answer(read[self.select(&boundaries).unwrap_or_default()].to_vec());
+            return LookupStep::Answer(read[self.select(&boundaries).unwrap_or_default()].to_vec());
         }
         let rest = bytes.start + good as u64..bytes.end;
         let needed = BatchHeader::read(&read[good..]).map_or(0, |header| header.length);
@@ -161,8 +173,8 @@ impl Lookup {
         let positions = boundaries.iter().map(|(_, position)| *position);
         let near = positions.filter(|position| position.abs_diff(edge) as u64 <= self.len_max);
         Some(match self.edge {
-            Edge::Front => edge..near.max()?,
-            Edge::Back => near.min()?..edge,
+            HoleEdge::Front => edge..near.max()?,
+            HoleEdge::Back => near.min()?..edge,
         })
     }
 }

@@ -25,13 +25,13 @@ impl RangeCheck {
         // A segment that awaits verification for another reason is read in full.
         let is_enough = segment.size > WHOLE_READS_MAX * cx.limits.read_chunk_bytes as u64
             && part.segments.sums.of(segment).is_some()
-            && !part.faults.unchecked.contains(&segment.start);
+            && !part.faults.to_verify.contains(&segment.start);
         is_enough.then_some(Self { range, from: 0 })
     }
 
     /// Makes the walk begin at an index entry at least one batch before the range.
     pub(super) fn begin(&mut self, index: &IndexCheck, whole: &Segment, walk: &mut Walk) {
-        if let Some(entry) = index.before(self.range.bytes.start)
+        if let Some(entry) = index.entry_before(self.range.bytes.start)
             && entry.position > 0
             && (whole.start + 1..whole.next).contains(&entry.offset)
         {
@@ -49,7 +49,8 @@ impl RangeCheck {
     pub(super) fn finish(self, walk: Walk, whole: &Segment, part: &mut Partition) -> u64 {
         let group = part.id();
         let faults = &mut part.faults;
-        let rest = Hole::after(&walk.segment, whole).filter(|_| !self.is_passed_by(&walk));
+        let rest =
+            Hole::after_good_prefix(&walk.segment, whole).filter(|_| !self.is_passed_by(&walk));
         let holes: Vec<_> = walk.holes.into_iter().chain(rest).collect();
         // The index has no checksum, so only a good batch at the starting entry confirms it.
         let is_start_confirmed =

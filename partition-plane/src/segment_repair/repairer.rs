@@ -12,8 +12,8 @@ use super::fetch::{self, Fetch, Fetched};
 use super::{RepairConditions, estimate};
 use crate::config::options::{Loss, LossCause};
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::range_request::{OFFSETS, RangeRequest};
-use crate::format::removal::Reason;
+use crate::format::range_request::{CONSUMER_OFFSETS_REQUEST, RangeRequest};
+use crate::format::removal::RemovalReason;
 use crate::format::segments;
 use crate::format::walk::Hole;
 use crate::format::{gap, paths};
@@ -23,7 +23,7 @@ use crate::node::disk::io_sequence::{IoSequence, Progress};
 
 /// The number of unsuccessful rounds after which a request sets `insists`. Peers that are not up to
 /// date then answer too, and a peer's gap batches are accepted.
-const ROUNDS_INSIST: u32 = 3;
+const ROUNDS_BEFORE_ANY_SOURCE: u32 = 3;
 /// The number of unsuccessful rounds after which no good copy is assumed to exist.
 const ROUNDS_MAX: u32 = 8;
 /// The factor by which the pause between two rounds grows from then on.
@@ -52,7 +52,7 @@ pub(super) struct Repairer {
     /// has applied that op.
     offered: Option<(Op, Vec<(ConsumerKey, u64)>)>,
     /// The quarantine folder for the bytes that gap batches replace.
-    fenced: Option<DiskPath>,
+    quarantine_folder: Option<DiskPath>,
 }
 
 #[derive(Default)]
@@ -62,7 +62,7 @@ enum Stage {
     /// Waiting for a peer to send this hole or, with `None`, the consumer offsets.
     Fetching(Option<Hole>),
     /// Reading the damaged bytes, to quarantine them before this gap batch replaces them.
-    Saving(u64, Hole, Vec<u8>),
+    ReadingDamage(u64, Hole, Vec<u8>),
     /// Writing batches over this part of a hole.
     Writing(IoSequence, Hole, Patch),
 }
@@ -105,7 +105,7 @@ impl Repairer {
     pub(super) fn advance(
         &mut self,
         conditions: RepairConditions,
-        is_accepting: bool,
+        accepts_loss: bool,
         part: &mut Partition,
         cx: &mut Context,
     ) {
@@ -115,7 +115,7 @@ impl Repairer {
                 self.cursor = (self.cursor.0 + 1, (0, 0));
                 self.abandon();
             }
-            Stage::Saving(_, hole, _) | Stage::Writing(_, hole, _)
+            Stage::ReadingDamage(_, hole, _) | Stage::Writing(_, hole, _)
                 if part.segments.get(hole.segment).is_none() =>
             {
                 self.abandon();
@@ -130,23 +130,23 @@ impl Repairer {
             restore_offsets(rows, part, cx);
         }
         while self.is_idle() && cx.now >= self.pause_until {
-            if part.faults.holes.is_empty() && part.faults.lost_offsets.is_empty() {
+            if part.faults.holes.is_empty() && part.faults.lost_consumer_offsets.is_empty() {
                 return *self = Self::default();
             }
             if let Some((hole, bytes)) = in_memory(part) {
                 return self.write((hole, bytes), Patch::Messages, Vec::new(), part, cx);
             }
             let is_out_of_rounds = self.rounds >= ROUNDS_MAX;
-            let needless = part.faults.holes.iter().find(|hole| {
+            let hole_without_messages = part.faults.holes.iter().find(|hole| {
                 is_in_skipped_run(hole, part) || is_out_of_rounds && is_dropped(hole, part)
             });
-            if let Some(batch) = needless.and_then(|hole| gap_batch(hole, part)) {
+            if let Some(batch) = hole_without_messages.and_then(|hole| gap_batch(hole, part)) {
                 return self.write(batch, Patch::Placeholder, Vec::new(), part, cx);
             }
-            if is_accepting && is_out_of_rounds && self.accept(part, cx) {
+            if accepts_loss && is_out_of_rounds && self.accept_loss(part, cx) {
                 return;
             }
-            if conditions.is_pulling || conditions.is_superseded {
+            if conditions.is_pulling || conditions.has_obsolete_messages {
                 self.pause_until = cx.now + 1
             } else {
                 self.ask_next(conditions, part, cx)
@@ -162,29 +162,31 @@ impl Repairer {
         }
         let is_next = |hole: &&Hole| (hole.segment, hole.bytes.start) >= from;
         let hole = part.faults.holes.iter().find(is_next).cloned();
-        let wants_offsets = from <= (OFFSETS, 0)
-            && !part.faults.lost_offsets.is_empty()
+        let wants_offsets = from <= (CONSUMER_OFFSETS_REQUEST, 0)
+            && !part.faults.lost_consumer_offsets.is_empty()
             && part.replica.is_normal();
         if peer == cx.identity.replica
-            || cx.peers.absent().contains(peer)
+            || cx.peers.disconnected().contains(peer)
             || hole.is_none() && !wants_offsets
         {
             return self.cursor = (peer.0 + 1, (0, 0));
         }
         let mut request = RangeRequest::default();
-        request.segment = hole.as_ref().map_or(OFFSETS, |hole| hole.segment);
+        request.segment = hole
+            .as_ref()
+            .map_or(CONSUMER_OFFSETS_REQUEST, |hole| hole.segment);
         // `lineage` names the incarnation and purge generation, which the peer must share.
         request.lineage = conditions.generation_tag;
-        request.insists = self.rounds >= ROUNDS_INSIST;
+        request.insists = self.rounds >= ROUNDS_BEFORE_ANY_SOURCE;
         self.cursor.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
         // The size of a segment whose end is lost is an estimate, which the peer's list corrects.
-        let needs_manifest = part.faults.estimated.contains(&request.segment);
+        let needs_manifest = part.faults.estimated_sizes.contains(&request.segment);
         // Reuse the open exchange if it is with the same peer about the same segment.
         self.fetch
             .take_if(|fetch| needs_manifest || (fetch.peer, fetch.request) != (peer, request));
         match (&mut self.fetch, &hole) {
             (Some(fetch), Some(hole)) => {
-                if !fetch.pull(hole, part, cx) {
+                if !fetch.request_hole(hole, part, cx) {
                     return;
                 }
             }
@@ -199,7 +201,7 @@ impl Repairer {
     /// Counts the round and schedules the next. Gives up lost consumer offsets that no peer has.
     fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
         (self.cursor, self.fetch) = ((0, (0, 0)), None);
-        self.has_asked_all = cx.peers.absent().is_empty();
+        self.has_asked_all = cx.peers.disconnected().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
         self.rounds = if cx.is_replicated() {
             self.rounds.saturating_add(part.replica.is_normal().into())
@@ -215,7 +217,7 @@ impl Repairer {
         let has_no_copy =
             self.has_asked_all && self.rounds >= ROUNDS_OFFSETS && self.offered.is_none();
         if !cx.is_replicated() || has_no_copy {
-            for key in std::mem::take(&mut part.faults.lost_offsets) {
+            for key in std::mem::take(&mut part.faults.lost_consumer_offsets) {
                 tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);
                 part.state.offsets.mark_dirty(key);
@@ -238,11 +240,11 @@ impl Repairer {
             (Fetched::Pending, _) => {}
             (Fetched::Listed(bounds), Some(hole)) => {
                 if let Some(bounds) =
-                    bounds.filter(|_| part.faults.estimated.contains(&hole.segment))
+                    bounds.filter(|_| part.faults.estimated_sizes.contains(&hole.segment))
                 {
-                    estimate::correct(hole.segment, bounds, part);
+                    estimate::adopt_peer_bounds(hole.segment, bounds, part);
                     self.abandon();
-                } else if !fetch.pull(hole, part, cx) {
+                } else if !fetch.request_hole(hole, part, cx) {
                     self.stage = Stage::Idle;
                 }
             }
@@ -289,7 +291,7 @@ impl Repairer {
 
     /// Begins to replace the start of the first hole with a gap batch. Returns `false` if it
     /// cannot.
-    fn accept(&mut self, part: &Partition, cx: &mut Context) -> bool {
+    fn accept_loss(&mut self, part: &Partition, cx: &mut Context) -> bool {
         let Some(hole) = part.faults.holes.first() else {
             return false;
         };
@@ -301,7 +303,7 @@ impl Repairer {
             offset: hole.bytes.start,
             len: batch.len() as u32,
         };
-        self.stage = Stage::Saving(cx.submit(part.queues.files(), read), filled, batch);
+        self.stage = Stage::ReadingDamage(cx.submit(part.queues.files(), read), filled, batch);
         true
     }
 
@@ -317,9 +319,9 @@ impl Repairer {
         let path = part.paths.log(filled.segment);
         let data = vec![Chunk::from(bytes)];
         let reason = if patch == Patch::Loss {
-            Reason::DamageAccepted
+            RemovalReason::DamageAccepted
         } else {
-            Reason::Damaged
+            RemovalReason::Damaged
         };
         steps.push(reason.overwrite(path, filled.bytes.start, data));
         // The file may have been missing, so that this write creates it.
@@ -336,16 +338,18 @@ impl Repairer {
         cx: &mut Context,
     ) -> Option<Option<u64>> {
         match std::mem::take(&mut self.stage) {
-            Stage::Saving(token, filled, batch) if token == done.token => {
+            Stage::ReadingDamage(token, filled, batch) if token == done.token => {
                 let mut steps = Vec::new();
                 if let Ok(DiskReply::Data(old)) = &done.result
                     && old.as_bytes().iter().any(|byte| *byte != 0)
                 {
                     let number = cx.wall_micros.max(cx.now);
                     // `fenced` names a quarantine folder.
-                    let fenced = self.fenced.get_or_insert(part.paths.fenced(number));
+                    let fenced = self
+                        .quarantine_folder
+                        .get_or_insert(part.paths.quarantine_dir(number));
                     let name = segments::log_name(filled.segment);
-                    let copy = paths::excerpt(fenced, &name, filled.bytes.start);
+                    let copy = paths::quarantined_bytes_file(fenced, &name, filled.bytes.start);
                     let path = fenced.clone();
                     steps = vec![
                         DiskOp::CreateDirs { path },
@@ -374,9 +378,9 @@ impl Repairer {
                 }
                 // Progress lowers the count, but the rest of the hole may still come from any peer.
                 if patch == Patch::Messages {
-                    self.rounds = self.rounds.min(ROUNDS_INSIST);
+                    self.rounds = self.rounds.min(ROUNDS_BEFORE_ANY_SOURCE);
                 }
-                close(&filled, patch, part, cx);
+                shrink_hole(&filled, patch, part, cx);
                 Some(Some(filled.segment))
             }
             other => {
@@ -390,7 +394,7 @@ impl Repairer {
 /// Returns the part at the start of a hole that one gap batch fills, and that batch.
 fn gap_batch(hole: &Hole, part: &Partition) -> Option<(Hole, Vec<u8>)> {
     let batch = hole.gap_batches(part.key.partition).next()?;
-    let filled = fetch::fit(hole, (hole.bytes.start, &batch), true, part).ok()?;
+    let filled = fetch::verify_for_hole(hole, (hole.bytes.start, &batch), true, part).ok()?;
     Some((filled, batch))
 }
 
@@ -408,7 +412,7 @@ fn is_in_skipped_run(hole: &Hole, part: &Partition) -> bool {
 /// Whether retention has dropped the hole's messages. They remain on this replica if their segment
 /// ends later than the primary's did.
 fn is_dropped(hole: &Hole, part: &Partition) -> bool {
-    let below = part.state.drops.applied;
+    let below = part.state.drop_markers.applied;
     let segment = part.segments.get(hole.segment);
     hole.offsets.end <= below && segment.is_some_and(|segment| segment.next > below)
 }
@@ -420,13 +424,13 @@ fn in_memory(part: &Partition) -> Option<(Hole, Vec<u8>)> {
     part.faults.holes.iter().find_map(|hole| {
         let at = resident.partition_point(|it| it.next_offset <= hole.offsets.start);
         let body = resident.get(at).filter(|it| it.count() > 0)?.message.body();
-        let filled = fetch::fit(hole, (hole.bytes.start, body), false, part).ok()?;
+        let filled = fetch::verify_for_hole(hole, (hole.bytes.start, body), false, part).ok()?;
         Some((filled, body.to_vec()))
     })
 }
 
 /// Shrinks or removes a hole after a part of it was written.
-fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
+fn shrink_hole(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
     let (group, faults) = (part.id(), &mut part.faults);
     let contains = |hole: &Hole| {
         hole.segment == filled.segment
@@ -452,7 +456,7 @@ fn close(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
         .into_iter()
         .filter(|it| !it.bytes.is_empty());
     faults.holes.splice(at..=at, rest);
-    cx.provider.forget(group);
+    cx.transfer_provider.forget(group);
     // Gap batches differ from the original bytes, so the digest and the sum no longer apply.
     if let Some(segment) = part
         .segments
@@ -490,13 +494,13 @@ fn lost_among(theirs: &ConsumerOffsets, part: &Partition) -> Vec<(ConsumerKey, u
     let groups = groups.map(|row| (ConsumerKey::Group(row.id), row.offset));
     consumers
         .chain(groups)
-        .filter(|(key, _)| part.faults.lost_offsets.contains(key))
+        .filter(|(key, _)| part.faults.lost_consumer_offsets.contains(key))
         .collect()
 }
 
 fn restore_offsets(rows: Vec<(ConsumerKey, u64)>, part: &mut Partition, cx: &mut Context) {
     for (key, offset) in rows {
-        if part.faults.lost_offsets.remove(&key) {
+        if part.faults.lost_consumer_offsets.remove(&key) {
             tracing::info!(group = %part.id(), file = key.file(), "a consumer offset is repaired");
             cx.findings.scrub.repaired += 1;
             part.state.offsets.restore(key, offset);

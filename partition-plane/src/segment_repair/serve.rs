@@ -13,9 +13,11 @@ use biplane_wire::{
 };
 
 use super::RepairConditions;
-use super::lookup::{Lookup, Step};
+use super::lookup::{Lookup, LookupStep};
 use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
-use crate::format::range_request::{BY_OFFSETS, Edge, OFFSETS, RangeRequest};
+use crate::format::range_request::{
+    CONSUMER_OFFSETS_REQUEST, HoleEdge, RangeRequest, SUPPORTS_OFFSET_REQUESTS,
+};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::transfer::offers;
@@ -54,20 +56,24 @@ struct Read {
 }
 
 /// Decodes a request, if this replica may answer it from its own files.
-fn admitted(nonce: u128, conditions: RepairConditions, part: &Partition) -> Option<RangeRequest> {
+fn decode_if_allowed(
+    nonce: u128,
+    conditions: RepairConditions,
+    part: &Partition,
+) -> Option<RangeRequest> {
     // `lineage` names the incarnation and purge generation. A peer `insists` once no up-to-date
     // replica had the data. A segment whose size is only an estimate is not served.
     RangeRequest::decode(nonce).filter(|request| {
         request.lineage == conditions.generation_tag
-            && !(conditions.is_locked || conditions.is_superseded)
+            && !(conditions.is_locked || conditions.has_obsolete_messages)
             && (conditions.is_up_to_date || request.insists)
-            && !part.faults.estimated.contains(&request.segment)
+            && !part.faults.estimated_sizes.contains(&request.segment)
     })
 }
 
 /// Sends a manifest that lists the requested segment and its successor, as far as they exist here,
 /// or the consumer offsets. Sends a refusal if the replica may not answer.
-pub(super) fn describe(
+pub(super) fn send_manifest(
     requester: Requester,
     conditions: RepairConditions,
     part: &Partition,
@@ -80,8 +86,8 @@ pub(super) fn describe(
         checksum: 0,
     };
     let mut entries = Vec::new();
-    match admitted(requester.1, conditions, part).map(|request| request.segment) {
-        Some(OFFSETS) => {
+    match decode_if_allowed(requester.1, conditions, part).map(|request| request.segment) {
+        Some(CONSUMER_OFFSETS_REQUEST) => {
             let (op, len) = (part.replica.commit_min().0, offsets(part).len() as u64);
             entries.push(entry(artifact_kind::CONSUMER_OFFSETS, op, len));
         }
@@ -90,7 +96,7 @@ pub(super) fn describe(
             let listed = segments.take(2);
             entries.extend(listed.map(|it| entry(artifact_kind::SEGMENT_LOG, it.start, it.size)));
             // This entry announces that requests by offset are supported.
-            entries.push(entry(BY_OFFSETS, 0, 0));
+            entries.push(entry(SUPPORTS_OFFSET_REQUESTS, 0, 0));
         }
         None => {}
     }
@@ -166,8 +172,8 @@ impl Server {
     ) {
         let (requester, mut position) = ((from, request.nonce()), request.offset());
         let frame_max = cx.limits.message_bytes_max.saturating_sub(BATCH_HEADER) as u64;
-        let start = admitted(requester.1, conditions, part).map(|request| request.segment);
-        if start == Some(OFFSETS) {
+        let start = decode_if_allowed(requester.1, conditions, part).map(|request| request.segment);
+        if start == Some(CONSUMER_OFFSETS_REQUEST) {
             let bytes = offsets(part);
             let rest = bytes.get(position as usize..).unwrap_or_default();
             let len = frame_max
@@ -175,7 +181,7 @@ impl Server {
                 .min(rest.len() as u64);
             return send_chunk(requester, (0, position), &rest[..len as usize], part, cx);
         }
-        if let Some(edge) = start.and(Edge::of(request.artifact())) {
+        if let Some(edge) = start.and(HoleEdge::of(request.artifact())) {
             let mut lookup = Lookup::new(edge, position, frame_max.min(request.length().into()));
             let step = lookup.begin(part, cx);
             return self.search(requester, lookup, step, part, cx);
@@ -212,19 +218,19 @@ impl Server {
         &mut self,
         requester: Requester,
         lookup: Lookup,
-        step: Step,
+        step: LookupStep,
         part: &Partition,
         cx: &mut Context,
     ) {
         match step {
-            Step::Answer(bytes) => send_chunk(
+            LookupStep::Answer(bytes) => send_chunk(
                 requester,
                 (lookup.edge.artifact(), lookup.offset),
                 &bytes,
                 part,
                 cx,
             ),
-            Step::Read(read) => {
+            LookupStep::Read(read) => {
                 let search = Search {
                     token: cx.submit(part.queues.reads(1), read),
                     nonce: requester.1,
@@ -268,7 +274,7 @@ impl Server {
             && let Some(mut search) = self.searches.remove(&peer)
         {
             let step = if conditions.is_locked || search.epoch != part.manifest.epoch {
-                Step::Answer(Vec::new())
+                LookupStep::Answer(Vec::new())
             } else {
                 search.lookup.on_read(bytes, part, cx)
             };

@@ -63,7 +63,7 @@ impl ScrubPass {
         let ScrubMode::From(ScrubPosition { began, .. }) = self.mode else {
             return false;
         };
-        part.manifest.scrubbed = match self.next(part) {
+        part.manifest.scrub_position = match self.next(part) {
             Some(next) => ScrubPosition {
                 began,
                 below: next.start,
@@ -156,7 +156,7 @@ impl Verifier {
         }
         let faults = &part.faults;
         // `unchecked` segments show no damage, but must be read now, for example for their sums.
-        let urgent = faults.suspects.first().or(faults.unchecked.last());
+        let urgent = faults.suspects.first().or(faults.to_verify.last());
         if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
             // An urgent job displaces that of the scrub, which repeats its segment later.
             if self.job.as_ref().is_none_or(|job| job.is_paced) {
@@ -252,7 +252,7 @@ impl Job {
                 sealed: segment.sealed,
                 ..segment.summary()
             },
-            counter: part.segments.sums.counter(segment.start),
+            counter: part.segments.sums.running_sum(segment.start),
             is_paced,
             range_check: None,
             walk: Walk::new(part.key.partition, empty, segment.size, segment.next),
@@ -346,26 +346,26 @@ impl Job {
                 .iter()
                 .all(|it| it.size == 0 || it.start <= whole.start)
         {
-            part.prefix.clone_from(&self.walk.digest);
+            part.verified_prefix.clone_from(&self.walk.digest);
         }
         // The segment may have grown during the job, so add the batches that the walk did not read.
         let appended = part
             .segments
             .sums
-            .counter(whole.start)
+            .running_sum(whole.start)
             .wrapping_sub(self.counter);
         let sum = self.walk.sum.wrapping_add(appended);
         let gap_runs = std::mem::take(&mut self.walk.gap_runs);
         let (mut good, mut holes) = self.walk.finish();
-        if let Some(rest) = Hole::after(&good, &whole) {
+        if let Some(rest) = Hole::after_good_prefix(&good, &whole) {
             good.extend_to(whole.size, whole.next);
             holes.push(rest);
         }
         let is_whole = holes.is_empty();
         let found = faults.set_holes(group, whole.start, holes);
-        faults.unchecked.remove(&whole.start);
+        faults.to_verify.remove(&whole.start);
         // The index is rebuilt below if it lacks entries (`coarse`).
-        faults.coarse.remove(&whole.start);
+        faults.sparse_indexes.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
         }
@@ -379,11 +379,11 @@ impl Job {
         cx.record_loaded(group, size_of_val(&segment.index[..]));
         if is_whole && segment.size == whole.size {
             (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
-            faults.estimated.remove(&whole.start);
+            faults.estimated_sizes.remove(&whole.start);
         }
         let good_bytes = self
             .index
-            .filter(|index| !index.is_coarse)
+            .filter(|index| !index.is_too_sparse)
             .and_then(|index| index.good_bytes());
         let has_index = good_bytes == Some(whole.index_size) && whole.index_size > 0;
         if is_whole && !has_index && segment.size > 0 {

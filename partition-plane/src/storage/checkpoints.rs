@@ -19,7 +19,7 @@ use self::file::{Condition, File};
 use crate::format::checkpoint::{Checkpoint, OpViews};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::marker::Marker;
-use crate::format::paths::INSTALL_MARKER;
+use crate::format::paths::INSTALL_BEGUN_FILE;
 use crate::format::removal;
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
@@ -49,14 +49,14 @@ pub(crate) struct Checkpoints {
     written_ahead: Option<(Op, Chunk)>,
     /// The view and log view of the tail log records above the checkpoint, each pair with the first
     /// op that has it.
-    recorded: Vec<(Op, OpViews)>,
+    record_views: Vec<(Op, OpViews)>,
     file: File,
     /// Whether the state has a new position, which makes an interrupted install final.
     ends_install: bool,
     /// Whether the node is stopping and has yet to save the log above the checkpoint.
     needs_stop_entry: bool,
     /// Whether the next state that replaces this one must invalidate the group's tail log records.
-    voids_records: bool,
+    must_invalidate_records: bool,
 }
 
 impl Checkpoints {
@@ -99,14 +99,14 @@ impl Checkpoints {
     /// checkpoints, which would then appear to be lost.
     pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
         let op = self.state.as_ref()?.op;
-        ((cx.has_file_records || cx.has_tail_log) && op != part.manifest.checkpoint_op)
+        ((cx.lists_required_files || cx.has_tail_log) && op != part.manifest.checkpoint_op)
             .then_some(op)
     }
 
     /// Whether the file has the state on which a restart could replay a tail log record of this op.
     pub(super) fn is_parent_of(&self, header: &PrepareHeader) -> bool {
         let is_parent = |state: &Checkpoint| {
-            state.op.next() == header.op() && state.parent_of_records() == Some(header.parent())
+            state.op.next() == header.op() && state.tail_log_parent() == Some(header.parent())
         };
         self.state.as_deref().is_some_and(is_parent)
             && self.file.is(Condition::Intact)
@@ -118,7 +118,7 @@ impl Checkpoints {
     /// Returns the views for the tail log record of the op that is applied next. They never
     /// decrease.
     pub(super) fn views_for_record(&self, op: Op, part: &Partition) -> OpViews {
-        let of_record = self.recorded.last().map(|(_, views)| *views);
+        let of_record = self.record_views.last().map(|(_, views)| *views);
         let earlier = of_record.or_else(|| Some(self.state.as_ref()?.views()));
         let earlier = earlier.unwrap_or_default();
         let mut views = views_at(op, earlier.view, part).at_least(earlier);
@@ -127,8 +127,12 @@ impl Checkpoints {
     }
 
     pub(super) fn on_tail_record(&mut self, op: Op, views: OpViews) {
-        if self.recorded.last().is_none_or(|(_, last)| *last != views) {
-            self.recorded.push((op, views));
+        if self
+            .record_views
+            .last()
+            .is_none_or(|(_, last)| *last != views)
+        {
+            self.record_views.push((op, views));
         }
     }
 
@@ -143,8 +147,8 @@ impl Checkpoints {
     ) {
         if let Some(state) = &mut self.state
             && !state.uses_tail_log
-            && cx.has_file_records
-            && !cx.is_closed
+            && cx.lists_required_files
+            && !cx.is_closed_to_writes
         {
             state.uses_tail_log = true;
             if is_deferred {
@@ -156,8 +160,8 @@ impl Checkpoints {
 
     /// Makes the next state invalidate the group's tail log records. The group has lost those ops,
     /// but an install may bring their parent, and a restart would then replay them.
-    pub(crate) fn void_records(&mut self) {
-        self.voids_records = true;
+    pub(crate) fn invalidate_tail_records(&mut self) {
+        self.must_invalidate_records = true;
     }
 
     /// Whether no disk request is in flight.
@@ -203,17 +207,17 @@ impl Checkpoints {
     /// it appended an entry.
     pub(super) fn advance(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
         // `resident_on_disk` counts the ops in memory whose messages are in the segments.
-        let written = part.resident_on_disk().checked_sub(1);
+        let written = part.flushed_resident_count().checked_sub(1);
         let newest = written.map(|at| &part.state.resident[at]);
         if let (Some(state), Some(newest)) = (&mut self.state, newest)
             && newest.op > state.op
         {
             state.set_prepare(newest.message.header());
-            state.dropped_below = applied_drop(newest, part);
+            state.dropped_below = applied_drop_marker(newest, part);
             state.next_offset = part.segments.next_offset();
             (state.prepares, state.is_member) = (Vec::new(), false);
-            update_views(state, &self.recorded, part);
-            self.recorded.retain(|(from, _)| *from > state.op);
+            update_views(state, &self.record_views, part);
+            self.record_views.retain(|(from, _)| *from > state.op);
             let (changes, keys) = (
                 &mut part.state.offset_changes,
                 self.unwritten.get_or_insert_default(),
@@ -255,14 +259,14 @@ impl Checkpoints {
         }
         let mut next = Checkpoint {
             view: state.view,
-            generation: state.generation,
+            purge_generation: state.purge_generation,
             next_offset: end,
             uses_tail_log: state.uses_tail_log,
             ..Checkpoint::default()
         };
         next.set_prepare(last.message.header());
-        next.dropped_below = applied_drop(last, part);
-        update_views(&mut next, &self.recorded, part);
+        next.dropped_below = applied_drop_marker(last, part);
+        update_views(&mut next, &self.record_views, part);
         let (changes, mut keys) = (part.state.offset_changes.iter(), BTreeSet::new());
         changes
             .take_while(|it| it.op <= last.op)
@@ -322,7 +326,7 @@ impl Checkpoints {
     /// Appends an entry in which only the purge generation differs.
     pub(crate) fn set_generation(&mut self, generation: u64, part: &Partition, cx: &mut Context) {
         if let Some(state) = &mut self.state {
-            state.generation = generation;
+            state.purge_generation = generation;
             self.unwritten.get_or_insert_default();
             self.append(part, cx);
         }
@@ -330,7 +334,7 @@ impl Checkpoints {
 
     /// Declares the unchanged, fully written state to be that of the applied op. The next sync
     /// round replaces the file.
-    pub(crate) fn rebase(&mut self, generation: u64, part: &mut Partition) {
+    pub(crate) fn restart_at_applied_op(&mut self, generation: u64, part: &mut Partition) {
         self.take_state(part.replica.commit_min(), None, generation, part);
         self.file.mark_broken();
         part.manifest.checkpoint_op = Op::ZERO;
@@ -349,16 +353,16 @@ impl Checkpoints {
             view: self.state.as_ref().map(|it| it.view).unwrap_or_default(),
             op,
             identity: part.replica.applied_identity().unwrap_or_default(),
-            generation,
+            purge_generation: generation,
             next_offset: part.segments.next_offset(),
-            offsets: part.state.offsets.committed_all().into_iter().collect(),
+            consumer_offsets: part.state.offsets.committed_all().into_iter().collect(),
             ..Checkpoint::default()
         };
         if let Some(header) = prepare.or(part.replica.suspend().applied.as_ref()) {
             state.set_prepare(header);
         }
-        update_views(&mut state, &std::mem::take(&mut self.recorded), part);
-        state.invalidates_records = std::mem::take(&mut self.voids_records);
+        update_views(&mut state, &std::mem::take(&mut self.record_views), part);
+        state.invalidates_tail_log = std::mem::take(&mut self.must_invalidate_records);
         part.state.offset_changes.clear();
         (self.unwritten, self.written_ahead) = (None, None);
         let state = self.state.insert(Box::new(state));
@@ -376,7 +380,7 @@ impl Checkpoints {
     /// Returns the bytes by which the file is too long.
     fn excess(&self) -> u64 {
         self.state.as_ref().map_or(0, |state| {
-            let most = SURPLUS_BYTES + 4 * OFFSET_BYTES * state.offsets.len() as u64;
+            let most = SURPLUS_BYTES + 4 * OFFSET_BYTES * state.consumer_offsets.len() as u64;
             self.file.len().saturating_sub(most)
         })
     }
@@ -424,7 +428,7 @@ impl Checkpoints {
     /// the marker file that shows an interrupted install.
     pub(super) fn closing_steps(&self, part: &Partition) -> Vec<DiskOp> {
         let steps = [
-            removal::discard(part.paths.file(INSTALL_MARKER)),
+            removal::discard(part.paths.file(INSTALL_BEGUN_FILE)),
             part.paths.sync_dir(),
         ];
         steps.into_iter().filter(|_| self.ends_install).collect()
@@ -455,16 +459,16 @@ fn apply_offset_change(
 ) {
     keys.insert(change.key);
     match change.offset {
-        Some(offset) => state.offsets.insert(change.key, offset),
-        None => state.offsets.remove(&change.key),
+        Some(offset) => state.consumer_offsets.insert(change.key, offset),
+        None => state.consumer_offsets.remove(&change.key),
     };
 }
 
 /// Sets the views of a checkpoint to at least those of its op's tail log record. Otherwise the
 /// replica's position would drop when the record is removed, and a replica with fewer messages
 /// could win an election.
-fn update_views(state: &mut Checkpoint, recorded: &[(Op, OpViews)], part: &Partition) {
-    let of_record = recorded.iter().rfind(|(from, _)| *from <= state.op);
+fn update_views(state: &mut Checkpoint, record_views: &[(Op, OpViews)], part: &Partition) {
+    let of_record = record_views.iter().rfind(|(from, _)| *from <= state.op);
     let of_record = of_record.map_or(OpViews::default(), |(_, views)| *views);
     let views = views_at(state.op, state.view, part).at_least(of_record);
     state.view = views.view;
@@ -480,10 +484,11 @@ fn views_at(op: Op, earlier_view: View, part: &Partition) -> OpViews {
 
 /// Returns the offset of the drop marker in `entry`, unless a purge, an install or a consumer
 /// offset has kept it from taking effect.
-fn applied_drop(entry: &Resident, part: &Partition) -> Option<u64> {
+fn applied_drop_marker(entry: &Resident, part: &Partition) -> Option<u64> {
     let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
         return None;
     };
     // `void_through` is the op of the last purge or install, which cancels the ops up to it.
-    (entry.op > part.state.void_through && below <= part.state.drops.applied).then_some(below)
+    (entry.op > part.state.no_effect_through && below <= part.state.drop_markers.applied)
+        .then_some(below)
 }

@@ -84,7 +84,7 @@ use crate::log::admission;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::node::disk::write_backlog::earlier;
-use crate::node::limits::deferral_budget::MEAN_BYTES_MAX;
+use crate::node::limits::deferral_budget::MEAN_DEFERRED_BYTES_MAX;
 
 /// The most bytes of prepares that one group defers. A larger flush would save almost nothing more.
 const BYTES_MAX: u64 = 1 << 20;
@@ -163,7 +163,7 @@ fn next_record(cx: &Context) -> u64 {
 fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
     match prepare.header::<PrepareHeader>().operation() {
         // A batch that follows a roll marker creates a segment.
-        Operation::SendMessages => (!part.is_at_roll()).then_some(0),
+        Operation::SendMessages => (!part.is_after_roll_marker()).then_some(0),
         store @ Operation::StoreConsumerOffset => {
             let key = admission::stored_key(store, prepare.body())?;
             let offsets = &part.state.offsets;
@@ -171,7 +171,11 @@ fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
             offsets.committed(key)?;
             // Each additional offset file delays a stop about as much as an additional partition.
             let is_additional = offsets.is_dirty() && !offsets.is_behind(key);
-            Some(if is_additional { MEAN_BYTES_MAX } else { 0 })
+            Some(if is_additional {
+                MEAN_DEFERRED_BYTES_MAX
+            } else {
+                0
+            })
         }
         // A marker, or the deletion of a consumer offset.
         _ => None,
@@ -258,7 +262,7 @@ impl DeferredOps {
         // memory.
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
-        let tail_log_bytes = if part.state.is_in_memory() {
+        let tail_log_bytes = if part.state.has_memory_log() {
             prepare.size() - bytes
         } else {
             0
@@ -271,7 +275,7 @@ impl DeferredOps {
             && (total + self.tail_log_bytes()) as u64
                 <= BYTES_MAX.min(cx.limits.unflushed_bytes_max / 4);
         // A stop or a freeze releases all deferrals only once, so no new one may begin afterwards.
-        if !is_small || !cx.deferrals.fits(charge) || cx.is_closed {
+        if !is_small || !cx.deferrals.fits(charge) || cx.is_closed_to_writes {
             return false;
         }
         let newest = Applied {
@@ -289,7 +293,7 @@ impl DeferredOps {
             return false;
         };
         deferral.newest = newest;
-        if part.state.is_persisted() {
+        if part.state.has_prepare_log() {
             deferral.unsynced.get_or_insert(newest);
             if header.operation() == Operation::SendMessages {
                 deferral.record_at = deferral.record_at.min(next_record(cx));

@@ -18,7 +18,7 @@ const SMALL_SHARE: u64 = 8;
 
 /// The sync that a segment needs before the next segment may exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RollNeed {
+pub(super) enum SyncBeforeRoll {
     Nothing,
     /// Its first batch must be synced.
     EarlySync,
@@ -28,14 +28,14 @@ pub(super) enum RollNeed {
     WholeSync,
 }
 
-impl RollNeed {
+impl SyncBeforeRoll {
     pub(super) fn of(start: u64, part: &Partition) -> Self {
-        let ledger = &part.manifest;
-        let has_synced_batch = ledger.synced.start == start && ledger.synced.size > 0;
+        let manifest = &part.manifest;
+        let has_synced_batch = manifest.synced.start == start && manifest.synced.size > 0;
         // `is_in_memory`: the replica has peers, and no prepare log.
-        if !part.state.is_in_memory() || ledger.has_unsynced || ledger.lacks_end {
+        if !part.state.has_memory_log() || manifest.has_uncertain_bytes || manifest.lacks_end_file {
             Self::WholeSync
-        } else if has_synced_batch || ledger.early_synced == Some(start) {
+        } else if has_synced_batch || manifest.early_synced == Some(start) {
             Self::Nothing
         } else {
             Self::EarlySync
@@ -68,7 +68,7 @@ impl EarlySync {
         };
         if self.0.is_none()
             && active.size > exempt_bytes
-            && RollNeed::of(active.start, part) == RollNeed::EarlySync
+            && SyncBeforeRoll::of(active.start, part) == SyncBeforeRoll::EarlySync
         {
             let path = part.paths.log(active.start);
             self.0 = Some(Request {

@@ -12,12 +12,12 @@ use biplane_journal::retry::Backoff;
 use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskPath, DiskVerb};
 use biplane_wire::Op;
 
-use super::early_sync::RollNeed;
+use super::early_sync::SyncBeforeRoll;
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
 use crate::format::batch::BatchHeader;
 use crate::format::paths::{self, Paths};
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::format::segments::{FlushPlan, IndexEntry};
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
@@ -43,7 +43,7 @@ pub(crate) struct Flusher {
     since: Option<u64>,
     /// The value of `since` for the batches that the flush in flight does not include.
     rest_since: Option<u64>,
-    last_log: LastLog,
+    last_path: LastSegmentPath,
     /// The start offset of a full segment whose roll (the start of its successor) waits for its
     /// *early sync*, a sync of its first batches.
     postponed_roll: Option<u64>,
@@ -55,9 +55,9 @@ pub(crate) struct Flusher {
 /// Caches the path of the segment that was written last, with its start offset. On a single node
 /// every request may be a flush, and formatting the path would be a tenth of its cost.
 #[derive(Debug, Default)]
-struct LastLog(Option<(u64, DiskPath)>);
+struct LastSegmentPath(Option<(u64, DiskPath)>);
 
-impl LastLog {
+impl LastSegmentPath {
     fn path(&mut self, start: u64, paths: &Paths) -> DiskPath {
         self.0.take_if(|(known, _)| *known != start);
         let (_, path) = self.0.get_or_insert_with(|| (start, paths.log(start)));
@@ -134,7 +134,12 @@ impl Flusher {
     }
 
     /// Removes the segments that only failed flushes have written to. No flush may be in flight.
-    pub(crate) fn remove_unfinished(&mut self, reason: Reason, part: &Partition, cx: &mut Context) {
+    pub(crate) fn remove_unfinished(
+        &mut self,
+        reason: RemovalReason,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
         let starts = std::mem::take(&mut self.unfinished).into_iter();
         for start in starts.filter(|start| *start > part.segments.active().start) {
             for step in reason.remove_segment(&part.paths, start) {
@@ -184,7 +189,7 @@ impl Flusher {
         self.is_forced
             || is_awaited
             // Half of the offset lease is used, so acknowledgements stop unless a sync follows.
-            || part.state.is_lease_short()
+            || part.state.is_lease_half_used()
             || cx.now >= self.deadline(cx)
             || waiting >= u64::from(options.messages_required_to_save)
             || self.bytes >= options.size_of_messages_required_to_save
@@ -197,7 +202,7 @@ impl Flusher {
             let active = part.segments.active();
             active.start == start
                 && active.size >= part.spec.options.segment_size
-                && RollNeed::of(start, part) != RollNeed::EarlySync
+                && SyncBeforeRoll::of(start, part) != SyncBeforeRoll::EarlySync
         })
     }
 
@@ -215,7 +220,7 @@ impl Flusher {
         // sync.
         if let [.., full, successor] = &plan.parts[..]
             && successor.batches.is_empty()
-            && RollNeed::of(full.start, part) == RollNeed::EarlySync
+            && SyncBeforeRoll::of(full.start, part) == SyncBeforeRoll::EarlySync
         {
             self.postponed_roll = Some(full.start);
             plan.parts.pop();
@@ -238,12 +243,16 @@ impl Flusher {
             plan.thin_index();
         }
         // A large write gets an index entry at each fixed distance (stride) in the file.
-        plan.index_strides(part.segments.active());
+        plan.add_index_entry_per_stride(part.segments.active());
         let mut submit = |op| waiting.push(cx.submit(queue, op));
-        let needs_sync = |start| jump.is_some() || RollNeed::of(start, part) != RollNeed::Nothing;
+        let needs_sync =
+            |start| jump.is_some() || SyncBeforeRoll::of(start, part) != SyncBeforeRoll::Nothing;
         let active = part.segments.active().start;
         // The queue runs in order, so the old segment is synced before its successor is created.
-        if plan.parts[0].creates && (!sync || part.manifest.has_unsynced) && needs_sync(active) {
+        if plan.parts[0].creates
+            && (!sync || part.manifest.has_uncertain_bytes)
+            && needs_sync(active)
+        {
             let path = part.paths.log(active);
             submit(DiskOp::Sync { path });
         }
@@ -254,13 +263,13 @@ impl Flusher {
         }
         for (at, piece) in plan.parts.iter().enumerate() {
             let is_full = at + 1 < plan.parts.len();
-            let log = self.last_log.path(piece.start, &part.paths);
+            let log = self.last_path.path(piece.start, &part.paths);
             let bodies = batches[piece.batches.clone()].iter();
             let data = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
-            let seal = (is_full && !sync && needs_sync(piece.start))
+            let final_sync = (is_full && !sync && needs_sync(piece.start))
                 .then(|| DiskOp::Sync { path: log.clone() });
             submit(paths::write(log, piece.position, data, sync));
-            seal.into_iter().for_each(&mut submit);
+            final_sync.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {
                 Some((at, _)) => {
                     let entries: Vec<u8> =
@@ -281,8 +290,8 @@ impl Flusher {
         if !cx.is_replicated() && !needs_end_sync {
             // If the end of the segment is lost, `segments.end` still shows which offsets were
             // used.
-            part.manifest.written = end;
-            let write = part.write_end(false, cx);
+            part.manifest.written_end = end;
+            let write = part.write_end_file(false, cx);
             waiting.push(cx.submit(queue, write));
         }
         self.stage = Stage::Writing {
@@ -325,7 +334,7 @@ impl Flusher {
             // The failed sync also covered earlier bytes, and the retry writes only those of this
             // flush.
             let is_synced = part.spec.options.needs_prepare_log();
-            if failure.verb == DiskVerb::Sync || is_synced && part.manifest.has_unsynced {
+            if failure.verb == DiskVerb::Sync || is_synced && part.manifest.has_uncertain_bytes {
                 part.manifest.on_failed_sync();
             }
             error.get_or_insert_with(|| failure.clone());
@@ -382,7 +391,7 @@ pub(super) fn next_end(part: &Partition, limits: &Limits) -> Option<u64> {
 /// Returns the batches in memory that the segments lack, up to the limits of one flush.
 fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
     let (mut bytes, mut batches) = (0, Vec::new());
-    for entry in part.unwritten() {
+    for entry in part.unwritten_batches() {
         if batches.len() >= limits.flush_batches_max || bytes >= limits.flush_bytes_max {
             break;
         }
@@ -400,13 +409,13 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
 /// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
 /// else distinguishes an acknowledged message from a torn write.
 fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
-    let (end, sum) = part.segments.end_after(plan);
-    part.manifest.written = end.next;
-    if !part.manifest.has_unsynced {
+    let (end, sum) = part.segments.summary_and_sum_after(plan);
+    part.manifest.written_end = end.next;
+    if !part.manifest.has_uncertain_bytes {
         part.manifest.synced = end;
         part.manifest.synced_sum = sum;
     }
-    let write = part.write_end(true, cx);
+    let write = part.write_end_file(true, cx);
     waiting.push(cx.submit(part.queues.files(), write));
 }
 
@@ -416,14 +425,14 @@ fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition,
 pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context) {
     let is_too_much = |state: &LogState, cx: &Context| {
         let (limits, bytes) = (&cx.limits, state.resident_bytes);
-        let stretch = if is_peer_behind {
+        let factor = if is_peer_behind {
             limits.ring_stretch
         } else {
             1
         };
         let is_memory_short = cx.resident_total > limits.resident_bytes_max;
-        state.resident.len() > limits.ring_entries * stretch
-            || bytes > limits.ring_bytes * stretch
+        state.resident.len() > limits.ring_entries * factor
+            || bytes > limits.ring_bytes * factor
             || is_memory_short && bytes > limits.ring_bytes / MEMORY_PRESSURE_CACHE_DIVISOR
     };
     let mut through = Op::ZERO;

@@ -14,7 +14,7 @@ use biplane_wire::Op;
 use super::sync::Syncer;
 use crate::format::consumer_offsets::{ConsumerKey, FileChange};
 use crate::format::paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 
@@ -50,7 +50,7 @@ enum Kind {
 
 impl OffsetWriter {
     /// Takes over the tombstones that a restart has found.
-    pub(crate) fn adopt_tombstones(&mut self, keys: &[ConsumerKey]) {
+    pub(crate) fn take_over_tombstones(&mut self, keys: &[ConsumerKey]) {
         self.tombstones.extend(keys.iter().map(|key| (*key, None)));
     }
 
@@ -84,7 +84,7 @@ impl OffsetWriter {
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),
             None if part.manifest.keeps_tombstones => {
-                Reason::Deleted.move_away(part.paths.offset(key), part.paths.tombstone(key))
+                RemovalReason::Deleted.move_away(part.paths.offset(key), part.paths.tombstone(key))
             }
             None => removal::discard(part.paths.offset(key)),
         };
@@ -152,10 +152,10 @@ impl OffsetWriter {
         if self.in_flight.iter().any(is_deletion) {
             return;
         }
-        let ledger = &mut part.manifest;
+        let manifest = &mut part.manifest;
         if kind == Kind::Store && is_done {
-            ledger.offset_files.insert(key);
-        } else if kind == Kind::Delete && is_done && ledger.keeps_tombstones {
+            manifest.offset_files.insert(key);
+        } else if kind == Kind::Delete && is_done && manifest.keeps_tombstones {
             self.tombstones.insert(key, None);
         }
     }
@@ -170,7 +170,10 @@ impl OffsetWriter {
     ) {
         // A partition with a checkpoint needs no tombstones, because a restart writes a missing
         // file again.
-        if !part.manifest.keeps_tombstones && cx.has_file_records && !part.state.is_in_memory() {
+        if !part.manifest.keeps_tombstones
+            && cx.lists_required_files
+            && !part.state.has_memory_log()
+        {
             part.manifest.keeps_tombstones = true;
             if !part.manifest.offset_files.is_empty() {
                 syncer.schedule(part, cx);

@@ -14,7 +14,7 @@ use crate::config::spec::GroupSpec;
 use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::paths::{self, Paths};
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::segment_manifest;
 use crate::format::segments::Segment;
 use crate::node::context::Context;
@@ -26,11 +26,11 @@ use crate::recovery::{Recovered, RecoveryOutcome, without_data};
 
 /// How the replica of an opened group starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Begin {
+pub(crate) enum StartKind {
     /// The partition is being created now.
-    Fresh,
+    NewPartition,
     /// The partition has run on this node before, or may have run on another.
-    Used,
+    MayHaveRun,
 }
 
 /// A group whose files are being prepared.
@@ -39,7 +39,7 @@ pub(crate) struct Opening {
     pub(crate) recovered: Recovered,
     pub(crate) queues: Queues,
     pub(crate) superblock: SuperblockFile,
-    pub(crate) begin: Begin,
+    pub(crate) start_kind: StartKind,
     /// The group's row in `dormant.superblocks`, if it stays dormant.
     pub(crate) row: Option<DormantViews>,
     /// The tick at which the disk work began.
@@ -72,12 +72,16 @@ impl Opening {
         };
         let is_dormant = is_untouched
             && !spec.options.needs_prepare_log()
-            && refills(&spec, cx) == 0
+            && folder_replacements(&spec, cx) == 0
             && cx.files.dormant.damage().is_none()
             && !cx.disk.preallocates(spec.group);
         let is_fresh = spec.is_new && is_absent && !(is_dormant && row.is_some());
-        let begin = if is_fresh { Begin::Fresh } else { Begin::Used };
-        let first = first_record(&spec, begin, row, cx);
+        let start_kind = if is_fresh {
+            StartKind::NewPartition
+        } else {
+            StartKind::MayHaveRun
+        };
+        let first = first_record(&spec, start_kind, row, cx);
         // In a cluster, only an op in the log purges. A single node has no log that would tell a
         // new folder of an earlier purge.
         let generation = if cx.is_replicated() {
@@ -87,7 +91,7 @@ impl Opening {
         };
         let (steps, loaded) = if is_dormant {
             recovered = Recovered::empty(RecoveryOutcome::Absent);
-            recovered.applied_generation = generation;
+            recovered.purge_generation = generation;
             recovered.segments.push(Segment::empty(0));
             recovered.superblock.record = row.map(|_| first);
             (
@@ -99,11 +103,12 @@ impl Opening {
             )
         } else {
             if awaits_owner(&recovered) {
-                cx.owners.awaiting_owner_file.push_back(spec.group);
+                cx.folder_owners.awaiting_owner_file.push_back(spec.group);
             }
-            let records = (cx.files.tail.inherited).get((spec.group, spec.created_revision));
+            let records =
+                (cx.files.tail_log.recovered_records).get((spec.group, spec.created_revision));
             recovered.salvage(records, &paths);
-            repair_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
+            fixup_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
         };
         Some(Self {
             superblock: SuperblockFile::open(paths.dir(), queues.superblock(), &loaded).ok()?,
@@ -113,7 +118,7 @@ impl Opening {
             spec,
             recovered,
             queues,
-            begin,
+            start_kind,
         })
     }
 
@@ -126,7 +131,7 @@ impl Opening {
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.sequence.tick(cx);
         self.superblock.tick(&mut cx.scratch.disk);
-        cx.pass_disk();
+        cx.forward_disk_requests();
     }
 
     /// Handles a completion of one of the group's queues. Returns `true` once the group may be
@@ -141,11 +146,11 @@ impl Opening {
         } else if self.sequence.complete(done, "opening a partition", cx) == Progress::Done {
             is_ready = self.superblock.durable().is_some();
             if !is_ready {
-                let record = first_record(&self.spec, self.begin, None, cx);
+                let record = first_record(&self.spec, self.start_kind, None, cx);
                 self.superblock.persist(record, &mut cx.scratch.disk);
             }
         }
-        cx.pass_disk();
+        cx.forward_disk_requests();
         is_ready
     }
 }
@@ -160,19 +165,19 @@ fn awaits_owner(recovered: &Recovered) -> bool {
 /// Returns the disk operations that make a folder usable, beginning with the fixups that recovery
 /// has planned, and the superblock that results. Updates `recovered` to what the folder then
 /// contains.
-fn repair_steps(
+fn fixup_steps(
     spec: &GroupSpec,
     paths: &Paths,
     recovered: &mut Recovered,
-    of_row: Option<SuperblockRecord>,
+    dormant_record: Option<SuperblockRecord>,
     cx: &Context,
 ) -> (Vec<DiskOp>, LoadedSuperblock) {
     let writes_owner_later = awaits_owner(recovered);
-    let mut steps = std::mem::take(&mut recovered.repairs);
+    let mut steps = std::mem::take(&mut recovered.fixups);
     if recovered.outcome == RecoveryOutcome::Stale {
         match recovered.disposal {
             Disposal::Remove => {
-                steps.extend(Reason::Deleted.remove_folder(paths, cx.unique_number()))
+                steps.extend(RemovalReason::Deleted.remove_folder(paths, cx.unique_number()))
             }
             Disposal::Quarantine(_) => steps.push(paths::sync_dir(paths.parent())),
         }
@@ -184,23 +189,23 @@ fn repair_steps(
         steps.extend(quarantine_steps(paths, number, loaded.record));
     }
     steps.extend(folder_steps(paths));
-    if let Some(mut owner) = cx.owners.owner(spec).filter(|_| !writes_owner_later) {
+    if let Some(mut owner) = cx.folder_owners.owner(spec).filter(|_| !writes_owner_later) {
         // A node that does not know its history id yet keeps the one in the folder.
         owner.history_id = (owner.history_id).or_else(|| recovered.owner?.history_id);
         steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));
     }
-    let refills = refills(spec, cx);
-    if recovered.refills != refills {
-        steps.extend(refill_steps(paths, refills));
+    let folder_replacements = folder_replacements(spec, cx);
+    if recovered.folder_replacements != folder_replacements {
+        steps.extend(replacement_steps(paths, folder_replacements));
     }
     // A dormant group now has a policy that needs files, so its views move from its row into a
     // superblock.
-    if let (Some(record), None) = (of_row, loaded.record) {
+    if let (Some(record), None) = (dormant_record, loaded.record) {
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
         (loaded.record, loaded.sequence) = (Some(record), 1);
     }
     if recovered.outcome != RecoveryOutcome::Usable && !cx.is_replicated() {
-        recovered.applied_generation = spec.purge_generation;
+        recovered.purge_generation = spec.purge_generation;
         steps.extend(generation_step(
             paths,
             spec.purge_generation,
@@ -222,38 +227,40 @@ fn repair_steps(
         steps.extend(paths.create_segment(start));
         recovered.segments.push(Segment::empty(start));
     }
-    steps.extend(skip_steps(paths, recovered));
+    steps.extend(offset_floor_steps(paths, recovered));
     (steps, recovered.superblock)
 }
 
 /// Returns how often this node has replaced the folder of a partition.
-fn refills(spec: &GroupSpec, cx: &Context) -> u64 {
-    let known = cx.files.registry.row(spec.group, spec.created_revision);
-    known
-        .filter(|_| cx.is_replicated())
-        .map_or(0, |known| known.refills())
+fn folder_replacements(spec: &GroupSpec, cx: &Context) -> u64 {
+    let row = cx.files.registry.row(spec.group, spec.created_revision);
+    row.filter(|_| cx.is_replicated())
+        .map_or(0, |row| row.folder_replacements())
 }
 
 /// Returns the operations that mark a folder as the replacement of a lost one, by writing the
 /// number of replacements to its file `refills`. They first remove the redo writes that were kept
 /// for the lost folder, and the marker file that lists them: they must not reach the new prepare
 /// log.
-fn refill_steps(paths: &Paths, refills: u64) -> [DiskOp; 6] {
+fn replacement_steps(paths: &Paths, folder_replacements: u64) -> [DiskOp; 6] {
     [
-        removal::discard(paths::kept_marker(&paths.kept_writes())),
+        removal::discard(paths::kept_writes_flag_file(&paths.kept_writes())),
         paths::sync_dir(DiskPath::root()),
         DiskOp::CreateDirs {
-            path: paths::kept_folder(),
+            path: paths::kept_writes_dir(),
         },
-        Reason::Installed.remove_file(paths.kept_writes()),
-        paths::sync_dir(paths::kept_folder()),
-        paths::replace(paths.file(paths::REFILLS), refills.to_le_bytes()),
+        RemovalReason::Installed.remove_file(paths.kept_writes()),
+        paths::sync_dir(paths::kept_writes_dir()),
+        paths::replace(
+            paths.file(paths::REPLACEMENT_COUNT_FILE),
+            folder_replacements.to_le_bytes(),
+        ),
     ]
 }
 
 /// Returns the operations that make a single node's segments continue at its offset floor. An empty
 /// segment marks where the skipped offsets begin.
-fn skip_steps(paths: &Paths, recovered: &mut Recovered) -> Vec<DiskOp> {
+fn offset_floor_steps(paths: &Paths, recovered: &mut Recovered) -> Vec<DiskOp> {
     let (segments, floor) = (&mut recovered.segments, recovered.offset_floor);
     let mut steps = Vec::new();
     while let Some(last) = segments.last_mut().filter(|last| last.next < floor) {
@@ -274,8 +281,8 @@ fn first_offset(recovered: &Recovered) -> u64 {
     let record = recovered.superblock.record;
     let frontier = record.map_or(0, |record| record.offset_frontier);
     let frontier = frontier.max(recovered.offset_floor);
-    let mut open = recovered.log.prepares_above(recovered.applied());
-    let first = open.find_map(BatchHeader::of_prepare);
+    let mut unapplied = recovered.log.prepares_above(recovered.applied_op());
+    let first = unapplied.find_map(BatchHeader::of_prepare);
     first.map_or(frontier, |batch| batch.base_offset.min(frontier))
 }
 
@@ -283,13 +290,13 @@ fn first_offset(recovered: &Recovered) -> u64 {
 /// has one.
 pub(crate) fn first_record(
     spec: &GroupSpec,
-    begin: Begin,
+    start_kind: StartKind,
     row: Option<DormantViews>,
     cx: &Context,
 ) -> SuperblockRecord {
-    let created = match begin {
-        Begin::Fresh => spec.created_view,
-        Begin::Used => View(0),
+    let created = match start_kind {
+        StartKind::NewPartition => spec.created_view,
+        StartKind::MayHaveRun => View(0),
     };
     SuperblockRecord {
         view: row.map_or(created, |row| row.view),
@@ -302,7 +309,7 @@ pub(crate) fn first_record(
 /// Returns the operations that quarantine a folder, and put an empty one with the same views in its
 /// place. A crash at any step leaves one of the two under a name that recovery reads.
 fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>) -> Vec<DiskOp> {
-    let (dir, next) = (paths.dir().clone(), paths.successor());
+    let (dir, next) = (paths.dir().clone(), paths.replacement_dir());
     let sync = || paths::sync_dir(paths.parent());
     let mut steps = vec![
         removal::discard_folder(next.clone()),
@@ -311,10 +318,10 @@ fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>
     steps.extend(record.map(|record| paths::superblock_write(&next, &record, 1)));
     steps.extend([
         sync(),
-        Reason::Damaged.move_away(dir.clone(), paths.fenced(number)),
+        RemovalReason::Damaged.move_away(dir.clone(), paths.quarantine_dir(number)),
         sync(),
     ]);
-    steps.extend([removal::put_in_place(next, dir), sync()]);
+    steps.extend([removal::rename_temporary(next, dir), sync()]);
     steps
 }
 

@@ -6,18 +6,18 @@
 use biplane_journal::{DiskCompletion, DiskErrorKind};
 
 use crate::format::paths;
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::disk::queues;
 
 /// The number of sealed segments that the previous process may have left with reserved space: its
 /// active segment, and the empty one that marks a gap.
-const INHERITED: usize = 2;
+const LEFTOVER_SEGMENTS: usize = 2;
 
 /// The reserved space of one group. No flush waits for its requests.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation {
+pub(crate) struct Preallocation {
     /// The manifest epoch and the start offset of the last segment for which space was reserved.
     active: Option<(u64, u64)>,
     /// The start offsets of earlier segments that may still have reserved space.
@@ -26,7 +26,7 @@ pub(crate) struct Reservation {
     truncations: Vec<u64>,
 }
 
-impl Reservation {
+impl Preallocation {
     pub(super) fn is_idle(&self) -> bool {
         self.truncations.is_empty()
     }
@@ -40,7 +40,7 @@ impl Reservation {
             Some(earlier) if earlier == active => return self.free_unused(part, cx),
             Some((_, closed)) => self.closed.push(closed),
             None => {
-                let last = part.segments.iter().rev().skip(1).take(INHERITED);
+                let last = part.segments.iter().rev().skip(1).take(LEFTOVER_SEGMENTS);
                 self.closed.extend(last.map(|segment| segment.start));
             }
         }
@@ -53,11 +53,11 @@ impl Reservation {
     /// Truncates sealed segments to their size. A truncation includes a sync, which could consume
     /// an error that a sync round must see. So it waits until the segment is synced.
     fn free_unused(&mut self, part: &Partition, cx: &mut Context) {
-        if part.manifest.has_unsynced || part.faults.is_damaged() {
+        if part.manifest.has_uncertain_bytes || part.faults.is_damaged() {
             return;
         }
         let is_synced =
-            |start: &mut u64| !part.state.is_in_memory() || *start < part.manifest.synced.start;
+            |start: &mut u64| !part.state.has_memory_log() || *start < part.manifest.synced.start;
         for segment in self
             .closed
             .extract_if(.., is_synced)
@@ -66,8 +66,10 @@ impl Reservation {
             if segment.start < part.segments.active().start
                 && segment.size < part.spec.options.segment_size
             {
-                let cut = Reason::Unused.truncate(part.paths.log(segment.start), segment.size);
-                self.truncations.push(cx.submit(part.queues.removal(), cut));
+                let truncate =
+                    RemovalReason::Unused.truncate(part.paths.log(segment.start), segment.size);
+                self.truncations
+                    .push(cx.submit(part.queues.removal(), truncate));
             }
         }
     }
@@ -89,15 +91,15 @@ mod tests {
     use crate::log::testing::{complete, partition};
 
     #[test]
-    fn a_cut_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
-        let ((mut part, mut cx), mut reservation) = (partition(3), Reservation::default());
+    fn a_truncation_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
+        let ((mut part, mut cx), mut preallocation) = (partition(3), Preallocation::default());
         part.segments.begin_at(9);
         part.manifest.synced = part.segments.active().summary();
         for has_unsynced in [true, false] {
-            part.manifest.has_unsynced = has_unsynced;
-            reservation.advance(&part, &mut cx);
+            part.manifest.has_uncertain_bytes = has_unsynced;
+            preallocation.advance(&part, &mut cx);
             for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
-                reservation.complete(&done, &mut part);
+                preallocation.complete(&done, &mut part);
             }
             assert_eq!(part.manifest.needs_rewrite, !has_unsynced);
         }

@@ -25,7 +25,7 @@ impl ReceiptWriter {
     /// already.
     pub(super) fn start(&mut self, part: &Partition, cx: &mut Context) {
         // The file has a hash of the segments' state, so that it counts only for these messages.
-        let file = part.state.receipts.save(part.messages_identity());
+        let file = part.state.receipts.save(part.messages_hash());
         *self = file.map_or(Self::Idle, |bytes| {
             let write = paths::write(
                 part.paths.file(RECEIPTS),

@@ -17,10 +17,10 @@ use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
 use biplane_vsr::{Admission, mutated};
 
 use self::remover::Remover;
-use self::rule::Pass;
+use self::rule::RetentionPass;
 use crate::format::marker::Marker;
-use crate::format::own_request::OWN_TOKEN;
-use crate::format::removal::Reason;
+use crate::format::own_request::SERVER_REQUEST_TOKEN;
+use crate::format::removal::RemovalReason;
 use crate::format::segments::Segment;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -57,7 +57,7 @@ struct Candidate {
 /// Whether metadata and the log have the same purge generation, so that an offset means the same
 /// message to both.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Generation {
+pub(crate) enum PurgeGeneration {
     Current,
     /// One of them has a purge that the other lacks.
     Changing,
@@ -84,7 +84,7 @@ impl Retention {
     pub(super) fn awaits_flush(&self, part: &Partition, cx: &Context) -> bool {
         cx.now >= self.due
             && cx.limits.retention_enabled
-            && Pass::of(part, cx).depends_on_unwritten(part)
+            && RetentionPass::of(part, cx).depends_on_unwritten(part)
     }
 
     pub(crate) fn on_peer_connected(&mut self) {
@@ -95,7 +95,7 @@ impl Retention {
     /// Returns whether a removal waits for a sync.
     pub(crate) fn advance(
         &mut self,
-        generation: Generation,
+        generation: PurgeGeneration,
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
@@ -104,29 +104,30 @@ impl Retention {
             self.due = cx.now + cx.limits.retention_ticks;
         }
         // `drops` has the offsets of the last applied drop marker, and of the one in flight.
-        let dropped = part.state.drops.applied;
-        let mut awaits_sync =
-            dropped > 0 && remove_below(dropped, Reason::Dropped, &mut self.remover, part, cx);
-        let is_logged = cx.retention.is_logged && !mutated!(RetentionUnconfirmed);
-        let may_propose =
-            is_logged && generation == Generation::Current && part.replica.is_primary();
+        let dropped = part.state.drop_markers.applied;
+        let mut awaits_sync = dropped > 0
+            && remove_below(dropped, RemovalReason::Dropped, &mut self.remover, part, cx);
+        let uses_drop_markers = cx.retention.uses_drop_markers && !mutated!(RetentionUnconfirmed);
+        let may_propose = uses_drop_markers
+            && generation == PurgeGeneration::Current
+            && part.replica.is_primary();
         // A backup only follows drop markers, unless its disk is full.
-        if is_logged && !may_propose && !cx.disk.is_full {
+        if uses_drop_markers && !may_propose && !cx.disk.is_full {
             self.candidate = None;
             self.stuck_since = None;
             return awaits_sync;
         }
         // Between two passes, only a client's request or a full disk can create work.
         if !is_pass && part.spec.deleted_up_to == 0 && !cx.disk.is_full {
-            if may_propose && part.has_applied_log() {
-                part.state.drops.proposed = 0;
+            if may_propose && part.has_applied_whole_log() {
+                part.state.drop_markers.proposed = 0;
             }
-            self.stuck_since.take_if(|_| is_logged);
+            self.stuck_since.take_if(|_| uses_drop_markers);
             return awaits_sync;
         }
         let mut below = match generation {
-            Generation::Current => unretained_below(rule::requested_below(part), part),
-            Generation::Changing => 0,
+            PurgeGeneration::Current => unretained_below(rule::requested_below(part), part),
+            PurgeGeneration::Changing => 0,
         };
         if is_pass && cx.limits.retention_enabled {
             below = below.max(self.pass(part, cx));
@@ -135,14 +136,20 @@ impl Retention {
             self.propose(below, is_pass, part, cx);
         }
         let start = part.segments.start();
-        if !is_logged || self.is_stuck(below, is_pass, cx) {
-            awaits_sync |= remove_below(below, Reason::DueUnlogged, &mut self.remover, part, cx);
+        if !uses_drop_markers || self.is_stuck(below, is_pass, cx) {
+            awaits_sync |= remove_below(
+                below,
+                RemovalReason::DueUnlogged,
+                &mut self.remover,
+                part,
+                cx,
+            );
         }
         let is_left = rule::count_below(&part.segments, below) > 0;
         // One call removes a limited number of segments, so continue on the next tick.
         if is_left && part.segments.start() > start {
             self.due = cx.now + 1;
-        } else if is_left && (!is_logged || cx.disk.is_full) {
+        } else if is_left && (!uses_drop_markers || cx.disk.is_full) {
             self.retry(cx);
         }
         awaits_sync
@@ -152,7 +159,7 @@ impl Retention {
     pub(crate) fn remove_covered(
         &mut self,
         count: usize,
-        reason: Reason,
+        reason: RemovalReason,
         part: &mut Partition,
         cx: &mut Context,
     ) {
@@ -169,14 +176,14 @@ impl Retention {
     /// Runs a pass. Returns the offset below which segments are due, or 0 until the read index has
     /// confirmed the topic's options.
     fn pass(&mut self, part: &Partition, cx: &mut Context) -> u64 {
-        let mut pass = Pass::of(part, cx);
+        let mut pass = RetentionPass::of(part, cx);
         pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
         let mut below = unretained_below(pass.due_below(&part.segments), part);
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
                 // `unread_from` is the first offset that some consumer has not read.
-                .filter(|end| *end <= part.unread_from())
+                .filter(|end| *end <= part.first_unread_offset())
                 .unwrap_or(below);
         }
         let epoch = part.manifest.epoch;
@@ -203,10 +210,10 @@ impl Retention {
     /// On the primary, logs a drop marker for the segments below `below`, unless one is logged
     /// already.
     fn propose(&mut self, mut below: u64, is_pass: bool, part: &mut Partition, cx: &mut Context) {
-        if part.has_applied_log() {
-            part.state.drops.proposed = 0;
+        if part.has_applied_whole_log() {
+            part.state.drop_markers.proposed = 0;
         }
-        let drops = part.state.drops;
+        let drops = part.state.drop_markers;
         // Repeat a client's request: a restart forgets the last marker, and a backup may have
         // crashed before it removed the segments.
         if is_pass && cx.is_replicated() && part.spec.deleted_up_to > 0 {
@@ -218,15 +225,15 @@ impl Retention {
             return;
         }
         let below = below.max(drops.applied);
-        let marker = Marker::Drop { below }.frame(part.id());
+        let marker = Marker::Drop { below }.request_frame(part.id());
         // No client waits for the marker, so it has the token of the plane's own requests.
-        match part.admit(OWN_TOKEN, marker, cx) {
+        match part.admit(SERVER_REQUEST_TOKEN, marker, cx) {
             // The refusal may be due to a handover, which can end with this replica still the
             // primary.
             Admission::Refused { .. } if !cx.is_cut_off => self.due = cx.now,
             Admission::Refused { .. } => self.retry(cx),
             _ => {
-                part.state.drops.proposed = below;
+                part.state.drop_markers.proposed = below;
                 self.must_repeat_marker = false;
             }
         }
@@ -262,12 +269,12 @@ impl Retention {
             observed_age
                 .max(now_micros.saturating_sub(segment.max_timestamp) * u64::from(has_timestamp))
         });
-        let outlived = ages.by_ref().take_while(|age| *age >= expiry).count();
+        let expired = ages.by_ref().take_while(|age| *age >= expiry).count();
         if !is_all_past {
             // Visit the remaining segments too, to start the age of those with a future timestamp.
             ages.for_each(drop);
         }
-        outlived
+        expired
     }
 }
 
@@ -277,7 +284,7 @@ fn unretained_below(offset: u64, part: &Partition) -> u64 {
     // where possible.
     match rule::boundary_below(&part.segments, offset) {
         0 => 0,
-        end => rule::boundary_below(&part.segments, end.min(part.unread_from())),
+        end => rule::boundary_below(&part.segments, end.min(part.first_unread_offset())),
     }
 }
 
@@ -285,7 +292,7 @@ fn unretained_below(offset: u64, part: &Partition) -> u64 {
 /// no hole. Returns whether further segments wait for a sync.
 fn remove_below(
     offset: u64,
-    reason: Reason,
+    reason: RemovalReason,
     remover: &mut Remover,
     part: &mut Partition,
     cx: &mut Context,
@@ -302,14 +309,14 @@ fn remove_below(
     }
     // Remove only synced segments: a restart could not go back to a checkpoint whose messages are
     // gone.
-    let is_covered = |segment: &&Segment| {
-        !part.state.is_in_memory() || segment.next <= part.manifest.synced.next
+    let is_synced = |segment: &&Segment| {
+        !part.state.has_memory_log() || segment.next <= part.manifest.synced.next
     };
     let count = part
         .segments
         .iter()
         .take(wanted)
-        .take_while(is_covered)
+        .take_while(is_synced)
         .count();
     if count > 0 {
         remove_oldest(count, reason, remover, part, cx);
@@ -319,12 +326,12 @@ fn remove_below(
 
 fn remove_oldest(
     count: usize,
-    reason: Reason,
+    reason: RemovalReason,
     remover: &mut Remover,
     part: &mut Partition,
     cx: &mut Context,
 ) {
-    cx.provider.trim(part.id());
+    cx.transfer_provider.trim(part.id());
     let successor = (count == part.segments.count()).then(|| part.segments.next_offset());
     if let Some(start) = successor {
         part.segments.begin_at(start);

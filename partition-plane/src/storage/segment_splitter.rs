@@ -42,7 +42,7 @@ pub(crate) enum FileActivity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SplitProgress {
     NotMine,
-    Step,
+    Continued,
     /// Messages have moved to another file, so the results of reads in flight are invalid.
     Moved,
 }
@@ -107,13 +107,13 @@ impl SegmentSplitter {
         cx: &mut Context,
     ) -> bool {
         let may_copy =
-            cx.peers.know_jumps && !cx.disk.is_full && files != FileActivity::Unavailable;
+            cx.peers.all_support_jumps && !cx.disk.is_full && files != FileActivity::Unavailable;
         if self.job.is_none() {
             self.next_check_at = cx.now + CHECK_TICKS + part.jitter(CHECK_TICKS);
             let split =
                 Split::next(part).filter(|_| may_copy && cx.budgets.may_begin_split(cx.now));
             self.job = split.map(|split| {
-                let steps = split.discards(&part.paths).into();
+                let steps = split.discard_staged(&part.paths).into();
                 Box::new(Job {
                     split,
                     stage: Stage::Copying,
@@ -125,7 +125,7 @@ impl SegmentSplitter {
         let Some(job) = &mut self.job else {
             return false;
         };
-        cx.budgets.extend_split(cx.now);
+        cx.budgets.extend_split_lock(cx.now);
         match &mut job.stage {
             _ if job.waiting.is_some() => return false,
             Stage::Renaming(sequence) | Stage::Truncating(sequence) => sequence.tick(cx),
@@ -136,7 +136,7 @@ impl SegmentSplitter {
         let has_ended = matches!(job.stage, Stage::Ended);
         if has_ended {
             self.job = None;
-            cx.budgets.end_split();
+            cx.budgets.release_split_lock();
         }
         has_ended
     }
@@ -154,7 +154,7 @@ impl SegmentSplitter {
             // "Shedding" in the log messages means this removal of gap batches.
             return match sequence.complete(done, "shedding gap batches", cx) {
                 Progress::NotMine => SplitProgress::NotMine,
-                Progress::Running => SplitProgress::Step,
+                Progress::Running => SplitProgress::Continued,
                 Progress::Done => job.on_sequence_done(part, cx),
             };
         }
@@ -176,7 +176,7 @@ impl SegmentSplitter {
                 self.next_check_at = cx.now + RETRY_TICKS;
             }
         }
-        SplitProgress::Step
+        SplitProgress::Continued
     }
 }
 
@@ -187,7 +187,7 @@ impl Job {
         }
         let queue = match self.stage {
             // Copy in a background queue, so that flushes do not wait for it.
-            Stage::Copying => part.queues.spool(),
+            Stage::Copying => part.queues.background(),
             _ => part.queues.files(),
         };
         self.waiting = self.steps.pop_front().map(|step| cx.submit(queue, step));
@@ -195,20 +195,21 @@ impl Job {
 
     /// Queues the next disk operations, and moves to the next stage when the current one is done.
     fn plan(&mut self, files: FileActivity, part: &mut Partition, cx: &mut Context) {
-        let chunk = cx.limits.read_chunk_bytes as u64;
+        let read_bytes = cx.limits.read_chunk_bytes as u64;
         let left = self.split.bytes_left(part);
-        if matches!(self.stage, Stage::Copying) && left <= chunk {
+        if matches!(self.stage, Stage::Copying) && left <= read_bytes {
             if files != FileActivity::Idle || !self.split.is_synced(part) {
                 return;
             }
             self.stage = Stage::CopyingRest;
         }
         if left > 0 {
-            self.steps.push_back(self.split.read(chunk, part));
+            self.steps.push_back(self.split.read(read_bytes, part));
         } else if matches!(self.stage, Stage::CopyingRest) {
             self.stage = Stage::Unlisting;
             self.steps.extend(self.split.last_writes(&part.paths));
-            self.steps.extend(part.unlist(self.split.start(), cx));
+            self.steps
+                .extend(part.unlist_segment(self.split.start(), cx));
         } else {
             let steps = self.split.renames(&part.paths);
             self.stage = Stage::Renaming(IoSequence::start(part.queues, steps, cx));
@@ -218,17 +219,17 @@ impl Job {
     fn on_sequence_done(&mut self, part: &mut Partition, cx: &mut Context) -> SplitProgress {
         if matches!(self.stage, Stage::Truncating(_)) {
             self.stage = Stage::Ended;
-            return SplitProgress::Step;
+            return SplitProgress::Continued;
         }
-        let cuts = self.split.apply(part);
-        cx.provider.forget(part.id());
-        self.stage = Stage::Truncating(IoSequence::start_removal(part.queues, cuts, cx));
+        let truncations = self.split.apply(part);
+        cx.transfer_provider.forget(part.id());
+        self.stage = Stage::Truncating(IoSequence::start_removal(part.queues, truncations, cx));
         SplitProgress::Moved
     }
 
     fn give_up(&mut self, part: &Partition, cx: &mut Context) {
-        for step in self.split.discards(&part.paths) {
-            cx.submit(part.queues.spool(), step);
+        for step in self.split.discard_staged(&part.paths) {
+            cx.submit(part.queues.background(), step);
         }
         self.stage = Stage::Ended;
     }

@@ -38,7 +38,7 @@ pub(super) enum TableAction {
 #[derive(Debug, Default)]
 pub(super) struct TableWriter {
     /// The table's checksum, the manifest's epoch, and the hash of the table without its segments.
-    basis: Option<[u64; 3]>,
+    inputs: Option<[u64; 3]>,
     /// The count of changes to the segment list, the table's size, and the tick, at that encoding.
     changes: u64,
     bytes: u64,
@@ -57,8 +57,8 @@ impl TableWriter {
     pub(super) fn decide(&mut self, part: &Partition, is_stopping: bool, now: u64) -> TableAction {
         let revision = part.spec.created_revision;
         let rest_hash = xxh3(&part.table_without_segments().encode(revision));
-        if self.basis == Some([part.manifest.table, part.manifest.epoch, rest_hash]) {
-            if self.changes == part.segments.changes() {
+        if self.inputs == Some([part.manifest.table_checksum, part.manifest.epoch, rest_hash]) {
+            if self.changes == part.segments.change_count() {
                 return TableAction::Current;
             }
             let is_worthwhile = self.bytes < LARGE_BYTES
@@ -68,20 +68,20 @@ impl TableWriter {
                 return TableAction::Later;
             }
         }
-        let table = part.table();
+        let table = part.segment_table();
         let bytes = table.encode(revision);
-        let fingerprint = table.fingerprint(&bytes);
+        let checksum = table.content_checksum(&bytes);
         *self = Self {
-            basis: Some([fingerprint, part.manifest.epoch, rest_hash]),
-            changes: part.segments.changes(),
+            inputs: Some([checksum, part.manifest.epoch, rest_hash]),
+            changes: part.segments.change_count(),
             bytes: bytes.len() as u64,
             at_tick: now,
             flushed: 0,
         };
-        if fingerprint == part.manifest.table {
+        if checksum == part.manifest.table_checksum {
             TableAction::Current
         } else {
-            TableAction::Replace(bytes, fingerprint)
+            TableAction::Replace(bytes, checksum)
         }
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn draft(bytes: Vec<u8>, paths: &Paths) -> [DiskOp; 2] {
 }
 
 pub(super) fn put_in_place(paths: &Paths) -> DiskOp {
-    removal::put_in_place(paths.file(DRAFT_FILE), paths.file(TABLE_NAME))
+    removal::rename_temporary(paths.file(DRAFT_FILE), paths.file(TABLE_NAME))
 }
 
 #[cfg(test)]
@@ -116,7 +116,7 @@ mod tests {
                 .suspects
                 .extend((cause == "damage").then_some(1));
             let now = if cause == "time" { WAIT_TICKS } else { 0 };
-            let TableAction::Replace(_, fingerprint) = writer.decide(&part, cause == "stop", now)
+            let TableAction::Replace(_, checksum) = writer.decide(&part, cause == "stop", now)
             else {
                 panic!("{cause}");
             };
@@ -124,7 +124,7 @@ mod tests {
                 matches!(writer.decide(&part, false, now), TableAction::Replace(..)),
                 "until it is written"
             );
-            part.manifest.table = fingerprint;
+            part.manifest.table_checksum = checksum;
             assert_eq!(writer.decide(&part, true, now), TableAction::Current);
             part.segments.begin_at(part.segments.next_offset() + 1);
             assert_eq!(writer.decide(&part, false, now), TableAction::Later);

@@ -33,7 +33,7 @@ enum Location {
     /// The files are being created, with this record in the superblock.
     Creating(Box<(IoSequence, SuperblockRecord)>),
     /// The files exist, and the row is being removed.
-    Releasing,
+    RemovingRow,
     /// In the group's own superblock.
     Own,
 }
@@ -85,7 +85,7 @@ impl Superblock {
     /// Returns the tick from which the group has waited too long for its first files.
     pub(crate) fn late_from(&self) -> u64 {
         match self.location {
-            Location::Creating(_) | Location::Releasing => self.late_from,
+            Location::Creating(_) | Location::RemovingRow => self.late_from,
             Location::Dormant(_) | Location::Own => NEVER,
         }
     }
@@ -135,7 +135,7 @@ impl Superblock {
 
     fn newest_in_file(&self) -> Option<SuperblockRecord> {
         let record = *self.file.newest()?;
-        Some(self.views.map_or(record, |views| views.over(record)))
+        Some(self.views.map_or(record, |views| views.applied_to(record)))
     }
 
     fn record(
@@ -166,7 +166,7 @@ impl Superblock {
         let mut record = self.record(views, part, cx);
         // Do not lower a commit point that `record_commit` has submitted: the replica will rely on
         // it.
-        if let Some(latest) = self.latest().filter(|_| part.state.is_persisted())
+        if let Some(latest) = self.latest().filter(|_| part.state.has_prepare_log())
             && (latest.view, latest.log_view) == (record.view, record.log_view)
         {
             record.commit_max = record.commit_max.max(latest.commit_max);
@@ -214,7 +214,7 @@ impl Superblock {
         // superblock has its log view and commit point.
         let written = self.file.newest().map(|it| (it.log_view, it.commit_max));
         let may_lag = |views: Views| {
-            part.state.is_in_memory() || written == Some((views.log_view, views.commit_max))
+            part.state.has_memory_log() || written == Some((views.log_view, views.commit_max))
         };
         if self
             .views
@@ -241,12 +241,12 @@ impl Superblock {
                 *row = DormantViews::of(row.revision, &record);
                 cx.files.dormant.put(part.id(), *row);
             }
-            Location::Creating(_) | Location::Releasing => self.pending = Some(record),
+            Location::Creating(_) | Location::RemovingRow => self.pending = Some(record),
             Location::Own => {
                 let persist = self.file.persist(record, &mut cx.scratch.disk);
-                cx.pass_disk();
+                cx.forward_disk_requests();
                 if persist == Persist::AlreadyDurable {
-                    part.step(Views::of(0, &record).persisted(), cx);
+                    part.step(Views::of(0, &record).persisted_input(), cx);
                 }
             }
         }
@@ -259,7 +259,7 @@ impl Superblock {
         cx: &mut Context,
     ) -> Option<SuperblockRecord> {
         let durable = self.file.complete(done, &mut cx.scratch.disk);
-        cx.pass_disk();
+        cx.forward_disk_requests();
         durable
     }
 
@@ -271,7 +271,7 @@ impl Superblock {
         let record = self.record((row.view, row.log_view, Op::ZERO), part, cx);
         let mut steps = Vec::from(opening::folder_steps(&part.paths));
         // The `owner` file names the partition's creation and the cluster's history.
-        let owner = cx.owners.owner(&part.spec);
+        let owner = cx.folder_owners.owner(&part.spec);
         steps.extend(owner.map(|owner| owner.write(&part.paths)));
         steps.extend(opening::generation_step(
             &part.paths,
@@ -285,7 +285,7 @@ impl Superblock {
         steps.push(segment_manifest::create(&part.paths));
         steps.extend(
             part.state
-                .is_in_memory()
+                .has_memory_log()
                 .then(|| create(part.paths.file(CHECKPOINTS_FILE))),
         );
         steps.push(paths::superblock_write(part.paths.dir(), &record, 1));
@@ -304,7 +304,7 @@ impl Superblock {
             let loaded = LoadedSuperblock { record, sequence };
             self.file = SuperblockFile::open(part.paths.dir(), part.queues.superblock(), &loaded)
                 .expect("it fitted when the group was opened");
-            self.location = Location::Releasing;
+            self.location = Location::RemovingRow;
             cx.files
                 .dormant
                 .remove(part.id(), part.spec.created_revision);
@@ -314,7 +314,7 @@ impl Superblock {
     /// Handles the durable removal of the row. Returns whether the group has now moved to its own
     /// superblock.
     pub(crate) fn on_row_removed(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
-        if !matches!(self.location, Location::Releasing) {
+        if !matches!(self.location, Location::RemovingRow) {
             return false;
         }
         self.location = Location::Own;
@@ -331,7 +331,7 @@ impl Superblock {
         }
         if self.file.failures() > 0 {
             self.file.tick(&mut cx.scratch.disk);
-            cx.pass_disk();
+            cx.forward_disk_requests();
         }
     }
 }

@@ -72,7 +72,7 @@ pub(crate) struct Syncer {
     /// The acknowledged data that the next round has to make durable.
     backlog: Unsynced,
     /// Whether the segments have changed, so that `segments.end` is out of date.
-    has_segment: bool,
+    has_new_end: bool,
     offsets: BTreeSet<ConsumerKey>,
     table: TableWriter,
     /// Syncs the first batches of a new segment, so that its successor can begin without a wait.
@@ -162,7 +162,7 @@ impl Syncer {
         part: &Partition,
         cx: &Context,
     ) {
-        self.has_segment |= offset.is_none();
+        self.has_new_end |= offset.is_none();
         if !part.spec.options.needs_prepare_log() {
             self.offsets.extend(offset);
         }
@@ -185,7 +185,7 @@ impl Syncer {
         if !part.spec.options.needs_prepare_log() {
             self.backlog = self.backlog.plus(written);
         }
-        let is_node_full = cx.disk.is_loaded(cx.budgets.planes());
+        let is_node_full = cx.disk.has_large_backlog(cx.budgets.planes());
         if self.bytes >= ROUND_BYTES || is_node_full && self.backlog.bytes > 0 {
             self.schedule_now(cx);
         }
@@ -210,7 +210,7 @@ impl Syncer {
 
     /// Schedules a round that syncs and records the segments without delay.
     pub(crate) fn schedule_now(&mut self, cx: &Context) {
-        (self.has_segment, self.due) = (true, Some(cx.now));
+        (self.has_new_end, self.due) = (true, Some(cx.now));
     }
 
     /// Schedules a round now. Returns the number of the first round that covers what is written.
@@ -233,7 +233,7 @@ impl Syncer {
     /// Whether the effect of `op`, which must be written already, is synced too.
     pub(super) fn has_synced(&self, op: Op, part: &Partition) -> bool {
         let is_all_synced = self.due.is_none() && self.round.is_none();
-        is_all_synced || self.durable.is_some_and(|reach| reach.includes(op, part))
+        is_all_synced || self.durable.is_some_and(|it| it.includes(op, part))
     }
 
     /// Schedules a round now for the written `op`, unless the running round covers it.
@@ -282,7 +282,7 @@ impl Syncer {
         }
         (self.due, self.bytes) = (None, 0);
         let table = match self.table.decide(part, is_stopping, cx.now) {
-            segment_table::TableAction::Replace(bytes, fingerprint) => Some((bytes, fingerprint)),
+            segment_table::TableAction::Replace(bytes, checksum) => Some((bytes, checksum)),
             segment_table::TableAction::Current => None,
             segment_table::TableAction::Later => {
                 self.schedule(part, cx);
@@ -295,8 +295,8 @@ impl Syncer {
             // partition has a short one.
             self.schedule(part, cx);
         }
-        let has_segment = std::mem::take(&mut self.has_segment);
-        let records_end = has_segment || table.is_some();
+        let has_new_end = std::mem::take(&mut self.has_new_end);
+        let records_end = has_new_end || table.is_some();
         let checkpoint_op = checkpoints.op_to_record(part, cx);
         let defers_end_sync = checkpoint_op.is_some() && !records_end && !is_stopping;
         if defers_end_sync {
@@ -407,12 +407,14 @@ impl Syncer {
                 Stage::Closing(sequence) => {
                     if let Some(sequence) = sequence {
                         part.manifest.on_end_synced(sequence);
-                        part.manifest.lacks_end = false;
+                        part.manifest.lacks_end_file = false;
                     }
                     checkpoints.on_round_completed();
                     self.completed = self.begun;
                     self.durable = Some(round.coverage);
-                    part.manifest.table = round.table.map_or(part.manifest.table, |table| table.1);
+                    part.manifest.table_checksum = round
+                        .table
+                        .map_or(part.manifest.table_checksum, |table| table.1);
                     return self.backoff = Backoff::default();
                 }
             }
@@ -426,7 +428,7 @@ impl Syncer {
             part.manifest.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
             if round.table.is_some() {
                 // No table has this checksum: the rename may or may not have happened.
-                part.manifest.table = u64::MAX;
+                part.manifest.table_checksum = u64::MAX;
             }
             // The offset files are written again, and synced by the round after that.
             for key in round.offsets.iter().filter(|_| round.is_syncing_data()) {
@@ -464,7 +466,7 @@ impl Round {
             if len > 0 {
                 // The read may return the disk's old content, so the segment must be verified
                 // later.
-                part.faults.unchecked.insert(start_of);
+                part.faults.to_verify.insert(start_of);
                 self.stage = Stage::Rewriting(start_of, offset + len);
                 self.position = offset;
                 let (path, len) = (part.paths.log(start_of), len as u32);
@@ -491,27 +493,27 @@ impl Round {
         let mut files: Vec<_> = offsets.map(|key| part.paths.offset(*key)).collect();
         let mut folders: BTreeSet<_> = files.iter().filter_map(|path| path.parent()).collect();
         if let Some(end) = &self.end {
-            let ledger = &part.manifest;
-            let is_dirty = ledger.has_unsynced || !part.spec.options.needs_prepare_log();
+            let manifest = &part.manifest;
+            let is_dirty = manifest.has_uncertain_bytes || !part.spec.options.needs_prepare_log();
             let recent = part.segments.iter().rev();
-            let first = ledger.synced.start.min(ledger.indexed_below);
+            let first = manifest.synced.start.min(manifest.indexed_below);
             for segment in recent.take_while(|segment| segment.start >= first) {
                 let [log, index] = part.paths.segment(segment.start);
                 // Use one queue: large syncs in parallel would fill the device's queue.
-                if is_dirty && !ledger.unsynced(segment).is_empty() {
+                if is_dirty && !manifest.unsynced(segment).is_empty() {
                     let sync = DiskOp::Sync { path: log };
-                    self.waiting.push(cx.submit(part.queues.spool(), sync));
+                    self.waiting.push(cx.submit(part.queues.background(), sync));
                 }
                 // The active segment's index needs no sync: a restart rebuilds it if it is lost.
                 files.extend((segment.start < end.start).then_some(index));
             }
             folders.extend(
-                (ledger.dir_synced_for != Some(end.start)).then(|| part.paths.dir().clone()),
+                (manifest.dir_synced_for != Some(end.start)).then(|| part.paths.dir().clone()),
             );
         }
         let files = files.into_iter().map(|path| DiskOp::Sync { path });
-        for (turn, op) in (0..).zip(files.chain(folders.into_iter().map(paths::sync_dir))) {
-            self.waiting.push(cx.submit(part.queues.syncs(turn), op));
+        for (number, op) in (0..).zip(files.chain(folders.into_iter().map(paths::sync_dir))) {
+            self.waiting.push(cx.submit(part.queues.syncs(number), op));
         }
     }
 
@@ -519,7 +521,7 @@ impl Round {
         self.stage = Stage::Drafting;
         if let Some((bytes, _)) = &mut self.table {
             for step in segment_table::draft(std::mem::take(bytes), &part.paths) {
-                self.waiting.push(cx.submit(part.queues.spool(), step));
+                self.waiting.push(cx.submit(part.queues.background(), step));
             }
         }
     }
@@ -538,24 +540,24 @@ impl Round {
         }
         let Some(end) = self.end.take() else {
             if self.checkpoint_op.is_some() {
-                let write = part.write_end(false, cx);
+                let write = part.write_end_file(false, cx);
                 self.waiting.push(cx.submit(part.queues.files(), write));
             }
             return;
         };
-        let ledger = &mut part.manifest;
-        (ledger.has_unsynced, ledger.dir_synced_for) =
-            (false, ledger.dir_synced_for.max(Some(end.start)));
-        ledger.indexed_below = end.start;
-        if (end.start, end.size) >= (ledger.synced.start, ledger.synced.size) {
-            ledger.synced = end;
-            ledger.synced_sum = self.end_sum;
+        let manifest = &mut part.manifest;
+        (manifest.has_uncertain_bytes, manifest.dir_synced_for) =
+            (false, manifest.dir_synced_for.max(Some(end.start)));
+        manifest.indexed_below = end.start;
+        if (end.start, end.size) >= (manifest.synced.start, manifest.synced.size) {
+            manifest.synced = end;
+            manifest.synced_sum = self.end_sum;
         }
         // Where flushes sync one slot of `segments.end`, an unsynced write of the other would leave
         // no durable record. A single node otherwise never syncs the file, which must know of every
         // sealed segment.
         let is_new_table = self.table.is_some() && !cx.is_replicated();
-        let write = part.write_end(part.syncs_end_file_on_flush(cx) || is_new_table, cx);
+        let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_new_table, cx);
         self.stage = Stage::Recording(Some(part.manifest.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));
     }
@@ -564,14 +566,14 @@ impl Round {
     /// durable end, and so would lose the good batches that follow the defect.
     fn close(&mut self, sequence: Option<u64>, part: &Partition, cx: &mut Context) {
         self.stage = Stage::Closing(sequence);
-        if self.table.is_some() || part.manifest.lacks_end {
+        if self.table.is_some() || part.manifest.lacks_end_file {
             let sync = part.paths.sync_dir();
             self.waiting.push(cx.submit(part.queues.syncs(0), sync));
         }
         if part.manifest.is_end_unsynced && !self.defers_end_sync {
-            let path = part.paths.end();
+            let path = part.paths.end_file();
             self.waiting
-                .push(cx.submit(part.queues.spool(), DiskOp::Sync { path }));
+                .push(cx.submit(part.queues.background(), DiskOp::Sync { path }));
         }
     }
 }

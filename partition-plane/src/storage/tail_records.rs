@@ -48,9 +48,9 @@ impl Traffic {
         }
         if cx.now >= self.counted_until {
             self.counted_until = (cx.now + 1).next_multiple_of(cx.options.sync_delay_ticks.max(1));
-            cx.files.tail.count_quiet_partition();
+            cx.files.tail_log.count_quiet_partition();
         }
-        cx.files.tail.intake() == Intake::Open
+        cx.files.tail_log.intake() == Intake::Open
     }
 }
 
@@ -94,7 +94,7 @@ impl TailRecords {
         let revision = part.spec.created_revision;
         let serial = cx
             .files
-            .tail
+            .tail_log
             .append(prepare.clone(), revision, views, cx.now);
         self.on_record(prepare.header::<PrepareHeader>().op(), serial);
     }
@@ -113,13 +113,13 @@ impl TailRecords {
             .filter(|record| record.op >= op)
             .or(self.newest);
         self.awaited
-            .is_some_and(|record| cx.files.tail.sync_through(record.serial))
+            .is_some_and(|record| cx.files.tail_log.sync_through(record.serial))
     }
 
     /// Whether the tail log has synced all records of the current deferral.
     pub(super) fn is_synced(&self, cx: &Context) -> bool {
         self.newest
-            .is_some_and(|record| cx.files.tail.has_synced(record.serial))
+            .is_some_and(|record| cx.files.tail_log.has_synced(record.serial))
     }
 
     /// Schedules the sync round that covers the records, now that the group's files have the
@@ -129,7 +129,7 @@ impl TailRecords {
         let Some(Recorded { serial, .. }) = self.newest.take() else {
             return;
         };
-        let round = if cx.is_closed || cx.files.tail.intake() == Intake::Failed {
+        let round = if cx.is_closed_to_writes || cx.files.tail_log.intake() == Intake::Failed {
             syncer.request_round_now(cx)
         } else {
             syncer.schedule_round(part, cx)
@@ -143,7 +143,7 @@ impl TailRecords {
         while let Some(cover) = self.covers.front()
             && (syncer.has_completed(cover.round) || mutated!(RecordGoesUnsynced))
         {
-            cx.files.tail.cover(part.incarnation(), cover.serial);
+            cx.files.tail_log.cover(part.incarnation(), cover.serial);
             self.covers.pop_front();
         }
     }
@@ -153,7 +153,7 @@ impl TailRecords {
         let Self { newest, covers, .. } = std::mem::take(self);
         let newest_serial = newest.map(|record| record.serial);
         if let Some(serial) = newest_serial.or(covers.back().map(|cover| cover.serial)) {
-            cx.files.tail.cover(part.incarnation(), serial);
+            cx.files.tail_log.cover(part.incarnation(), serial);
         }
     }
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 use biplane_journal::{DiskCompletion, DiskPath};
 
 use crate::format::paths;
-use crate::format::removal::Reason;
+use crate::format::removal::RemovalReason;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::torn_folders::{self, TornFolder};
@@ -47,7 +47,7 @@ impl TornFolders {
     /// have verified that those segments agree with the group.
     pub(crate) fn advance(&mut self, part: &Partition, cx: &mut Context) {
         // Without offset jumps, other messages may have reused the offsets of lost ones.
-        if !cx.peers.know_jumps || part.faults.is_damaged() {
+        if !cx.peers.all_support_jumps || part.faults.is_damaged() {
             return;
         }
         let is_passed = |folder: &mut TornFolder| {
@@ -57,7 +57,7 @@ impl TornFolders {
         for TornFolder { path, offsets } in self.waiting.extract_if(.., is_passed) {
             if offsets.iter().all(|range| has_messages(range, part)) {
                 let queue = part.queues.removal();
-                let token = cx.submit(queue, Reason::Refetched.remove_tree(path.clone()));
+                let token = cx.submit(queue, RemovalReason::Refetched.remove_tree(path.clone()));
                 cx.submit(queue, paths::sync_dir(part.paths.parent()));
                 self.removing.push((token, path));
             } else {

@@ -40,7 +40,7 @@ pub(crate) struct PrepareLog {
 struct EarlyCheckpoint {
     reason: CompactionReason,
     /// The op at which the checkpoint is taken.
-    mark: CheckpointTarget,
+    target: CheckpointTarget,
     /// The sync round that records the checkpoint's messages as synced. The checkpoint waits for
     /// it: a restart truncates the segments at a defect after the recorded end, and needs the log
     /// for the rest.
@@ -49,11 +49,11 @@ struct EarlyCheckpoint {
 
 impl PrepareLog {
     pub(crate) fn new(wal: Option<Wal>, part: &Partition) -> Self {
-        let tidying = wal.as_ref().map(|wal| Compaction::open(wal, part));
+        let compaction = wal.as_ref().map(|wal| Compaction::open(wal, part));
         Self {
             wal,
             drained: Op::ZERO,
-            compaction: tidying.unwrap_or_default(),
+            compaction: compaction.unwrap_or_default(),
             early: None,
         }
     }
@@ -130,7 +130,7 @@ impl PrepareLog {
         let wal = self.wal.as_mut()?;
         let result = call(wal, &mut outputs);
         part.state
-            .acks
+            .withheld_acks
             .withhold_if(WithholdReason::OpeningLog, !wal.is_open());
         for output in outputs {
             match output {
@@ -175,21 +175,22 @@ impl PrepareLog {
 
     /// Drains the log up to `checkpoint`, which must be durable in the superblock.
     pub(crate) fn drain(&mut self, checkpoint: Op, part: &mut Partition, cx: &mut Context) {
-        let early = self.early.take_if(|early| early.mark.op <= checkpoint);
+        let early = self.early.take_if(|early| early.target.op <= checkpoint);
         if let Some(wal) = &self.wal
             && (checkpoint > self.drained || early.is_some())
         {
             self.drained = checkpoint;
             // The file is rewritten only if it has at least `drained_bytes_min` of drained records.
             let usual = cx.limits.wal_bytes_max / 4;
-            let mut dead_min = early.map_or(usual, |early| {
-                self.compaction.finish(early.reason, early.mark, wal, part)
+            let mut drained_bytes_min = early.map_or(usual, |early| {
+                self.compaction
+                    .finish(early.reason, early.target, wal, part)
             });
             if self.is_half_full(cx) {
-                dead_min = dead_min.min(usual);
+                drained_bytes_min = drained_bytes_min.min(usual);
             }
             self.call(part, cx, |wal, out| {
-                wal.drain_with(checkpoint, dead_min, out)
+                wal.drain_with(checkpoint, drained_bytes_min, out)
             });
             // The log never completes an append that it drains. The synced files have its effect,
             // so report it as durable here.
@@ -264,27 +265,30 @@ impl PrepareLog {
         let checkpoint = superblock.checkpoint();
         // A purge or an install cancels an early checkpoint.
         self.early
-            .take_if(|early| early.mark.epoch != Some(part.manifest.epoch));
+            .take_if(|early| early.target.epoch != Some(part.manifest.epoch));
         if self.early.is_none()
             && let Some(reason) = self.compaction.reason(wal, part, cx)
         {
-            let mark = CheckpointTarget::newest(part)
+            let target = CheckpointTarget::newest(part)
                 .unwrap_or_else(|| CheckpointTarget::initial(checkpoint, part));
             let round = syncer.request_round_now(cx);
             self.early = Some(EarlyCheckpoint {
                 reason,
-                mark,
+                target,
                 round,
             });
         }
         let through = match self.early {
             _ if self.is_half_full(cx) => {
-                CheckpointTarget::newest(part).map_or(checkpoint, |mark| mark.op)
+                CheckpointTarget::newest(part).map_or(checkpoint, |target| target.op)
             }
-            Some(early) if syncer.has_completed(early.round) => early.mark.op,
+            Some(early) if syncer.has_completed(early.round) => early.target.op,
             _ => return,
         };
-        if self.drained < checkpoint || self.early.is_some_and(|early| early.mark.op <= checkpoint)
+        if self.drained < checkpoint
+            || self
+                .early
+                .is_some_and(|early| early.target.op <= checkpoint)
         {
             // The log lags the checkpoint: the process ended before the drain, a purge has moved
             // the checkpoint, or the superblock is still being written.
@@ -299,7 +303,7 @@ impl PrepareLog {
             && through > checkpoint
             && offsets.has_written(through, part)
             && self.may_restart_at(through)
-            && !part.manifest.has_unsynced
+            && !part.manifest.has_uncertain_bytes
         {
             superblock.advance_checkpoint(through);
             superblock.write(superblock.frontier(), part, cx);
@@ -378,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prepare_is_durable_with_its_record_and_its_row() {
+    fn a_prepare_is_durable_with_its_record_and_its_witness_row() {
         for (has_group_commit, rounds) in [(true, &[2][..]), (false, &[1, 1])] {
             let (mut log, mut part, mut cx) = appending(has_group_commit);
             for requests in rounds {

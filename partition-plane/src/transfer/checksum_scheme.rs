@@ -46,8 +46,9 @@ impl ChecksumScheme {
         cx: &Context,
     ) -> Self {
         // An older peer needs generated gap batches for skipped offsets, which have no sums.
-        let needs_gap_segments = !cx.peers.know_jumps && part.segments.gaps().next().is_some();
-        if cx.peers.know_sums && asks_for_sums(request) && !needs_gap_segments {
+        let needs_gap_segments =
+            !cx.peers.all_support_jumps && part.segments.gaps().next().is_some();
+        if cx.peers.all_support_sums && asks_for_sums(request) && !needs_gap_segments {
             Self::preferred(part, cx)
         } else {
             Self::Digests
@@ -83,13 +84,13 @@ impl ChecksumScheme {
 
     /// Schedules a read of the segments whose sums an offer lacks. A damaged one is read after its
     /// repair.
-    pub(crate) fn prepare(self, part: &mut Partition) {
+    pub(crate) fn schedule_missing_sums(self, part: &mut Partition) {
         if self == Self::Sums {
             let starts = self.without_checksum(part).map(|segment| segment.start);
             let intact: Vec<_> = starts
                 .filter(|start| !part.faults.affects(*start))
                 .collect();
-            part.faults.unchecked.extend(intact);
+            part.faults.to_verify.extend(intact);
         }
     }
 }

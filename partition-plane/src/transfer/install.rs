@@ -15,19 +15,19 @@ use biplane_state_transfer::{
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::last_batch::LastBatch;
-use super::local_segments::{self, Source};
+use super::local_segments::{self, SegmentSource};
 use super::tail_copy::TailCopy;
 use crate::config::options::LossCause;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::gap_runs::GapRuns;
-use crate::format::paths::{self, INSTALL_MARKER};
+use crate::format::paths::{self, INSTALL_BEGUN_FILE};
 use crate::format::purge_record::FLOOR_NAME;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::{Segment, Segments};
 use crate::format::staged::PROGRESS_LOG_NAME;
 use crate::format::sums::Sums;
 use crate::log::dedup::{self, Dedup};
-use crate::log::message_status::Replay;
+use crate::log::message_status::SegmentOverlap;
 use crate::log::partition::Partition;
 use crate::log::stats::PartitionStats;
 use crate::node::context::Context;
@@ -51,12 +51,12 @@ pub(crate) struct Install {
     /// The staged ends of segments that are yet to be appended to those local ones, in order.
     tails: VecDeque<TailCopy>,
     /// Whether a pulled segment contradicts the replica's own batches.
-    differs: bool,
+    contradicts_own: bool,
     /// The base offsets and checksums of the last batches of the new state, as far back as they are
     /// known without a gap.
     batch_ids: Vec<BatchId>,
     /// The purge generation of the files before the install.
-    purged: u64,
+    old_generation: u64,
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ enum Stage {
 /// What the group has to handle before the install continues.
 pub(crate) enum InstallEvent {
     /// The old messages are gone, so reads of them are obsolete.
-    HistoryDropped,
+    OldMessagesDropped,
     /// The new state, of this purge generation, is now visible.
     Published(u64),
     /// The consensus core has moved to the installed op, and has outputs.
@@ -93,19 +93,19 @@ impl Install {
     pub(super) fn new<'a>(
         plan: PartitionInstall,
         offsets: ConsumerOffsets,
-        listed: impl Iterator<Item = Source<'a>>,
-        purged: u64,
+        listed: impl Iterator<Item = SegmentSource<'a>>,
+        old_generation: u64,
         part: &Partition,
     ) -> Self {
         let (mut segments, mut kept, mut batch_ids) = (Vec::new(), BTreeSet::new(), Vec::new());
         let mut tails = VecDeque::new();
-        let mut differs = false;
+        let mut contradicts_own = false;
         let mut sums = Sums::default();
         let mut gap_runs = GapRuns::default();
         for source in listed {
             let pulled = match source {
-                Source::Pulled(pulled) => pulled,
-                Source::Own(own) => {
+                SegmentSource::Pulled(pulled) => pulled,
+                SegmentSource::Own(own) => {
                     gap_runs.copy_from(own, &part.segments.gap_runs);
                     sums.set(own, part.segments.sums.of(own));
                     kept.insert(own.start);
@@ -135,11 +135,11 @@ impl Install {
                 batch_ids.clear();
             }
             scan::extend_batch_ids(&mut batch_ids, &pulled.batch_ids);
-            differs |= pulled.contradicts(part);
+            contradicts_own |= pulled.contradicts(part);
             segments.push(segment);
         }
         let mut steps = VecDeque::from(plan.steps());
-        if part.state.is_in_memory() {
+        if part.state.has_memory_log() {
             // Recovery from a checkpoint must also detect an unfinished install, so write the
             // marker file here too.
             steps.push_front(InstallStep::BackUpPrepareLog);
@@ -148,7 +148,7 @@ impl Install {
         Self {
             stage: Stage::Ready,
             steps,
-            purged,
+            old_generation,
             plan,
             offsets,
             segments,
@@ -156,7 +156,7 @@ impl Install {
             kept,
             tails,
             sums,
-            differs,
+            contradicts_own,
             batch_ids,
         }
     }
@@ -240,10 +240,10 @@ impl Install {
     /// Returns the purge generation of the new state. An older peer may lack a purge that the local
     /// prepare log has irrevocably passed.
     fn generation(&self, part: &Partition) -> u64 {
-        let passed = if part.state.is_in_memory() {
+        let passed = if part.state.has_memory_log() {
             0
         } else {
-            self.purged
+            self.old_generation
         };
         self.offsets.purge_generation.max(passed)
     }
@@ -257,7 +257,7 @@ impl Install {
     ) -> Option<InstallEvent> {
         let (paths, superblock) = (&part.paths, &mut storage.superblock);
         let rename = |base, file: usize| {
-            removal::put_in_place(
+            removal::rename_temporary(
                 paths.staged(base)[file].clone(),
                 paths.segment(base)[file].clone(),
             )
@@ -268,42 +268,42 @@ impl Install {
             InstallStep::StageOffsets
             | InstallStep::SweepStaging
             | InstallStep::WritePurgeGeneration(_) => {}
-            InstallStep::ClearMemory if self.generation(part) == self.purged => {}
+            InstallStep::ClearMemory if self.generation(part) == self.old_generation => {}
             InstallStep::ClearMemory => {
                 // A group can lose a purge with its marker. Startup would then finish that purge,
                 // unless `purge.floor` is removed.
                 let generation = self.generation(part);
                 let mut steps = Vec::new();
-                if generation < self.purged {
+                if generation < self.old_generation {
                     steps.push(removal::discard(paths.file(FLOOR_NAME)));
-                    part.manifest.purged_at = Op::ZERO;
+                    part.manifest.purge_floor = Op::ZERO;
                 }
-                let (op, revision) = (part.manifest.purged_at, part.spec.created_revision);
+                let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
                 steps.extend(paths.record_purge(generation, op, revision));
                 self.write(steps, part);
             }
             // The prepare log needs no backup, because it stays valid for a replica that is behind.
             // A marker file tells a restart that the install did not finish, as the backup would.
             InstallStep::BackUpPrepareLog => {
-                let (path, data) = (paths.file(INSTALL_MARKER), Vec::new());
+                let (path, data) = (paths.file(INSTALL_BEGUN_FILE), Vec::new());
                 self.write([DiskOp::Replace { path, data }], part);
             }
             InstallStep::RemoveBackup => {
-                let unmark = [
-                    removal::discard(paths.file(INSTALL_MARKER)),
+                let remove_marker_file = [
+                    removal::discard(paths.file(INSTALL_BEGUN_FILE)),
                     paths.sync_dir(),
                 ];
                 // The replica has its whole state again.
                 part.replica.set_partial(false);
-                part.state.message_status.confirm();
+                part.state.stored_messages.set_matches_log();
                 let (end, generation) = (self.end(), self.generation(part));
                 let header = end.prepare.as_ref().map(Message::header);
-                let checkpoint = part.state.is_in_memory().then(|| {
+                let checkpoint = part.state.has_memory_log().then(|| {
                     storage
                         .checkpoints
                         .restart_at(end.op, header, generation, part)
                 });
-                self.write(checkpoint.into_iter().chain(unmark), part);
+                self.write(checkpoint.into_iter().chain(remove_marker_file), part);
             }
             InstallStep::WriteFrontier(
                 FrontierWrite::AtLeast(next) | FrontierWrite::Reset(next),
@@ -324,10 +324,10 @@ impl Install {
                     local_segments::rewrite_manifest(prefix, before, &self.gap_runs, part, cx)
                 });
                 self.write(relisted.unwrap_or(reset).into_iter().chain(removal), part);
-                cx.provider.forget(part.id());
+                cx.transfer_provider.forget(part.id());
                 storage.flusher.abandon();
                 part.evict_all(cx);
-                return Some(InstallEvent::HistoryDropped);
+                return Some(InstallEvent::OldMessagesDropped);
             }
             // Each index is renamed with its log, and all renames share the sync of the next step.
             InstallStep::RenameIndexes => {}
@@ -352,14 +352,14 @@ impl Install {
             InstallStep::PublishCounters { next_offset } => {
                 // A restarted peer may have messages in its segments whose ops it has not committed
                 // again yet. Those ops will commit here too, and must not be stored twice.
-                part.state.replay = match part.segments.bytes() {
-                    0 => Replay::Over,
-                    _ => Replay::Against(std::mem::take(&mut self.batch_ids)),
+                part.state.segment_overlap = match part.segments.bytes() {
+                    0 => SegmentOverlap::Ended,
+                    _ => SegmentOverlap::Possible(std::mem::take(&mut self.batch_ids)),
                 };
                 part.state.reset(next_offset, self.plan.commit_op());
                 part.state.receipts.forget(cx.now);
                 if self.plan.commit_op() == Op::ZERO && next_offset > 0 {
-                    part.state.message_status.record_base();
+                    part.state.stored_messages.record_messages_at_op_zero();
                 }
                 part.stats = PartitionStats::of(&part.segments);
                 return Some(InstallEvent::Published(self.generation(part)));
@@ -434,11 +434,11 @@ impl Install {
         let is_removed =
             |segment: &&Segment| !self.kept.contains(&segment.start) && !begins_gap(segment.start);
         let (paths, mut steps) = (&part.paths, Vec::new());
-        if (part.state.message_status.is_diverged() || self.is_of_fork(part))
+        if (part.state.stored_messages.is_diverged() || self.shows_divergence(part))
             && part.stored_segments().any(|it| is_removed(&it))
         {
             part.report_loss(LossCause::Diverged, cx);
-            let path = paths.fenced(cx.wall_micros.max(cx.now));
+            let path = paths.quarantine_dir(cx.wall_micros.max(cx.now));
             steps.push(DiskOp::CreateDirs { path: path.clone() });
             steps.extend(
                 part.stored_segments()
@@ -446,14 +446,14 @@ impl Install {
                     .filter_map(|segment| {
                         let from = paths.log(segment.start);
                         let to = path.join(from.name()).ok()?;
-                        Some(Reason::Diverged.move_away(from, to))
+                        Some(RemovalReason::Diverged.move_away(from, to))
                     }),
             );
             steps.push(DiskOp::SyncDir { path });
         }
         let gone = part.segments.iter().filter(is_removed);
         steps.extend(
-            gone.flat_map(|segment| Reason::Installed.remove_segment(paths, segment.start)),
+            gone.flat_map(|segment| RemovalReason::Installed.remove_segment(paths, segment.start)),
         );
         steps.push(paths.sync_dir());
         steps
@@ -461,12 +461,13 @@ impl Install {
 
     /// Whether the new state lacks messages that the replica has committed. A replica that was far
     /// behind learns only here that it has diverged.
-    pub(super) fn is_of_fork(&self, part: &Partition) -> bool {
-        if self.offsets.purge_generation != self.purged || part.state.message_status.is_incomplete()
+    pub(super) fn shows_divergence(&self, part: &Partition) -> bool {
+        if self.offsets.purge_generation != self.old_generation
+            || part.state.stored_messages.is_incomplete()
         {
             return false;
         }
-        let is_short = if part.state.is_in_memory() {
+        let is_short = if part.state.has_memory_log() {
             part.stored_segments()
                 .filter_map(|own| part.segments.gap_runs.messages_end(own))
                 .any(|end| self.lacks_message_before(end))
@@ -479,7 +480,7 @@ impl Install {
                         && self.lacks_message_before(own.end)
                 })
         };
-        is_short || self.differs
+        is_short || self.contradicts_own
     }
 
     /// Whether the new state has skipped the offset before `end`, or has not reached it.
@@ -510,12 +511,12 @@ impl Install {
             list.push(segment);
         }
         let empty = list.iter().filter(|segment| segment.size == 0);
-        let named = [
+        let finish_renames = [
             removal::discard(part.paths.file(PROGRESS_LOG_NAME)),
             part.paths.sync_dir(),
         ];
         let created = empty.flat_map(|segment| part.paths.create_segment(segment.start));
-        self.write(named.into_iter().chain(created), part);
+        self.write(finish_renames.into_iter().chain(created), part);
         list.iter_mut()
             .rev()
             .skip(1)
@@ -539,7 +540,7 @@ impl Install {
         let mut steps: Vec<_> = removals.collect();
         state.offsets.clear();
         for (key, offset) in rows {
-            steps.push(paths.write_offset(key, offset, state.is_persisted()));
+            steps.push(paths.write_offset(key, offset, state.has_prepare_log()));
             state.offsets.restore(key, offset);
             part.manifest.offset_files.insert(key);
         }

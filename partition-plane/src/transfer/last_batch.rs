@@ -41,7 +41,7 @@ impl LastBatch {
     /// Whether `batch` covers this batch's last offset, but is a different batch. `latest` is the
     /// highest timestamp of the pulled segment so far. It differs from the batch's own if an older
     /// primary's clock went backwards.
-    pub(super) fn is_displaced_by(self, batch: &WalkedBatch, latest: u64) -> bool {
+    pub(super) fn is_contradicted_by(self, batch: &WalkedBatch, latest: u64) -> bool {
         let end = batch.base_offset.saturating_add(batch.message_count.into());
         let is_same = end == self.end && [batch.base_timestamp, latest].contains(&self.timestamp);
         batch.base_offset < self.end && self.end <= end && !is_same

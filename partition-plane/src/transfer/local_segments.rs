@@ -9,24 +9,24 @@ use biplane_state_transfer::{Offer, WalkedSegment};
 use biplane_wire::ManifestEntry;
 
 use super::checksum_scheme;
-use super::pulled::Pulled;
+use super::pulled::PulledSegment;
 use crate::format::gap_runs::GapRuns;
 use crate::format::paths;
 use crate::format::segment_manifest::{END_NAME, EndRecord, SegmentTable, TABLE_NAME};
 use crate::format::segments::Segment;
-use crate::format::staged::{Prefix, Relation, StagedSegment};
+use crate::format::staged::{Prefix, RelationToLocal, StagedSegment};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::recovery::file_state::SegmentManifest;
 
 /// Where the bytes of an offered segment are.
 #[derive(Clone, Copy)]
-pub(super) enum Source<'a> {
+pub(super) enum SegmentSource<'a> {
     Own(&'a Segment),
-    Pulled(&'a Pulled),
+    Pulled(&'a PulledSegment),
 }
 
-impl Source<'_> {
+impl SegmentSource<'_> {
     /// Returns the summary of the segment that the check of the whole state needs.
     pub(super) fn walked(&self) -> WalkedSegment {
         let segment = match self {
@@ -74,7 +74,7 @@ pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
         },
         sum,
         // The pulled bytes will follow the local ones, which this prefix identifies.
-        relation: Relation::Continues(Prefix {
+        relation: RelationToLocal::Continues(Prefix {
             size: own.size,
             sum,
         }),
@@ -86,7 +86,7 @@ pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
 /// whether the offer has to wait for such a read.
 pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
     // The verifier reads the `unchecked` segments, and computes their sums.
-    if !part.faults.unchecked.is_empty() {
+    if !part.faults.to_verify.is_empty() {
         return true;
     }
     for entry in offer
@@ -99,10 +99,10 @@ pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
         };
         let lacks_sum = own.size <= entry.length && part.segments.sums.of(own).is_none();
         if lacks_sum && !part.faults.affects(own.start) {
-            part.faults.unchecked.insert(own.start);
+            part.faults.to_verify.insert(own.start);
         }
     }
-    !part.faults.unchecked.is_empty()
+    !part.faults.to_verify.is_empty()
 }
 
 /// Returns the disk ops that rewrite the segment manifest for an install, instead of clearing it.
@@ -131,14 +131,16 @@ pub(super) fn rewrite_manifest(
         .flat_map(|own| [own.start, own.next])
         .collect();
     let table = SegmentTable {
-        gap_runs: gap_runs.complete().filter(Vec::is_empty),
+        gap_runs: gap_runs.all_if_known().filter(Vec::is_empty),
         keys: Vec::new(),
-        ..part.table_of(|start| (first..synced.start).contains(&start) && ends.contains(&start))
+        ..part.segment_table_of(|start| {
+            (first..synced.start).contains(&start) && ends.contains(&start)
+        })
     };
     let revision = part.spec.created_revision;
     let bytes = table.encode(revision);
     let manifest = &mut part.manifest;
-    manifest.table = table.fingerprint(&bytes);
+    manifest.table_checksum = table.content_checksum(&bytes);
     manifest.synced = synced.clone();
     manifest.synced_sum = sum;
     manifest.indexed_below = before.indexed_below.min(synced.start);
@@ -150,7 +152,7 @@ pub(super) fn rewrite_manifest(
         written: synced.next,
         synced,
         sum,
-        scrubbed: manifest.scrubbed,
+        scrubbed: manifest.scrub_position,
         checkpoint_op: manifest.checkpoint_op,
     };
     Some([

@@ -40,14 +40,14 @@ pub(crate) struct Offers {
     /// The segment reads for peers. The provider receives their results in this order.
     reads: VecDeque<Read>,
     /// The walks that verify what is read.
-    walks: VecDeque<Check>,
+    walks: VecDeque<SegmentCheck>,
     /// The start, size and sum of the last segment of the last offer, which may have grown since.
     offered_end: Option<(u64, u64, u64)>,
 }
 
 /// The verification of a segment that is being read from its first byte.
 #[derive(Debug)]
-struct Check {
+struct SegmentCheck {
     segment: u64,
     position: u64,
     sum: u64,
@@ -87,15 +87,15 @@ pub(crate) struct Queued {
 
 impl Offers {
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_queueing())
+        while_busy(self.is_queueing_writes())
     }
 
-    pub(crate) fn is_queueing(&self) -> bool {
+    pub(crate) fn is_queueing_writes(&self) -> bool {
         matches!(self.stage, Stage::Queueing(..))
     }
 
     /// Returns the queue for client requests, if they have to wait now.
-    pub(crate) fn queued(&mut self) -> Option<&mut Queued> {
+    pub(crate) fn waiting_for_flush(&mut self) -> Option<&mut Queued> {
         match &mut self.stage {
             Stage::Queueing(_, queued) => Some(queued),
             Stage::Open => None,
@@ -110,10 +110,10 @@ impl Offers {
         request: &RequestStateTransferHeader,
         cx: &Context,
     ) -> bool {
-        if !self.is_queueing() && self.cooldown_until <= cx.now {
+        if !self.is_queueing_writes() && self.cooldown_until <= cx.now {
             self.stage = Stage::Queueing(cx.now + cx.limits.offer_wait_ticks, Box::default());
         }
-        self.queued()
+        self.waiting_for_flush()
             .map(|it| it.peers.insert(from, *request))
             .is_some()
     }
@@ -157,7 +157,10 @@ impl Offers {
     ) {
         let (purged, mut out) = (gate.purge_generation, Vec::new());
         let gate = Gate::Partition(gate);
-        if let Some(ticket) = cx.provider.on_request(from, request, &gate, &mut out) {
+        if let Some(ticket) = cx
+            .transfer_provider
+            .on_request(from, request, &gate, &mut out)
+        {
             let last = part.stored_segments().next_back();
             self.offered_end =
                 last.and_then(|last| Some((last.start, last.size, part.segments.sums.of(last)?)));
@@ -167,8 +170,8 @@ impl Offers {
                 purged,
                 cx,
             ) {
-                Some(spec) => cx.provider.offer(ticket, spec, &mut out),
-                None => cx.provider.refuse(&ticket, false, &mut out),
+                Some(spec) => cx.transfer_provider.offer(ticket, spec, &mut out),
+                None => cx.transfer_provider.refuse(&ticket, false, &mut out),
             }
         }
         self.carry_out(out, part, cx);
@@ -185,7 +188,8 @@ impl Offers {
         self.on_peer_behind(cx);
         let (view, commit_max) = (part.replica.view(), part.replica.commit_max());
         let (view, mut out) = (ProviderView { view, commit_max }, Vec::new());
-        cx.provider.on_chunk_request(from, request, view, &mut out);
+        cx.transfer_provider
+            .on_chunk_request(from, request, view, &mut out);
         self.carry_out(out, part, cx);
     }
 
@@ -193,7 +197,8 @@ impl Offers {
     pub(crate) fn hash_ahead(&mut self, part: &Partition, cx: &mut Context) {
         let mut out = Vec::new();
         let artifacts = stored_artifacts(ChecksumScheme::Digests, part);
-        cx.provider.hash_ahead(part.id(), &artifacts, &mut out);
+        cx.transfer_provider
+            .hash_ahead(part.id(), &artifacts, &mut out);
         self.carry_out(out, part, cx);
     }
 
@@ -269,7 +274,8 @@ impl Offers {
                 None => bytes.and_then(|bytes| self.verify(&read, bytes, part)),
             };
             let mut out = Vec::new();
-            cx.provider.on_read(read.provider_token, bytes, &mut out);
+            cx.transfer_provider
+                .on_read(read.provider_token, bytes, &mut out);
             self.carry_out(out, part, cx);
         }
     }
@@ -290,9 +296,10 @@ impl Offers {
         if size < end || part.faults.holes_in(read.segment).any(overlaps) {
             return Err(ReadError::Changed);
         }
-        let continues = |check: &Check| (check.segment, check.position) == (read.segment, start);
+        let continues =
+            |check: &SegmentCheck| (check.segment, check.position) == (read.segment, start);
         let mut check = match self.walks.iter().rposition(continues) {
-            _ if start == 0 => Some(Check {
+            _ if start == 0 => Some(SegmentCheck {
                 segment: read.segment,
                 position: 0,
                 sum: 0,
@@ -318,11 +325,11 @@ impl Offers {
             fed.is_ok() && sum.is_none_or(|sum| sum == check.sum)
         });
         // A segment must end at a batch boundary.
-        let is_whole = |check: Check| check.walk.finish().is_ok();
+        let is_whole = |check: SegmentCheck| check.walk.finish().is_ok();
         let is_intact = is_intact && check.take_if(|_| end == size).is_none_or(is_whole);
         if !is_intact || bytes.len() as u64 != end - start {
             // Have the whole segment verified.
-            part.faults.unchecked.insert(read.segment);
+            part.faults.to_verify.insert(read.segment);
             return Err(ReadError::Changed);
         }
         self.walks
@@ -372,7 +379,7 @@ fn gap_segments(part: &Partition) -> impl Iterator<Item = GapSegment> {
 /// filled.
 fn artifacts(scheme: ChecksumScheme, part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
     let mut artifacts = stored_artifacts(scheme, part);
-    if !cx.peers.know_jumps {
+    if !cx.peers.all_support_jumps {
         artifacts.extend(gap_segments(part).map(|gap_segment| {
             artifact(
                 scheme,

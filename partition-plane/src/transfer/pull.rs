@@ -20,7 +20,7 @@ use biplane_wire::{
 
 use super::checksum_scheme::{self, ChecksumScheme};
 use super::install::Install;
-use super::local_segments::{self, Source};
+use super::local_segments::{self, SegmentSource};
 use super::pulled::SpoolError;
 use super::spool::Spool;
 use crate::log::partition::Partition;
@@ -33,7 +33,7 @@ use crate::recovery::Recovered;
 const UNUSED_RETRIES: u64 = 10;
 
 /// A command for the receiving side.
-pub(crate) enum Pull<'a> {
+pub(crate) enum PullCommand<'a> {
     /// Fetch the state of this peer, because the log alone cannot bring the replica up to date.
     Start(ReplicaId),
     /// Stop pulling. An install that has begun still runs to its end.
@@ -43,7 +43,7 @@ pub(crate) enum Pull<'a> {
     Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
     Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
     /// A disk request of the spool has completed.
-    Staged(&'a DiskCompletion),
+    SpoolCompletion(&'a DiskCompletion),
 }
 
 /// The receiving side of a partition's state transfers.
@@ -135,7 +135,7 @@ impl Transfer {
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
-        while_busy(self.is_busy() || self.spool.has_files())
+        while_busy(self.is_active() || self.spool.has_files())
     }
 
     /// Removes the staged segments once the replica has caught up without them. It runs on each
@@ -143,8 +143,8 @@ impl Transfer {
     pub(crate) fn expire_staged(&mut self, part: &Partition, cx: &mut Context) {
         let replica = &part.replica;
         let is_unused = self.spool.has_files()
-            && !self.is_busy()
-            && !part.needs_state()
+            && !self.is_active()
+            && !part.needs_state_transfer()
             && replica.is_normal()
             && replica.is_member();
         self.unused_since = is_unused.then(|| self.unused_since.unwrap_or(cx.now));
@@ -162,7 +162,7 @@ impl Transfer {
     }
 
     /// Whether a transfer is wanted, scheduled or in progress.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         self.puller.stage() != transfer::Stage::Idle || self.puller.is_scheduled()
     }
 
@@ -184,7 +184,12 @@ impl Transfer {
 
     /// Passes a command to the puller, and executes its outputs. Chunk requests pause while the
     /// disk is behind.
-    pub(crate) fn pull(&mut self, command: Pull<'_>, part: &mut Partition, cx: &mut Context) {
+    pub(crate) fn pull(
+        &mut self,
+        command: PullCommand<'_>,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
         let mut out = std::mem::take(&mut cx.scratch.pull);
         self.command(command, part, &mut out, cx);
         self.carry_out(out, part, cx);
@@ -219,7 +224,7 @@ impl Transfer {
 
     fn command(
         &mut self,
-        command: Pull<'_>,
+        command: PullCommand<'_>,
         part: &Partition,
         out: &mut Vec<PullOutput>,
         cx: &mut Context,
@@ -228,35 +233,39 @@ impl Transfer {
             view: part.replica.view(),
             commit_min: part.replica.commit_min(),
             commit_max: part.replica.commit_max(),
-            absent: cx.peers.absent(),
+            absent: cx.peers.disconnected(),
         };
         let mut ignored = None;
         // The puller's timeouts allow for the delay of the link to the primary.
         self.puller
             .heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match command {
-            Pull::Start(from) => {
+            PullCommand::Start(from) => {
                 self.choose_checksum_scheme(part, cx);
-                self.puller.start(from, &mut cx.budgets.pulls, out);
+                self.puller.start(from, &mut cx.budgets.transfer_pulls, out);
             }
-            Pull::Cancel => self.puller.cancel(out),
-            Pull::Tick => {
-                cx.budgets.unwritten.add(self.spool.unwritten_bytes());
-                self.puller.tick(&view, &mut cx.budgets.pulls, out);
+            PullCommand::Cancel => self.puller.cancel(out),
+            PullCommand::Tick => {
+                cx.budgets
+                    .unwritten_transfers
+                    .add(self.spool.unwritten_bytes());
+                self.puller.tick(&view, &mut cx.budgets.transfer_pulls, out);
             }
-            Pull::Target(from, target) => {
+            PullCommand::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
                     self.spool.announce_digests(&mut self.puller, part);
                     // An eager peer serves several segments at once.
-                    let is_eager = cx.peers.eager.contains(from);
+                    let is_eager = cx.peers.quick_to_transfer.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
-                view.commit_max = lowest_offer(&part.replica);
+                view.commit_max = lowest_acceptable_op(&part.replica);
                 ignored = self.puller.on_target(from, target, &view, out).err();
             }
-            Pull::Chunk(from, chunk) => ignored = self.puller.on_chunk(from, chunk, out).err(),
-            Pull::Staged(done) => match self.spool.complete(done, part, cx) {
+            PullCommand::Chunk(from, chunk) => {
+                ignored = self.puller.on_chunk(from, chunk, out).err()
+            }
+            PullCommand::SpoolCompletion(done) => match self.spool.complete(done, part, cx) {
                 Ok(()) => {}
                 Err(SpoolError::PrefixMismatch(entry)) if checksum_scheme::is_summed(&entry) => {
                     self.puller.pull_whole(&entry, out)
@@ -287,7 +296,7 @@ impl Transfer {
         }
         out.clear();
         let was_paused = self.is_paused;
-        self.is_paused = self.spool.is_behind(&cx.budgets);
+        self.is_paused = self.spool.is_overloaded(&cx.budgets);
         if self.is_paused {
             // Repeat this each time, since the puller forgets a pause when an attempt ends.
             self.puller.set_paused(true, &mut out);
@@ -368,7 +377,7 @@ impl Transfer {
         };
         let (checked, mut out) = (self.check(offer, purged, part, cx), Vec::new());
         match &checked {
-            Ok(_) => self.spool.hand_over(offer, part, cx),
+            Ok(_) => self.spool.leave_to_install(offer, part, cx),
             Err(OfferRefusal::Forked) => {
                 self.spool.clear(part, cx);
                 // The plane quarantines the folder and opens the group again.
@@ -398,7 +407,7 @@ impl Transfer {
         // Without a prepare log, the state of another view may belong to a diverged log.
         let is_in_view = part.replica.is_normal() && offer.view == part.replica.view();
         // With one, a later view's commits say nothing about the uncommitted ops in the local log.
-        if part.state.is_in_memory() && !is_in_view || offer.view > part.replica.view() {
+        if part.state.has_memory_log() && !is_in_view || offer.view > part.replica.view() {
             return Err(OfferRefusal::OtherView);
         }
         let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
@@ -410,10 +419,10 @@ impl Transfer {
             .spool
             .listed(offer, part)
             .ok_or(OfferRefusal::SegmentGone)?;
-        let mut walked: Vec<_> = listed.iter().map(Source::walked).collect();
+        let mut walked: Vec<_> = listed.iter().map(SegmentSource::walked).collect();
         // Allow gaps between segments, unless the peer may be an older one. There they would be
         // messages that it has lost.
-        if cx.peers.know_jumps {
+        if cx.peers.all_support_jumps {
             for at in 1..walked.len() {
                 walked[at - 1].next_offset = walked[at - 1].next_offset.max(walked[at].base_offset);
             }
@@ -425,7 +434,7 @@ impl Transfer {
             next_offset: 0,
             purge_applied: 0,
             purge_committed: 0,
-            persisted: part.state.is_persisted(),
+            persisted: part.state.has_prepare_log(),
             offer,
             segments: &walked,
             offsets: &offsets,
@@ -434,7 +443,7 @@ impl Transfer {
         let install = Install::new(plan, offsets, listed.into_iter(), purge_applied, part);
         // An install keeps the prepare log, which may have batches of the fork that no segment has
         // yet. So such a replica cannot install over it.
-        if part.state.is_persisted() && install.is_of_fork(part) {
+        if part.state.has_prepare_log() && install.shows_divergence(part) {
             Err(OfferRefusal::Forked)
         } else {
             Ok(install)
@@ -454,7 +463,7 @@ impl Transfer {
         match checkpoint {
             _ if commit_op >= self.known_at_offer => true,
             Checkpoint::Known { checksum, .. } => {
-                lowest_offer(replica) <= commit_op
+                lowest_acceptable_op(replica) <= commit_op
                     && above.is_some_and(|above| above.parent() == *checksum)
             }
             Checkpoint::Unknown => false,
@@ -489,7 +498,7 @@ fn known_committed(replica: &vsr::Replica) -> Op {
 /// A lower offer is safe too if the local log continues from it without a missing op, because an
 /// install keeps those ops. A primary needs this if it lacks the messages that its log continues:
 /// no peer could apply more than it has.
-fn lowest_offer(replica: &vsr::Replica) -> Op {
+fn lowest_acceptable_op(replica: &vsr::Replica) -> Op {
     let (log, mut lowest) = (replica.log(), known_committed(replica));
     let mut above = log.header(lowest.next());
     // An unsure entry is unreadable or not verified yet.
@@ -513,9 +522,9 @@ mod tests {
     fn a_pull_needs_every_tick_and_its_end_is_reported_once() {
         let (mut part, mut cx) = partition(3);
         let (mut transfer, peer) = (Transfer::new(&part, &cx), ReplicaId(1));
-        transfer.pull(Pull::Start(peer), &mut part, &mut cx);
-        assert!(transfer.is_busy() && transfer.wake() == 0);
-        transfer.pull(Pull::Cancel, &mut part, &mut cx);
+        transfer.pull(PullCommand::Start(peer), &mut part, &mut cx);
+        assert!(transfer.is_active() && transfer.wake() == 0);
+        transfer.pull(PullCommand::Cancel, &mut part, &mut cx);
         assert_eq!(transfer.take_ended(), Some((Ended::Cancelled, None)));
         assert_eq!((transfer.take_ended(), transfer.wake()), (None, u64::MAX));
     }

@@ -11,7 +11,7 @@ use super::last_batch::LastBatch;
 use crate::format::gap_runs::GapRunFinder;
 use crate::format::paths::{self, Paths};
 use crate::format::segments::{BatchMeta, INDEX_ENTRY_BYTES};
-use crate::format::staged::{Relation, StagedSegment};
+use crate::format::staged::{RelationToLocal, StagedSegment};
 use crate::log::partition::Partition;
 use crate::recovery::scan::{self, BatchId};
 
@@ -22,22 +22,22 @@ pub(super) type Chunks = Vec<Typed<StateChunkHeader>>;
 
 /// A segment in staging files, complete or not.
 #[derive(Debug)]
-pub(super) struct Pulled {
+pub(super) struct PulledSegment {
     pub(super) staged: StagedSegment,
     /// The base offsets and checksums of its last batches, as far as they are still kept.
     pub(super) batch_ids: Vec<BatchId>,
     /// The number of its latest pull. Disk requests of earlier pulls may still be in progress.
     pub(super) number: u64,
     /// The replica's last batch, if the pulled segment has a different batch at that offset.
-    pub(super) displaced: Option<LastBatch>,
+    pub(super) contradicted_batch: Option<LastBatch>,
     /// The last index entries, which are not written to the staged index file yet.
     unwritten_index: Vec<u8>,
-    work: Option<Box<Work>>,
+    work: Option<Box<PullProgress>>,
 }
 
 /// The state of one pull of the segment.
 #[derive(Debug)]
-struct Work {
+struct PullProgress {
     entry: ManifestEntry,
     /// The byte position at which the pull began.
     first: u64,
@@ -50,7 +50,7 @@ struct Work {
     /// The byte position at which those chunks begin.
     written: u64,
     /// The number of writes in progress, whose chunks are not verified yet.
-    unwalked: u32,
+    unverified_writes: u32,
     /// Set when no more chunks follow.
     ending: Option<Ending>,
     /// The number of bytes written since the last sync was requested.
@@ -65,7 +65,7 @@ pub(super) enum Ending {
 }
 
 /// What a pull needs next.
-pub(super) enum Need {
+pub(super) enum PullNeed {
     Nothing,
     /// A sync of what is written so far, while the pull continues.
     SyncAhead,
@@ -84,8 +84,8 @@ pub(super) enum SpoolError {
     Disk,
 }
 
-impl Work {
-    fn defect(&self) -> SpoolError {
+impl PullProgress {
+    fn mismatch_error(&self) -> SpoolError {
         match self.first {
             0 => SpoolError::NoSegment(self.entry),
             _ => SpoolError::PrefixMismatch(self.entry),
@@ -93,13 +93,13 @@ impl Work {
     }
 }
 
-impl Pulled {
+impl PulledSegment {
     pub(super) fn new(staged: StagedSegment) -> Self {
         Self {
             staged,
             batch_ids: Vec::new(),
             number: 0,
-            displaced: None,
+            contradicted_batch: None,
             unwritten_index: Vec::new(),
             work: None,
         }
@@ -109,7 +109,7 @@ impl Pulled {
     pub(super) fn begin(&mut self, entry: ManifestEntry, number: u64, batch_bytes_max: u64) {
         let segment = &self.staged.segment;
         self.number = number;
-        self.work = Some(Box::new(Work {
+        self.work = Some(Box::new(PullProgress {
             entry,
             first: segment.size,
             received: segment.size,
@@ -117,7 +117,7 @@ impl Pulled {
             gaps: GapRunFinder::resume(segment.size, &self.staged.gap_runs),
             gathered: Vec::new(),
             written: segment.size,
-            unwalked: 0,
+            unverified_writes: 0,
             ending: None,
             unsynced: 0,
             is_syncing: false,
@@ -138,10 +138,10 @@ impl Pulled {
             && match self.staged.relation {
                 // The staged bytes are the end of the local segment, whose first bytes are
                 // `prefix`.
-                Relation::Continues(prefix) => own.is_some_and(|own| {
+                RelationToLocal::Continues(prefix) => own.is_some_and(|own| {
                     own.size == prefix.size && part.segments.sums.of(own) == Some(prefix.sum)
                 }),
-                Relation::Replaces | Relation::Contradicts(_) => true,
+                RelationToLocal::Replaces | RelationToLocal::Contradicts(_) => true,
             }
     }
 
@@ -154,7 +154,7 @@ impl Pulled {
             part.segments.get(self.staged.segment.start),
         ) {
             // An earlier pull of only the end did not match the local bytes.
-            (Relation::Contradicts(prefix), Some(own)) => {
+            (RelationToLocal::Contradicts(prefix), Some(own)) => {
                 part.segments.sums.of(own) == Some(prefix.sum)
                     && part.segments.gap_runs.of(own).is_empty()
                     && gap_runs.is_empty()
@@ -164,7 +164,7 @@ impl Pulled {
         // A purge may have removed the local messages since the pull.
         let is_current =
             |own: LastBatch| LastBatch::of(part) == Some(own) && !own.ends_in(gap_runs);
-        has_other_prefix || self.displaced.is_some_and(is_current)
+        has_other_prefix || self.contradicted_batch.is_some_and(is_current)
     }
 
     pub(super) fn matches_entry(&self, entry: &ManifestEntry) -> bool {
@@ -189,7 +189,7 @@ impl Pulled {
         let chunks = std::mem::take(&mut work.gathered);
         let position =
             std::mem::replace(&mut work.written, work.received) - self.staged.local_bytes();
-        work.unwalked += 1;
+        work.unverified_writes += 1;
         let [log, _] = paths.staged(self.staged.segment.start);
         let data = chunks
             .iter()
@@ -223,7 +223,7 @@ impl Pulled {
         let Some(work) = &mut self.work else {
             return Ok(());
         };
-        work.unwalked -= 1;
+        work.unverified_writes -= 1;
         let own = LastBatch::of(part);
         for chunk in chunks {
             work.unsynced += chunk.body().len() as u64;
@@ -231,15 +231,15 @@ impl Pulled {
             let on_batch = |batch: WalkedBatch| {
                 append(&mut self.staged, &batch, &mut self.unwritten_index);
                 if own.is_some_and(|own| {
-                    own.is_displaced_by(&batch, self.staged.segment.max_timestamp)
+                    own.is_contradicted_by(&batch, self.staged.segment.max_timestamp)
                 }) {
-                    self.displaced = own;
+                    self.contradicted_batch = own;
                 }
                 scan::push_batch_id(&mut self.batch_ids, (batch.base_offset, batch.checksum));
             };
             work.walk
                 .feed(chunk.body(), on_batch)
-                .map_err(|_| work.defect())?;
+                .map_err(|_| work.mismatch_error())?;
         }
         self.staged.segment = self.staged.segment.summary();
         self.staged.gap_runs = work.gaps.runs_in(&self.staged.segment);
@@ -248,13 +248,13 @@ impl Pulled {
 
     /// Returns what the pull needs next. When it ends, compares the segment with its manifest
     /// entry.
-    pub(super) fn advance(&mut self) -> Result<Need, SpoolError> {
+    pub(super) fn advance(&mut self) -> Result<PullNeed, SpoolError> {
         if let Some(work) = self
             .work
-            .take_if(|work| work.ending.is_some() && work.unwalked == 0)
+            .take_if(|work| work.ending.is_some() && work.unverified_writes == 0)
         {
             if work.ending == Some(Ending::Interrupted) {
-                return Ok(Need::Save(Ending::Interrupted));
+                return Ok(PullNeed::Save(Ending::Interrupted));
             }
             if !checksum_scheme::is_summed(&work.entry) {
                 // The puller has already verified the digest.
@@ -264,16 +264,16 @@ impl Pulled {
             }
             return self
                 .matches_entry(&work.entry)
-                .then_some(Need::Save(Ending::Whole))
-                .ok_or(work.defect());
+                .then_some(PullNeed::Save(Ending::Whole))
+                .ok_or(work.mismatch_error());
         }
         match &mut self.work {
             Some(work) if work.unsynced >= SYNC_BYTES && !work.is_syncing => {
                 work.unsynced = 0;
                 work.is_syncing = true;
-                Ok(Need::SyncAhead)
+                Ok(PullNeed::SyncAhead)
             }
-            _ => Ok(Need::Nothing),
+            _ => Ok(PullNeed::Nothing),
         }
     }
 }
@@ -298,7 +298,7 @@ fn append(staged: &mut StagedSegment, batch: &WalkedBatch, index: &mut Vec<u8>) 
     }
     staged.sum = staged.sum.wrapping_add(batch.checksum);
     // The pulled bytes begin with the local segment after all.
-    if staged.relation == Relation::Contradicts(staged.prefix()) {
-        staged.relation = Relation::Replaces;
+    if staged.relation == RelationToLocal::Contradicts(staged.prefix()) {
+        staged.relation = RelationToLocal::Replaces;
     }
 }

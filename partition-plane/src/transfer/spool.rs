@@ -17,11 +17,11 @@ use biplane_state_transfer::{MemorySpool, Offer, Puller, artifact_kind};
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
 use super::checksum_scheme;
-use super::local_segments::{self, Source};
-use super::pulled::{Chunks, Ending, Need, Pulled, SpoolError};
+use super::local_segments::{self, SegmentSource};
+use super::pulled::{Chunks, Ending, PullNeed, PulledSegment, SpoolError};
 use crate::format::removal;
 use crate::format::segments::Segment;
-use crate::format::staged::{ProgressLog, Relation, StagedSegment};
+use crate::format::staged::{ProgressLog, RelationToLocal, StagedSegment};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::limits::budgets::Budgets;
@@ -38,14 +38,14 @@ type Attempt = (u64, u64);
 /// What a disk request of the spool is for.
 #[derive(Debug)]
 enum Purpose {
-    Segment(Attempt, Step),
+    Segment(Attempt, SpoolStep),
     ProgressLog,
     /// A removal. It may fail, because the next startup removes what is left.
     Removal,
 }
 
 #[derive(Debug)]
-enum Step {
+enum SpoolStep {
     /// A write of these chunks, which are verified afterwards.
     Chunks(Chunks),
     /// An intermediate sync, which makes this much of the segment durable.
@@ -58,7 +58,7 @@ enum Step {
 /// The data of a state transfer until it is installed.
 #[derive(Debug, Default)]
 pub(super) struct Spool {
-    segments: BTreeMap<u64, Pulled>,
+    segments: BTreeMap<u64, PulledSegment>,
     progress_log: ProgressLog,
     offsets: MemorySpool,
     /// The entries that the puller believes to be here already, identified by their digests.
@@ -72,12 +72,12 @@ pub(super) struct Spool {
     /// The total of those numbers.
     id_total: usize,
     requests: BTreeMap<u64, Purpose>,
-    numbers: u64,
+    pull_count: u64,
 }
 
 impl Spool {
     pub(super) fn recovered(staged: Vec<StagedSegment>, progress_log: ProgressLog) -> Self {
-        let keyed = |staged: StagedSegment| (staged.segment.start, Pulled::new(staged));
+        let keyed = |staged: StagedSegment| (staged.segment.start, PulledSegment::new(staged));
         Self {
             segments: staged.into_iter().map(keyed).collect(),
             progress_log,
@@ -88,7 +88,7 @@ impl Spool {
     /// Returns the size of the writes that are in progress.
     pub(super) fn unwritten_bytes(&self) -> usize {
         let chunks = self.requests.values().flat_map(|purpose| match purpose {
-            Purpose::Segment(_, Step::Chunks(chunks)) => chunks.as_slice(),
+            Purpose::Segment(_, SpoolStep::Chunks(chunks)) => chunks.as_slice(),
             _ => &[],
         });
         chunks.map(|chunk| chunk.body().len()).sum()
@@ -96,11 +96,11 @@ impl Spool {
 
     /// Whether so much is in progress that the peer should wait. A partition that has fetched
     /// everything no longer counts as pulling, but its writes still count for the plane.
-    pub(super) fn is_behind(&self, budgets: &Budgets) -> bool {
-        let share = WRITE_BYTES_MAX / budgets.pulls.live().max(1) as usize;
+    pub(super) fn is_overloaded(&self, budgets: &Budgets) -> bool {
+        let share = WRITE_BYTES_MAX / budgets.transfer_pulls.live().max(1) as usize;
         self.requests.len() >= WRITES_MAX
             || self.unwritten_bytes() >= share
-            || budgets.unwritten.bytes() >= WRITE_BYTES_MAX
+            || budgets.unwritten_transfers.bytes() >= WRITE_BYTES_MAX
     }
 
     /// Whether no disk request is in progress.
@@ -122,12 +122,12 @@ impl Spool {
         &'a self,
         offer: &Offer,
         part: &'a Partition,
-    ) -> Option<Vec<Source<'a>>> {
+    ) -> Option<Vec<SegmentSource<'a>>> {
         let source = |entry: &ManifestEntry| match self.segments.get(&entry.frontier) {
             Some(pulled) if pulled.is_usable(part) && pulled.matches_entry(entry) => {
-                Some(Source::Pulled(pulled))
+                Some(SegmentSource::Pulled(pulled))
             }
-            _ => local_segments::matching(entry, part).map(Source::Own),
+            _ => local_segments::matching(entry, part).map(SegmentSource::Own),
         };
         segments_of(offer).map(source).collect()
     }
@@ -139,7 +139,7 @@ impl Spool {
     }
 
     /// Leaves the progress log and the offer's staging files to the install, and removes the rest.
-    pub(super) fn hand_over(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
+    pub(super) fn leave_to_install(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
         for entry in segments_of(offer) {
             let pulled = self.segments.get(&entry.frontier);
             if pulled.is_some_and(|pulled| pulled.is_usable(part) && pulled.matches_entry(entry)) {
@@ -158,7 +158,7 @@ impl Spool {
         self.retain(|_| false, part, cx);
         *self = Self {
             requests: std::mem::take(&mut self.requests),
-            numbers: self.numbers,
+            pull_count: self.pull_count,
             ..Self::default()
         };
     }
@@ -169,7 +169,12 @@ impl Spool {
         }
     }
 
-    fn retain(&mut self, stays: impl Fn(&Pulled) -> bool, part: &Partition, cx: &mut Context) {
+    fn retain(
+        &mut self,
+        stays: impl Fn(&PulledSegment) -> bool,
+        part: &Partition,
+        cx: &mut Context,
+    ) {
         let gone = self.segments.iter().filter(|(_, pulled)| !stays(pulled));
         for start in gone.map(|(start, _)| *start).collect::<Vec<_>>() {
             self.remove(start, part, cx);
@@ -200,12 +205,12 @@ impl Spool {
     }
 
     /// Returns that segment, unless a pulled tail did not match it.
-    fn fitting_prefix(&self) -> Option<&Segment> {
+    fn usable_prefix(&self) -> Option<&Segment> {
         Some(&self.prefix.as_ref()?.segment).filter(|own| self.mismatch != Some(own.start))
     }
 
     /// Whether a staged segment can be reused or continued.
-    fn is_reusable(pulled: &Pulled, part: &Partition) -> bool {
+    fn is_reusable(pulled: &PulledSegment, part: &Partition) -> bool {
         let own = part.segments.get(pulled.staged.segment.start);
         pulled.is_usable(part)
             && (pulled.staged.local_bytes() == 0
@@ -219,7 +224,11 @@ impl Spool {
             puller.disprove(entry, &mut Vec::new());
         }
         self.refresh_prefix(part);
-        puller.hold_prefix(self.fitting_prefix().and(part.current_prefix()).cloned());
+        puller.hold_prefix(
+            self.usable_prefix()
+                .and(part.current_verified_prefix())
+                .cloned(),
+        );
         let own = part
             .stored_segments()
             .filter(|own| local_segments::is_intact(own, part));
@@ -258,7 +267,7 @@ impl Spool {
         }
         let prefixes = [
             pulled.map(|pulled| &pulled.staged.segment),
-            self.fitting_prefix(),
+            self.usable_prefix(),
         ];
         let begins =
             |prefix: &&Segment| prefix.start == entry.frontier && prefix.size < entry.length;
@@ -272,8 +281,8 @@ impl Spool {
     fn submit(&mut self, op: DiskOp, purpose: Purpose, part: &Partition, cx: &mut Context) {
         let queue = match purpose {
             // Use another queue, so that the following chunks do not wait for the sync.
-            Purpose::Segment(_, Step::SyncAhead(_)) => part.queues.files(),
-            _ => part.queues.spool(),
+            Purpose::Segment(_, SpoolStep::SyncAhead(_)) => part.queues.files(),
+            _ => part.queues.background(),
         };
         self.requests.insert(cx.submit(queue, op), purpose);
     }
@@ -325,16 +334,16 @@ impl Spool {
                 && pulled.staged.segment.size == offset
                 && pulled.is_usable(part)
         });
-        self.numbers += 1;
-        let number = self.numbers;
+        self.pull_count += 1;
+        let number = self.pull_count;
         if !is_resumed {
             self.segments
-                .insert(start, Pulled::new(self.unstaged(entry, offset)?));
+                .insert(start, PulledSegment::new(self.unstaged(entry, offset)?));
             self.retract(start, part, cx);
             for path in part.paths.staged(start) {
                 self.submit(
                     removal::discard(path),
-                    Purpose::Segment((start, number), Step::Other),
+                    Purpose::Segment((start, number), SpoolStep::Other),
                     part,
                     cx,
                 );
@@ -347,7 +356,7 @@ impl Spool {
 
     /// Removes a segment's records from the progress log, before its staged bytes change.
     fn retract(&mut self, start: u64, part: &Partition, cx: &mut Context) {
-        if let Some(retraction) = self.progress_log.retract(start, &part.paths) {
+        if let Some(retraction) = self.progress_log.truncate_at_segment(start, &part.paths) {
             self.submit(retraction, Purpose::ProgressLog, part, cx);
         }
     }
@@ -365,8 +374,8 @@ impl Spool {
         Some(StagedSegment {
             segment: Segment::empty(entry.frontier),
             sum: 0,
-            relation: contradicted.map_or(Relation::Replaces, |own| {
-                Relation::Contradicts(own.prefix())
+            relation: contradicted.map_or(RelationToLocal::Replaces, |own| {
+                RelationToLocal::Contradicts(own.prefix())
             }),
             gap_runs: Vec::new(),
         })
@@ -376,7 +385,7 @@ impl Spool {
         if let Some(pulled) = self.segments.get_mut(&start)
             && let Some((write, chunks)) = pulled.write_gathered(&part.paths)
         {
-            let purpose = Purpose::Segment((start, pulled.number), Step::Chunks(chunks));
+            let purpose = Purpose::Segment((start, pulled.number), SpoolStep::Chunks(chunks));
             self.submit(write, purpose, part, cx);
         }
     }
@@ -449,7 +458,7 @@ impl Spool {
         result.inspect_err(|_| self.remove(start, part, cx))
     }
 
-    fn pulled(&mut self, start: u64) -> &mut Pulled {
+    fn pulled(&mut self, start: u64) -> &mut PulledSegment {
         self.segments
             .get_mut(&start)
             .expect("the caller has found it")
@@ -458,28 +467,28 @@ impl Spool {
     fn on_step_done(
         &mut self,
         start: u64,
-        step: Step,
+        step: SpoolStep,
         part: &Partition,
         cx: &mut Context,
     ) -> Result<(), SpoolError> {
         match step {
-            Step::Chunks(chunks) => {
+            SpoolStep::Chunks(chunks) => {
                 self.pulled(start).walk(&chunks, part)?;
                 self.advance(start, part, cx)?;
             }
-            Step::SyncAhead(staged) if self.pulled(start).on_synced() => {
+            SpoolStep::SyncAhead(staged) if self.pulled(start).on_synced() => {
                 self.save(staged, part, cx)
             }
             // Record no progress, so that after a restart these bytes are pulled again and the
             // divergence is detected again.
-            Step::Saved(_) if self.pulled(start).displaced.is_some() => {}
-            Step::Saved(staged) => {
+            SpoolStep::Saved(_) if self.pulled(start).contradicted_batch.is_some() => {}
+            SpoolStep::Saved(staged) => {
                 let append =
                     self.progress_log
                         .append(&staged, &part.paths, part.spec.created_revision);
                 self.submit(append, Purpose::ProgressLog, part, cx);
             }
-            Step::SyncAhead(_) | Step::Other => {}
+            SpoolStep::SyncAhead(_) | SpoolStep::Other => {}
         }
         Ok(())
     }
@@ -497,20 +506,20 @@ impl Spool {
         let staged = Box::new(pulled.staged.clone());
         let [path, _] = part.paths.staged(start);
         match need {
-            Need::Nothing => {}
-            Need::SyncAhead => {
+            PullNeed::Nothing => {}
+            PullNeed::SyncAhead => {
                 self.submit(
                     DiskOp::Sync { path },
-                    Purpose::Segment(attempt, Step::SyncAhead(staged)),
+                    Purpose::Segment(attempt, SpoolStep::SyncAhead(staged)),
                     part,
                     cx,
                 );
             }
-            Need::Save(ending) => {
+            PullNeed::Save(ending) => {
                 let cut = removal::trim(path.clone(), staged.log_bytes());
                 let cut = (ending == Ending::Interrupted).then_some(cut);
                 for step in [DiskOp::Sync { path }].into_iter().chain(cut) {
-                    self.submit(step, Purpose::Segment(attempt, Step::Other), part, cx);
+                    self.submit(step, Purpose::Segment(attempt, SpoolStep::Other), part, cx);
                 }
                 self.save(staged, part, cx);
                 self.forget_old_batch_ids(start);
@@ -524,10 +533,10 @@ impl Spool {
         let pulled = self.pulled(staged.segment.start);
         let attempt = (staged.segment.start, pulled.number);
         let index = pulled.write_index(&part.paths);
-        self.submit(index, Purpose::Segment(attempt, Step::Other), part, cx);
+        self.submit(index, Purpose::Segment(attempt, SpoolStep::Other), part, cx);
         self.submit(
             part.paths.sync_dir(),
-            Purpose::Segment(attempt, Step::Saved(staged)),
+            Purpose::Segment(attempt, SpoolStep::Saved(staged)),
             part,
             cx,
         );

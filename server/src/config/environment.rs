@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use super::foreign::{Judge, Verdict};
+use super::foreign::{SettingClassifier, SettingEffect};
 use super::layers;
 use super::problem::{Place, Problems};
 use super::schema::{self, Kind};
@@ -77,13 +77,15 @@ pub(super) fn overlay(
         }
     }
     replace_arrays(table, entries, problems);
-    let judge = Judge::of(table);
+    let classifier = SettingClassifier::of(table);
     for (name, text) in unknown {
-        let verdict = judge.variable(&name["IGGY_".len()..], text);
+        let effect = classifier.variable(&name["IGGY_".len()..], text);
         let name = name.escape_debug().to_string();
-        match verdict {
-            Verdict::Harmless(reason) => warnings.push(format!("{name} has no effect: {reason}")),
-            Verdict::Demand(rule) => {
+        match effect {
+            SettingEffect::Harmless(reason) => {
+                warnings.push(format!("{name} has no effect: {reason}"))
+            }
+            SettingEffect::Demand(rule) => {
                 let place = Place::Variable(name.clone());
                 problems.places.insert(name.clone(), place);
                 problems.add(&name, rule);

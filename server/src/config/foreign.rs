@@ -12,7 +12,7 @@ use super::{layers, schema};
 
 /// What becomes of a setting, with the reason.
 #[derive(Debug)]
-pub(super) enum Verdict {
+pub(super) enum SettingEffect {
     Harmless(&'static str),
     Demand(String),
 }
@@ -95,11 +95,11 @@ const LONG_NAME: usize = 10;
 
 /// Classifies the settings of one configuration.
 #[derive(Clone, Copy)]
-pub(super) struct Judge {
+pub(super) struct SettingClassifier {
     nodes: usize,
 }
 
-impl Judge {
+impl SettingClassifier {
     pub(super) fn of(table: &Table) -> Self {
         let roster = layers::get(table, "cluster.nodes").and_then(Value::as_array);
         let roster = roster.filter(|_| layers::is_enabled(table, "cluster"));
@@ -110,7 +110,7 @@ impl Judge {
 
     /// Classifies a key or table of the file, whose indices are written `[]`. Returns `None` for an
     /// unknown key, as most are.
-    pub(super) fn key(self, path: &str, value: &Value) -> Option<Verdict> {
+    pub(super) fn key(self, path: &str, value: &Value) -> Option<SettingEffect> {
         if let Some((_, harmless, reason)) = KEYS.iter().find(|(key, ..)| *key == path) {
             return Some(self.value(*harmless, reason, value));
         }
@@ -121,47 +121,49 @@ impl Judge {
             _ => return None,
         };
         Some(match near_miss(&path) {
-            Some(key) => Verdict::Demand(format!("there is no such key; did you mean {key}?")),
-            None => Verdict::Harmless(reason),
+            Some(key) => {
+                SettingEffect::Demand(format!("there is no such key; did you mean {key}?"))
+            }
+            None => SettingEffect::Harmless(reason),
         })
     }
 
     /// Classifies a variable that stands for no key. Its `name` lacks the `IGGY_`.
-    pub(super) fn variable(self, name: &str, text: &str) -> Verdict {
+    pub(super) fn variable(self, name: &str, text: &str) -> SettingEffect {
         let value = typed(text);
         let refuse = |more: &str| {
-            Verdict::Demand(format!("no key of the configuration has this name{more}"))
+            SettingEffect::Demand(format!("no key of the configuration has this name{more}"))
         };
         let is_named = |key: &str| letters(key) == letters(name);
         if let Some((_, harmless, reason)) = KEYS.iter().find(|(key, ..)| is_named(key)) {
             return self.value(*harmless, reason, &value);
         }
         if OF_APPLICATIONS.contains(&name) {
-            return Verdict::Harmless(UNKNOWN);
+            return SettingEffect::Harmless(UNKNOWN);
         }
         if is_below(name, "system") {
             let rule = "the keys of [system] are at the root now; leave SYSTEM_ out of the name";
-            return Verdict::Demand(rule.to_owned());
+            return SettingEffect::Demand(rule.to_owned());
         }
         if let Some((_, instead)) = schema::REMOVED.iter().find(|(key, _)| is_below(name, key)) {
-            return Verdict::Demand((*instead).to_owned());
+            return SettingEffect::Demand((*instead).to_owned());
         }
         if let Some(key) = near_miss(name) {
             return refuse(&format!("; did you mean IGGY_{}?", variable_of(key)));
         }
         let is_guarded = GUARDED.iter().any(|word| is_below(name, word));
         match value {
-            _ if is_below(name, EXTERNAL_AUTH_TABLE) => Verdict::Harmless(EXTERNAL_AUTH),
-            Value::Boolean(false) if name.ends_with("_ENABLED") => Verdict::Harmless(UNKNOWN),
+            _ if is_below(name, EXTERNAL_AUTH_TABLE) => SettingEffect::Harmless(EXTERNAL_AUTH),
+            Value::Boolean(false) if name.ends_with("_ENABLED") => SettingEffect::Harmless(UNKNOWN),
             _ if name.ends_with("_ENABLED") => refuse(", so it turns nothing on"),
             _ if is_guarded => refuse(""),
-            _ => Verdict::Harmless(UNKNOWN),
+            _ => SettingEffect::Harmless(UNKNOWN),
         }
     }
 
-    fn value(self, harmless: Harmless, reason: &'static str, value: &Value) -> Verdict {
+    fn value(self, harmless: Harmless, reason: &'static str, value: &Value) -> SettingEffect {
         let (is_harmless, wanted) = match harmless {
-            Harmless::Any => return Verdict::Harmless(reason),
+            Harmless::Any => return SettingEffect::Harmless(reason),
             Harmless::Off => (value.as_bool() == Some(false), "false".to_owned()),
             Harmless::Number(number) => (value.as_integer() == Some(number), number.to_string()),
             Harmless::AllNodes => {
@@ -176,9 +178,9 @@ impl Judge {
             }
         };
         if is_harmless {
-            Verdict::Harmless(reason)
+            SettingEffect::Harmless(reason)
         } else {
-            Verdict::Demand(format!("can only be {wanted}: {reason}"))
+            SettingEffect::Demand(format!("can only be {wanted}: {reason}"))
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use toml::{Table, Value};
 
-use super::foreign::{EXTERNAL_AUTH_TABLE, Judge, Verdict};
+use super::foreign::{EXTERNAL_AUTH_TABLE, SettingClassifier, SettingEffect};
 use super::layers::{get, is_secret, join, pattern};
 use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
@@ -15,7 +15,7 @@ pub(super) type Warnings = Vec<String>;
 /// Checks `table` and takes out what cannot be read.
 pub(super) fn check(table: &mut Table, problems: &mut Problems, warnings: &mut Warnings) {
     let mut checker = Checker {
-        judge: Judge::of(table),
+        classifier: SettingClassifier::of(table),
         problems,
         warnings,
     };
@@ -23,7 +23,7 @@ pub(super) fn check(table: &mut Table, problems: &mut Problems, warnings: &mut W
 }
 
 struct Checker<'a> {
-    judge: Judge,
+    classifier: SettingClassifier,
     problems: &'a mut Problems,
     warnings: &'a mut Warnings,
 }
@@ -85,11 +85,11 @@ impl Checker<'_> {
     /// Outside the closed tables even a demand is only a warning: files with one have booted.
     fn unknown(&mut self, parent: &str, path: &str, value: &Value) {
         let is_closed = schema::CLOSED.contains(&pattern(parent).as_str());
-        let warning = match self.judge.key(&pattern(path), value) {
-            Some(Verdict::Demand(rule)) if is_closed => return self.problems.add(path, rule),
+        let warning = match self.classifier.key(&pattern(path), value) {
+            Some(SettingEffect::Demand(rule)) if is_closed => return self.problems.add(path, rule),
             None if is_closed => return self.problems.add(path, "there is no such key"),
-            Some(Verdict::Harmless(reason)) => format!("{path} has no effect: {reason}"),
-            Some(Verdict::Demand(_)) | None => {
+            Some(SettingEffect::Harmless(reason)) => format!("{path} has no effect: {reason}"),
+            Some(SettingEffect::Demand(_)) | None => {
                 format!("{path} is not a key of this server and has no effect")
             }
         };

@@ -18,7 +18,7 @@ impl Core {
     /// Whether the readiness check is overdue because a [`ShardJob`](super::ShardJob) has not
     /// ended. If that lasts, the job's thread hangs.
     pub fn waits_for_shard(&self) -> bool {
-        self.is_check_wanted
+        self.is_health_check_due
     }
 
     /// Returns for whom the [`Output::Job`](super::Output::Job) with this token runs.
@@ -38,7 +38,7 @@ impl Core {
 
     /// Returns the partition planes that are not lent to another thread.
     pub fn partition_planes(&self) -> impl Iterator<Item = &PartitionPlane> {
-        self.shards.present().map(shard::Shard::plane)
+        self.shards.not_lent().map(shard::Shard::plane)
     }
 
     /// Returns the plane that has this partition, or would have it. Returns `None` while its shard
@@ -57,7 +57,7 @@ impl Core {
     }
 
     pub(crate) fn sessions_evicted(&self) -> u64 {
-        self.clients.crowding.evicted()
+        self.clients.eviction.evicted()
     }
 
     /// Returns the user that a connection has logged in as.
@@ -65,7 +65,7 @@ impl Core {
         self.sessions.user_of(connection)
     }
 
-    pub(crate) fn link_figures(&self, peer: ReplicaId) -> LinkStats {
+    pub(crate) fn link_stats(&self, peer: ReplicaId) -> LinkStats {
         self.network.stats(
             peer,
             self.agreement

@@ -137,8 +137,8 @@ use self::settings::SharedSettings;
 use super::clients::FeatureGate;
 use super::cluster_identity::ClusterIdentity;
 use super::level::LevelReport;
-use super::monitor::Notice;
-use super::network::{Moment, Reported, RoundTrips};
+use super::monitor::OperatorWarning;
+use super::network::{Moment, PeerLinkReport, RoundTrips};
 use super::used_keys::{KeyReport, OtherKeys, UsedKeys};
 use super::{Output, shard};
 
@@ -194,9 +194,11 @@ impl Agreement {
     }
 
     /// Returns each connected peer, with what it has reported about its link queues.
-    pub(super) fn reported(&self) -> impl Iterator<Item = (ReplicaId, Option<Reported<'_>>)> {
+    pub(super) fn peer_link_reports(
+        &self,
+    ) -> impl Iterator<Item = (ReplicaId, Option<PeerLinkReport<'_>>)> {
         let connected = self.peers.iter().filter(|peer| peer.is_connected());
-        connected.map(|peer| (peer.id, peer.reported()))
+        connected.map(|peer| (peer.id, peer.link_report()))
     }
 
     /// Returns the round-trip times that were measured on the current link to `peer`.
@@ -206,13 +208,13 @@ impl Agreement {
 
     /// Whether this node may use the feature now.
     #[inline]
-    pub(super) fn has(&self, feature: Feature) -> bool {
+    pub(super) fn has_feature(&self, feature: Feature) -> bool {
         self.features.has(feature)
     }
 
     /// Returns whether the feature is usable, undecided, or ruled out by a certain node.
     #[inline]
-    pub(super) fn gate(&self, feature: Feature) -> FeatureGate {
+    pub(super) fn feature_gate(&self, feature: Feature) -> FeatureGate {
         self.features.gate(feature)
     }
 
@@ -228,8 +230,8 @@ impl Agreement {
 
     /// Returns the input that gives the shards a changed history id. The caller must queue it
     /// before it opens any partition of that history.
-    pub(super) fn new_history(&mut self) -> Option<shard::Input> {
-        self.history.announce()
+    pub(super) fn take_history_change(&mut self) -> Option<shard::Input> {
+        self.history.take_history_change()
     }
 
     /// Returns the cluster's identity. An empty node that has not chosen a history yet uses a
@@ -249,8 +251,8 @@ impl Agreement {
     }
 
     /// Returns the peers with newer folders, for which the first elections of an old copy wait.
-    pub(super) fn awaited_peers(&self, now: u64) -> ReplicaSet {
-        self.history.stale_folder().awaited(now)
+    pub(super) fn peers_with_newer_folders(&self, now: u64) -> ReplicaSet {
+        self.history.old_copy_check().peers_with_newer_folders(now)
     }
 
     /// Whether an operator has told this node to lead nothing.
@@ -269,14 +271,14 @@ impl Agreement {
     }
 
     /// Whether the cluster uses another encryption key, so that this node must serve no messages.
-    pub(super) fn is_outvoted(&self) -> bool {
-        self.settings.is_outvoted()
+    pub(super) fn cluster_uses_other_key(&self) -> bool {
+        self.settings.cluster_uses_other_key()
     }
 
     /// Whether this node must refuse sends, because a peer might be unable to decrypt them.
     #[inline]
     pub(super) fn refuses_sends(&self) -> bool {
-        self.is_outvoted() || !self.settings.keys().may_encrypt()
+        self.cluster_uses_other_key() || !self.settings.keys().may_encrypt()
     }
 
     /// Returns the record of the encryption keys that the cluster has used.
@@ -291,15 +293,15 @@ impl Agreement {
 
     /// Returns why this node is not ready, if the cause is a foreign peer, a setting or an old
     /// copy.
-    pub(super) fn unready_reason(&self) -> Option<Notice> {
+    pub(super) fn unready_reason(&self) -> Option<OperatorWarning> {
         let differing = self.settings.reason(&self.peers);
-        (self.history.reason(&self.peers).or(differing)).or(self.history.stale_folder().reason())
+        (self.history.reason(&self.peers).or(differing)).or(self.history.old_copy_check().reason())
     }
 
     /// Whether an outgoing frame of the metadata group must be dropped because `peer` is blocked.
     /// The commands that carry peer queries and their answers always pass.
     #[inline]
-    pub(super) fn blocks(&self, peer: ReplicaId, command: Command) -> bool {
+    pub(super) fn blocks_frame_to(&self, peer: ReplicaId, command: Command) -> bool {
         use Command::{RequestStateTransfer, StateTransferTarget};
         self.peers.is_blocked(peer)
             && !matches!(command, RequestStateTransfer | StateTransferTarget)
@@ -307,11 +309,11 @@ impl Agreement {
 
     /// Whether a frame of the metadata group is a `DoViewChange` that must be neither sent nor
     /// accepted, because this node's folder may be an old copy.
-    pub(super) fn withholds(&self, command: Command, now: u64) -> bool {
+    pub(super) fn withholds_vote(&self, command: Command, now: u64) -> bool {
         command == Command::DoViewChange
             && self
                 .history
-                .stale_folder()
+                .old_copy_check()
                 .withholds_votes(&self.peers, now)
     }
 
@@ -374,7 +376,10 @@ impl Agreement {
             clock: self.clock.majority(),
             disk_pace,
             is_cut_off: metadata.is_cut_off(),
-            linked_elsewhere: PeerRecord::reached(absent, connected.map(Peer::status)),
+            linked_elsewhere: PeerRecord::reached(
+                absent,
+                connected.map(Peer::known_clock_and_links),
+            ),
             next_round: metadata.next_round(),
             confirmed_round: metadata.confirmed_round(),
         };
@@ -382,7 +387,7 @@ impl Agreement {
         self.features
             .fill_conditions(&self.peers, self.condition, &mut conditions);
         conditions.past_revision = metadata.past_revision();
-        conditions.is_closed = self.freezing.admission().is_closed();
+        conditions.is_closed = self.freezing.admission().is_frozen();
         self.leadership.fill_conditions(&mut conditions);
         self.heartbeats.fill_conditions(&mut conditions);
         conditions

@@ -71,7 +71,8 @@ impl Actor {
         address: Option<SocketAddr>,
     ) -> Self {
         let found = user.and_then(|id| metadata.state().users().by_id().get(&id));
-        let name_of = |(owner, mark)| metadata.token_name(owner, mark).unwrap_or(UNKNOWN);
+        let name_of =
+            |(owner, fingerprint)| metadata.token_name(owner, fingerprint).unwrap_or(UNKNOWN);
         Self {
             user: found.map_or(UNKNOWN, |user| &user.username).to_owned(),
             token: user.zip(token).map_or("", name_of).to_owned(),

@@ -26,17 +26,17 @@ pub use self::folder::{FileError, Folder};
 pub use self::operator_commands::{Order, OrderKind};
 pub use super::agreement::ROOT_FILE;
 pub(crate) use super::agreement::{Origin, stored_history_id};
-use super::progress_counters::{self, Counters};
+use super::progress_counters::{self, ProgressCounters};
 use super::root_password_reset::RootPasswordReset;
 use super::{Core, OpenFailure, Output, Setup, checked_json};
 
 /// The marker that exists from a stop that wrote and synced everything until the next start.
 pub(crate) const CLEAN_STOP: &str = "stopped.cleanly";
 /// The marker that exists while `biplane restore` fills the folder. It records the progress.
-pub(crate) const RESTORING: &str = "restore.unfinished";
+pub(crate) const RESTORE_UNFINISHED: &str = "restore.unfinished";
 /// The name of that marker from the end of the restore until the first start, during which the
 /// restore can be repeated.
-pub(crate) const UNUSED: &str = "restore.unused";
+pub(crate) const RESTORE_UNUSED: &str = "restore.unused";
 
 impl Core {
     /// Opens the core like [`Core::open`], after applying the markers and operator commands in the
@@ -53,17 +53,17 @@ impl Core {
     ) -> Result<Self, OpenFailure> {
         // This comes first, so that nothing changes a folder that a later build has written.
         levels::check(folder.view())?;
-        sync_inherited(folder)?;
+        sync_after_unclean_stop(folder)?;
         PartitionPlane::check_shared_files(folder.view()).map_err(FileError::from)?;
         formats::upgrade(folder)?;
-        levels::drop_stale(folder)?;
-        formats::mark(folder)?;
+        levels::drop_stale_records(folder)?;
+        formats::write_markers(folder)?;
         let nodes = setup.metadata.replica_count;
         let is_new = !has_metadata(folder)? || read(folder, RESTORED_MARK)?.is_some();
         if nodes > 1 && is_new {
-            levels::begin(folder, nodes)?;
+            levels::record_new_folder(folder, nodes)?;
         }
-        let lost_files = salvage::secure_redo(folder, setup.metadata.seed)?;
+        let lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
         // An `Order` is an operator command that `biplane recover` has left in the folder.
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
@@ -111,7 +111,7 @@ impl Core {
 /// A progress counter is a number that a node raises while it runs and that its peers remember.
 /// `reached` and `lapsed` are what this node remembers of the counters of all nodes.
 fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
-    let stored = Counters::read(folder.view());
+    let stored = ProgressCounters::read(folder.view());
     if stored.must_rejoin && !starts_anew {
         rejoin(folder)?;
     }
@@ -119,10 +119,10 @@ fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), 
     if !(starts_anew || is_marked) || stored.own.is_none() && !stored.must_rejoin {
         return Ok(());
     }
-    let reset = Counters {
+    let reset = ProgressCounters {
         reached: stored.reached,
         lapsed: stored.lapsed,
-        ..Counters::default()
+        ..ProgressCounters::default()
     };
     folder::write(
         folder,
@@ -133,7 +133,7 @@ fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), 
 
 /// Syncs the whole folder after an unclean stop. What a killed process has written may be only in
 /// the page cache, where this process would read it and assume that it is durable.
-fn sync_inherited(folder: &mut dyn Folder) -> Result<(), FileError> {
+fn sync_after_unclean_stop(folder: &mut dyn Folder) -> Result<(), FileError> {
     let path = folder::path("metadata");
     let has_run = !folder.view().list(&path)?.is_empty();
     if !has_run || read(folder, CLEAN_STOP)?.is_some() {
@@ -167,7 +167,7 @@ fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
 
 /// Refuses a folder in which a restore was interrupted.
 pub(crate) fn check_restored(folder: &dyn Folder) -> Result<(), FileError> {
-    let path = folder::path(RESTORING);
+    let path = folder::path(RESTORE_UNFINISHED);
     folder.view().len(&path)?.map_or(Ok(()), |_| {
         let text = "a restore was interrupted, or this is a standby that is not finished";
         let source = io::Error::new(io::ErrorKind::InvalidData, text);
@@ -182,9 +182,9 @@ pub(crate) fn check_restored(folder: &dyn Folder) -> Result<(), FileError> {
 /// The disk fails.
 pub fn begin_run(folder: &mut dyn Folder) -> Result<(), FileError> {
     for kind in OrderKind::ALL {
-        let order = Order::read(folder, kind)?;
-        if !order.is_empty() {
-            let groups = order.names().join(" ");
+        let command = Order::read(folder, kind)?;
+        if !command.is_empty() {
+            let groups = command.names().join(" ");
             warn!(
                 groups,
                 "applying the order of `biplane recover {}`",
@@ -192,8 +192,8 @@ pub fn begin_run(folder: &mut dyn Folder) -> Result<(), FileError> {
             );
         }
     }
-    if folder.view().len(&folder::path(UNUSED))?.is_some() {
-        folder::remove(folder, &[UNUSED])?;
+    if folder.view().len(&folder::path(RESTORE_UNUSED))?.is_some() {
+        folder::remove(folder, &[RESTORE_UNUSED])?;
     }
     let [force_lead, accept_damage] = OrderKind::ALL.map(OrderKind::file);
     folder::remove(folder, &[CLEAN_STOP, force_lead, accept_damage])
@@ -208,7 +208,10 @@ pub fn end_run(folder: &mut dyn Folder) -> Result<(), FileError> {
 }
 
 /// Removes the file that assigns a partition's `directory` to another cluster history.
-pub(crate) fn adopt(folder: &mut dyn Folder, directory: &str) -> Result<(), FileError> {
+pub(crate) fn remove_folder_owner(
+    folder: &mut dyn Folder,
+    directory: &str,
+) -> Result<(), FileError> {
     let path = folder::path(&format!("{directory}/{}", FolderOwner::FILE));
     folder::execute(folder, DiskOp::Remove { path })?;
     let path = folder::path(directory);
@@ -229,13 +232,13 @@ pub fn rejoin(folder: &mut dyn Folder) -> Result<(), FileError> {
 
 /// Writes the operator command to reset root's password. The node removes the file once the command
 /// is done or no longer applies.
-pub(crate) fn order_root_password(
+pub(crate) fn request_root_password_reset(
     folder: &mut dyn Folder,
-    order: &RootPasswordReset,
+    command: &RootPasswordReset,
 ) -> Result<(), FileError> {
     folder::write(
         folder,
         RootPasswordReset::FILE,
-        &checked_json::encode(order),
+        &checked_json::encode(command),
     )
 }

@@ -91,19 +91,19 @@ pub(crate) struct MemoryReport {
     pub(crate) pending: usize,
     pub(crate) cached: usize,
     /// The last batch of each partition, which an election needs and eviction cannot free.
-    pub(crate) last: usize,
+    pub(crate) last_batches: usize,
     pub(crate) writes_refused: u64,
     pub(crate) evictions: u64,
     pub(crate) polls_delayed: u64,
-    pub(crate) polls_cut: u64,
+    pub(crate) polls_truncated: u64,
 }
 
 impl Core {
     /// Returns the backpressure that the memory budget asks of the driver.
     pub fn pressure(&self) -> Pressure {
-        let prepares = self.shards.first().prepares();
+        let prepare_budget = self.shards.first().prepare_budget();
         Pressure {
-            is_disk_behind: prepares.is_some_and(|it| it.is_disk_behind()),
+            is_disk_behind: prepare_budget.is_some_and(|it| it.is_disk_behind()),
             polls_wait: self.shards.has_waiting_polls(),
         }
     }
@@ -118,11 +118,12 @@ impl Core {
     pub(crate) fn memory(&self) -> MemoryReport {
         let mut report = MemoryReport::default();
         if let Some(polls) = &self.shards.polls {
-            (report.polls_delayed, report.polls_cut) = (polls.delayed, polls.cut);
+            (report.polls_delayed, report.polls_truncated) =
+                (polls.delayed, polls.truncated_replies);
         }
-        for shard in self.shards.present() {
-            if let Some(prepares) = shard.prepares() {
-                prepares.add_to(&mut report, shard.plane());
+        for shard in self.shards.not_lent() {
+            if let Some(prepare_budget) = shard.prepare_budget() {
+                prepare_budget.add_to(&mut report, shard.plane());
             }
         }
         report

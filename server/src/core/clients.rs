@@ -83,7 +83,7 @@ pub(super) use dispatch::Clients;
 pub(crate) use early_sends::EARLY_SENDS_MAX;
 pub(crate) use offsets::{AS_MANAGER, BEFORE_START};
 pub(super) use pending::Pending;
-pub(crate) use resolve::contexts;
+pub(crate) use resolve::partition_contexts;
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
 pub(super) use step::{FeatureGate, Step, Work};

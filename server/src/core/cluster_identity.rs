@@ -32,7 +32,7 @@ impl ClusterIdentity {
 
     /// Returns the confirmed `number`, with a view that also makes older builds prefer it to
     /// `known`.
-    pub(super) fn prevailing(number: u64, known: Option<Self>) -> Self {
+    pub(super) fn of_confirmed(number: u64, known: Option<Self>) -> Self {
         let outranking = |known: Self| known.view.saturating_add((known.number != number).into());
         Self {
             view: known.map_or(0, outranking),

@@ -10,7 +10,7 @@ use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::ReplicaFrame;
 
 use super::Core;
-use super::invariants::Leftover;
+use super::invariants::Leak;
 use super::monitor::Planes;
 
 /// The interval between two counts while nothing comes in.
@@ -46,7 +46,7 @@ impl DiskSpace {
     }
 
     /// Reserves space for a send of this size, and returns whether it fits.
-    pub(super) fn take(&mut self, bytes: usize) -> bool {
+    pub(super) fn try_reserve(&mut self, bytes: usize) -> bool {
         let reserved = self.reserved.saturating_add(bytes as u64);
         let fits = reserved <= self.free;
         if fits {
@@ -90,7 +90,7 @@ impl DiskSpace {
     }
 
     /// Reports a leak only above the threshold, because a smaller sum is never recounted.
-    pub(super) fn leftover(&self) -> Leftover {
+    pub(super) fn find_leak(&self) -> Leak {
         (self.reserved > self.free / 4).then_some("reserved disk space")
     }
 }
@@ -125,10 +125,10 @@ mod tests {
             free: 100,
             ..DiskSpace::default()
         };
-        assert!(space.take(20) && !space.needs_count(1));
-        assert!(!space.take(90) && space.needs_count(1));
+        assert!(space.try_reserve(20) && !space.needs_count(1));
+        assert!(!space.try_reserve(90) && space.needs_count(1));
         space.on_counted(1, 0);
-        assert!(space.take(90) && !space.take(11) && space.take(10));
+        assert!(space.try_reserve(90) && !space.try_reserve(11) && space.try_reserve(10));
         assert!(!space.needs_count(1) && space.needs_count(2));
         space.on_counted(2, 100);
         assert!(!space.needs_count(3) && space.needs_count(2 + IDLE_TICKS));

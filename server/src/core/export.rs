@@ -13,11 +13,11 @@ use biplane_wire::checksum::xxh3;
 use biplane_wire::{ErrorCode, GroupId, View};
 
 use super::clients::Work;
+use super::shard::export::{EXPORT_TOKEN_BIT, ExportTask};
 pub(crate) use super::shard::export::{
     Incarnation, Offsets, PrimaryState, Query, READ_BYTES_MAX, ReadQuery, Reply, Survey,
     SurveyQuery, SurveyStatus, SyncGoal, SyncState,
 };
-use super::shard::export::{TOKEN_BIT, Task};
 use super::{Account, Core, Export, Exported, Output, shard, user_of};
 
 /// The most partitions in one survey.
@@ -111,13 +111,13 @@ impl Core {
                     // The backup may ask the node to sync the partitions up to what it has copied.
                     syncs: vec![SyncState::Pending; query.sync.len()],
                 };
-                Task::Survey {
+                ExportTask::Survey {
                     query,
                     survey: Box::new(survey),
                     offsets: 0,
                 }
             }
-            Query::Read(query) if exists(metadata, &query.partition) => Task::Read(query),
+            Query::Read(query) if exists(metadata, &query.partition) => ExportTask::Read(query),
             Query::Read(_) => return answer(Err(ErrorCode::TransientNotAccepted)),
         };
         let input = shard::Input::Export(number, Box::new(task));
@@ -126,18 +126,18 @@ impl Core {
 }
 
 /// Whether the poll with this token is a read for `biplane backup`.
-pub(super) fn owns(token: u64) -> bool {
-    token & TOKEN_BIT != 0
+pub(super) fn owns_token(token: u64) -> bool {
+    token & EXPORT_TOKEN_BIT != 0
 }
 
 /// Converts the reply to the poll with this token into the answer to its read.
-pub(super) fn polled(token: u64, reply: PollReply) -> Output {
+pub(super) fn answer_to_read(token: u64, reply: PollReply) -> Output {
     let batches = match reply.status {
         // The first part is the prefix of a poll reply, and contains no batch.
         0 => Ok(Reply::Batches(reply.body.into_iter().skip(1).collect())),
         _ => Err(ErrorCode::TransientNotAccepted),
     };
-    Output::Exported(token & !TOKEN_BIT, Exported(batches))
+    Output::Exported(token & !EXPORT_TOKEN_BIT, Exported(batches))
 }
 
 /// Checks the permissions for a backup. It needs all three, because it contains every message and

@@ -39,7 +39,7 @@ pub(super) enum Phase {
 
 /// The state of the last freeze. Records compare by their fields in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct FreezeRecord {
     /// The metadata view of the primary that accepted the last operator command. A command
     /// therefore outranks those that earlier primaries had no time to announce.
     view: u32,
@@ -50,7 +50,7 @@ pub(super) struct Record {
     pub(super) since: u64,
 }
 
-impl Record {
+impl FreezeRecord {
     /// Stands in for a damaged file. The record of any operator command outranks it.
     const UNREADABLE: Self = Self {
         view: 0,
@@ -182,10 +182,10 @@ impl From<Phase> for FreezeState {
 mod tests {
     use super::*;
 
-    fn complete() -> Record {
-        Record {
+    fn complete() -> FreezeRecord {
+        FreezeRecord {
             phase: Phase::Complete,
-            ..Record::default().freeze(View(1), 500)
+            ..FreezeRecord::default().freeze(View(1), 500)
         }
     }
 
@@ -199,25 +199,25 @@ mod tests {
     }
 
     #[test]
-    fn an_order_outranks_one_that_an_earlier_primary_never_told() {
-        let untold = Record::default().freeze(View(1), 500);
-        let undone = Record::default().thaw(View(2));
-        assert_eq!(untold.merge(undone), undone);
-        assert_eq!(undone.merge(untold), undone);
+    fn a_command_outranks_one_that_an_earlier_primary_never_announced() {
+        let unannounced = FreezeRecord::default().freeze(View(1), 500);
+        let undone = FreezeRecord::default().thaw(View(2));
+        assert_eq!(unannounced.merge(undone), undone);
+        assert_eq!(undone.merge(unannounced), undone);
 
-        let untold = complete().thaw(View(1));
+        let unannounced = complete().thaw(View(1));
         let repeated = complete().freeze(View(2), 900);
-        assert_eq!(repeated.merge(untold), repeated);
-        let revived = untold.merge(repeated);
+        assert_eq!(repeated.merge(unannounced), repeated);
+        let revived = unannounced.merge(repeated);
         assert!(revived.is_frozen() && revived.is_sealed());
         assert!(revived > repeated && revived.id() != repeated.id());
     }
 
     #[test]
     fn a_damaged_file_freezes_until_a_peer_knows_better() {
-        let damaged = Record::or_frozen(None);
+        let damaged = FreezeRecord::or_frozen(None);
         assert!(damaged.is_frozen());
-        assert_eq!(Record::default().merge(damaged), damaged);
+        assert_eq!(FreezeRecord::default().merge(damaged), damaged);
         for known in [complete(), complete().thaw(View(1))] {
             assert_eq!(damaged.merge(known), known);
         }

@@ -7,10 +7,10 @@
 use super::Core;
 
 /// Names something that a part still keeps for clients, which is a leak once all are gone.
-pub(super) type Leftover = Option<&'static str>;
+pub(super) type Leak = Option<&'static str>;
 
 /// Returns the first name whose count is not zero.
-pub(super) fn first_left<const N: usize>(counts: [(&'static str, usize); N]) -> Leftover {
+pub(super) fn first_leak<const N: usize>(counts: [(&'static str, usize); N]) -> Leak {
     counts
         .into_iter()
         .find_map(|(name, count)| (count > 0).then_some(name))
@@ -58,10 +58,10 @@ impl Core {
     #[doc(hidden)]
     pub fn leftover(&self) -> Option<&'static str> {
         self.sessions
-            .leftover()
-            .or(self.clients.leftover())
-            .or(self.pending.leftover())
-            .or(self.shards.leftover())
-            .or(self.space.leftover())
+            .find_leak()
+            .or(self.clients.find_leak())
+            .or(self.pending.find_leak())
+            .or(self.shards.find_leak())
+            .or(self.space.find_leak())
     }
 }

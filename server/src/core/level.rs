@@ -24,7 +24,7 @@ impl Level {
     /// The level of release 0.2.0. No configuration key can keep a cluster below it.
     pub(super) const FIRST: Self = Self(1);
     /// The highest level that this build knows.
-    pub(super) const BUILD: Self = Self(4);
+    pub(super) const HIGHEST_KNOWN: Self = Self(4);
 }
 
 impl std::fmt::Display for Level {
@@ -52,7 +52,7 @@ struct ObservedBuild {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(super) struct LevelRecord {
     /// The cluster's level, which never falls.
     pub(super) level: Level,
     /// The nodes that have never had data. `None` once a build has taken part that does not keep
@@ -68,7 +68,7 @@ pub(super) struct Record {
     pub(super) is_founding: bool,
 }
 
-impl Record {
+impl LevelRecord {
     /// Returns the record of a new folder. If its cluster has run before, merging the peers'
     /// records corrects it.
     pub(super) fn of_new_folder(nodes: u8) -> Self {
@@ -80,9 +80,13 @@ impl Record {
     }
 
     /// Stands in for the record of a build that keeps none.
-    pub(super) fn of_older_build(logs_jumps: bool) -> Self {
+    pub(super) fn of_older_build(supports_offset_jumps: bool) -> Self {
         Self {
-            level: if logs_jumps { Level::FIRST } else { Level(0) },
+            level: if supports_offset_jumps {
+                Level::FIRST
+            } else {
+                Level(0)
+            },
             ..Self::default()
         }
     }
@@ -104,7 +108,7 @@ impl Record {
     pub(super) fn merge(&mut self, other: &Self, nodes: u8) {
         // The level is capped at this build's. Later builds suspend the features that this one
         // lacks, so its folder contains nothing above its level.
-        self.level = self.level.max(other.level.min(Level::BUILD));
+        self.level = self.level.max(other.level.min(Level::HIGHEST_KNOWN));
         self.identity = self.identity.max(other.identity);
         match (&mut self.never_joined, &other.never_joined) {
             (Some(own), Some(theirs)) => own.retain(|node| theirs.contains(node)),
@@ -156,17 +160,17 @@ mod tests {
     #[test]
     fn the_later_observation_wins_in_either_order_and_an_older_build_voids_the_list() {
         let node = ReplicaId(2);
-        let mut early = Record::of_new_folder(3);
+        let mut early = LevelRecord::of_new_folder(3);
         early.record_build(node, Level(0));
         let mut late = early.clone();
-        late.record_build(node, Level::BUILD);
+        late.record_build(node, Level::HIGHEST_KNOWN);
         late.record_joined(node);
         for (mut own, theirs) in [(early.clone(), &late), (late.clone(), &early)] {
             own.merge(theirs, 3);
             assert_eq!(own, late);
         }
         assert!(!late.may_have_joined(ReplicaId(1)));
-        late.merge(&Record::of_older_build(true), 3);
+        late.merge(&LevelRecord::of_older_build(true), 3);
         assert!(late.may_have_joined(ReplicaId(1)));
         assert_eq!(late.level, Level::FIRST);
     }

@@ -26,8 +26,8 @@ use tracing::warn;
 pub(crate) use self::core_report::{ClientCounts, CoreReport, Totals};
 pub use self::health::Health;
 pub(crate) use self::planes::{Planes, group_number, metadata_leader};
-pub(super) use self::readiness::Conditions;
-pub(crate) use self::warnings::Notice;
+pub(super) use self::readiness::NodeConditions;
+pub(crate) use self::warnings::OperatorWarning;
 use crate::config::Identity;
 use crate::core::audit::{Actor, Audit, AuditEvent, AuditResult};
 use crate::core::disk::DiskReport;
@@ -45,11 +45,11 @@ pub(super) struct Monitor {
     /// The number of partitions that were taken out of service since the start, because their files
     /// could not be used. Logs and reports call this "fenced".
     fenced: u64,
-    views: view_changes::Views,
+    views: view_changes::ViewChangeCounter,
     pub(super) traffic: traffic::Traffic,
     /// The audit log, which records who changed what, and who was refused.
     pub(super) audit: Audit,
-    stalls: consumer_stalls::Stalls,
+    consumer_stalls: consumer_stalls::ConsumerStalls,
     /// Warnings about consumer offsets that block retention.
     retention_warnings: warnings::Warnings,
     /// The tick at which those offsets are checked next.
@@ -74,7 +74,7 @@ impl Monitor {
     }
 
     /// Replaces the current warnings by those that the latest check has found.
-    pub(super) fn update_warnings(&mut self, found: Vec<Notice>, tick: u64) {
+    pub(super) fn update_warnings(&mut self, found: Vec<OperatorWarning>, tick: u64) {
         self.warnings.update(found, tick);
     }
 
@@ -84,8 +84,8 @@ impl Monitor {
     }
 
     /// Whether all partitions were open at the last check.
-    pub(super) fn has_opened(&self) -> bool {
-        self.health.readiness.has_opened()
+    pub(super) fn has_opened_groups(&self) -> bool {
+        self.health.readiness.has_opened_groups()
     }
 
     /// Whether it is time for [`Monitor::check`].
@@ -97,7 +97,7 @@ impl Monitor {
     pub(super) fn check(
         &mut self,
         planes: Planes<'_>,
-        node: Conditions<'_>,
+        node: NodeConditions<'_>,
         tick: u64,
     ) -> Option<Health> {
         if tick >= self.catch_ups_due {
@@ -109,7 +109,7 @@ impl Monitor {
             self.retention_warnings
                 .update(planes.retention_warnings(), tick);
         }
-        self.stalls.sample(planes, tick);
+        self.consumer_stalls.sample(planes, tick);
         (self.views).record(GroupId::METADATA, planes.metadata.view(), View(0));
         self.health.check(planes, node, tick)
     }
@@ -218,7 +218,7 @@ impl Monitor {
             "catching up is checked regularly"
         );
         self.audit.check_invariants(now);
-        self.stalls.check_invariants(now);
+        self.consumer_stalls.check_invariants(now);
         // The metadata plane emits no deletions until its topology is settled, which it is once no
         // deletion from before the boot is undecided.
         if metadata.is_topology_settled() {
@@ -256,8 +256,8 @@ impl super::Core {
         self.monitor.audit.record(actor, event, outcome, self.tick);
     }
 
-    pub(crate) fn stalls(&self) -> &consumer_stalls::Stalls {
-        &self.monitor.stalls
+    pub(crate) fn consumer_stalls(&self) -> &consumer_stalls::ConsumerStalls {
+        &self.monitor.consumer_stalls
     }
 
     pub(crate) fn traffic(&self) -> &traffic::Traffic {

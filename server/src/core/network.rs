@@ -33,7 +33,7 @@ use self::ring::Node;
 pub(super) use self::round_trip::{Echo, Moment, RoundTrips};
 pub use self::scheduler::{LinkLoad, Moved, Queued, Scheduler};
 use super::Output;
-use super::monitor::Notice;
+use super::monitor::OperatorWarning;
 
 const TICKS_PER_SECOND: u64 = 1_000_000 / TICK_MICROS;
 /// A peer that sends node reports counts as silent after this many intervals without a byte.
@@ -71,7 +71,7 @@ pub(super) type OutboundLinks = BTreeMap<u8, OutboundLink>;
 
 /// What the reports of a connected peer have shown.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Reported<'a> {
+pub(super) struct PeerLinkReport<'a> {
     /// The longest waits among all links of the peer.
     pub(super) waits: Waits,
     /// `None` for an older release, which does not answer bandwidth probes either.
@@ -181,7 +181,7 @@ impl Network {
     /// each with its reports if it sends any.
     pub(super) fn tick<'a>(
         &mut self,
-        peers: impl Iterator<Item = (ReplicaId, Option<Reported<'a>>)>,
+        peers: impl Iterator<Item = (ReplicaId, Option<PeerLinkReport<'a>>)>,
         config: &Config,
         now: Moment,
         out: &mut Vec<Output>,
@@ -189,14 +189,14 @@ impl Network {
         if now.tick.is_multiple_of(LOAD_HALF_LIFE_TICKS) {
             self.load /= 2;
         }
-        let node = |(id, reported): (ReplicaId, Option<Reported<'a>>)| {
-            let still = self
+        let node = |(id, reported): (ReplicaId, Option<PeerLinkReport<'a>>)| {
+            let idle_ticks = self
                 .links
                 .get(&id)
                 .map_or(0, |link| link.received.idle_ticks());
             // The beat is the report interval.
             let is_heard =
-                reported.is_none() || still <= SILENT_REPORT_INTERVALS * config.timers.beat();
+                reported.is_none() || idle_ticks <= SILENT_REPORT_INTERVALS * config.timers.beat();
             Node {
                 id,
                 reported: is_heard.then(|| reported.unwrap_or_default()),
@@ -207,9 +207,9 @@ impl Network {
         self.choose_shortcuts(&ring, config, now, out);
 
         let outbound_links = self.outbound_links(now.tick);
-        let own = Reported {
+        let own = PeerLinkReport {
             outbound_links: Some(&outbound_links),
-            ..Reported::default()
+            ..PeerLinkReport::default()
         };
         ring.insert(
             0,
@@ -238,9 +238,9 @@ impl Network {
             let link = self.links.entry(node.id).or_default();
             let relayed = before.replace(node).map(|before| match before.reported {
                 Some(_) => path.through(before.outbound(node.id)),
-                None => RingPath::Cut,
+                None => RingPath::Broken,
             });
-            let is_shortcut = link.compare(relayed.unwrap_or(RingPath::SOURCE), now.tick);
+            let is_shortcut = link.update_shortcut(relayed.unwrap_or(RingPath::SOURCE), now.tick);
             path = relayed
                 .filter(|_| !is_shortcut)
                 .unwrap_or_else(|| RingPath::SOURCE.through(link.outbound(now.tick)));
@@ -254,7 +254,7 @@ impl Network {
                     .filter(|reported| reported.outbound_links.is_some())
                 && let Some(round_trip) = reported.least_round_trip_micros
             {
-                let padding = link.probe.pad(limit, round_trip, config, now);
+                let padding = link.probe.padding_frames(limit, round_trip, config, now);
                 out.extend(
                     padding
                         .into_iter()
@@ -265,7 +265,7 @@ impl Network {
     }
 
     /// Names the peers that fall behind because their link carries less than another of this node.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = Notice> {
+    pub(super) fn warnings(&self) -> impl Iterator<Item = OperatorWarning> {
         let flows = self
             .links
             .values()
@@ -282,9 +282,9 @@ impl Network {
                 busiest / 1_000
             );
             let advice = "check the network and the load of that node";
-            Notice {
+            OperatorWarning {
                 is_serious: true,
-                ..Notice::new("slow_link", message, advice)
+                ..OperatorWarning::new("slow_link", message, advice)
             }
         })
     }

@@ -15,7 +15,7 @@ use super::clients::{Clients, Pending, Sessions, Work};
 use super::disk::Backlog;
 use super::monitor::Monitor;
 use super::network::Network;
-use super::orphan_offsets::Orphans;
+use super::orphan_offsets::OrphanOffsets;
 use super::shards::Shards;
 use super::stop::Stop;
 use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, disk_space, topology};
@@ -72,7 +72,7 @@ impl Core {
             nodes: setup.metadata.replica_count,
             root_name: setup.metadata.root.username.clone(),
             root_hash: setup.metadata.root.password_hash.clone(),
-            ..setup.shared
+            ..setup.reported_settings
         };
         let view_floor = ViewFloor::read(disk);
         let mut start = Start::new(wall_micros, view_floor.stored());
@@ -106,7 +106,7 @@ impl Core {
             replay,
             disk,
         );
-        shards.limit_redo(super::disk::redo_share(setup.reserve_bytes));
+        shards.limit_redo_bytes(super::disk::redo_share(setup.reserve_bytes));
         let mut core = Self {
             policy: setup.policy,
             agreement: Agreement::new(
@@ -133,7 +133,7 @@ impl Core {
                 setup.partitions.limits.poll_bytes_max,
             ),
             monitor: Monitor::new(wall_micros),
-            orphans: Orphans::default(),
+            orphans: OrphanOffsets::default(),
             stop,
             tick: setup.first_tick,
             own_micros: wall_micros,
@@ -143,7 +143,7 @@ impl Core {
             lacks_inodes: false,
             backlog,
             space: disk_space::DiskSpace::default(),
-            is_check_wanted: false,
+            is_health_check_due: false,
             gone_peers: ReplicaSet::EMPTY,
             work: VecDeque::new(),
             metadata_out,
@@ -152,7 +152,7 @@ impl Core {
         let now = core.moment();
         core.agreement.update_features(&core.metadata, now, out);
         core.work
-            .extend(core.agreement.new_history().map(Work::Shard));
+            .extend(core.agreement.take_history_change().map(Work::Shard));
         if core.metadata.is_topology_settled() {
             let partitions = core.metadata.state().topology().count();
             info!(partitions, "opening partitions");

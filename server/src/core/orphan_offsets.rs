@@ -17,14 +17,14 @@ const PARTITIONS_PER_TICK: u64 = 4;
 const DELETES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Orphans {
+pub(super) struct OrphanOffsets {
     /// The tick of the next search.
     due: u64,
     /// The partitions that the last search has visited.
     visited: u64,
 }
 
-impl Orphans {
+impl OrphanOffsets {
     /// Returns the deletes for the partitions that this node leads, if a search is due.
     pub(super) fn search(&mut self, planes: Planes<'_>, tick: u64) -> Vec<Input> {
         let metadata = planes.metadata;

@@ -18,7 +18,7 @@ pub(super) const FILE: &str = "roster.progress";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Counters {
+pub(super) struct ProgressCounters {
     /// The counter of this folder, or `None` if the folder does not claim to continue its node's
     /// earlier runs.
     pub(super) own: Option<u64>,
@@ -34,7 +34,7 @@ pub(super) struct Counters {
     pub(super) must_rejoin: bool,
 }
 
-impl Counters {
+impl ProgressCounters {
     pub(super) fn path() -> DiskPath {
         DiskPath::new(FILE).expect("letters and a dot")
     }
@@ -64,19 +64,19 @@ impl Counters {
     }
 
     /// Records that `node` runs a build without counters.
-    pub(super) fn record_lapse(&mut self, node: ReplicaId) {
+    pub(super) fn record_build_without_counters(&mut self, node: ReplicaId) {
         self.lapsed.extend(self.reached.remove_entry(&node.0));
     }
 
     /// Records that a build without counters has used this folder. The other nodes' counters are
     /// dropped, since they may have got new disks meanwhile.
-    pub(super) fn record_own_lapse(&mut self) {
+    pub(super) fn record_use_by_older_build(&mut self) {
         self.reached.clear();
         self.has_lapsed = true;
     }
 
     /// Whether `node` is known to have got further than `folder`, which is then an old copy.
-    pub(super) fn has_passed(&self, node: ReplicaId, folder: &Self) -> bool {
+    pub(super) fn proves_old_copy(&self, node: ReplicaId, folder: &Self) -> bool {
         folder.own.is_some_and(|counter| {
             let has_only_counted = counter > 0 && !folder.has_lapsed;
             Some(&counter) < self.reached.get(&node.0)
@@ -101,26 +101,26 @@ mod tests {
     #[test]
     fn a_disk_that_an_older_build_has_filled_is_no_old_copy_and_the_former_disk_is_one() {
         let node = ReplicaId(2);
-        let folder = |own| Counters {
+        let folder = |own| ProgressCounters {
             own: Some(own),
-            ..Counters::default()
+            ..ProgressCounters::default()
         };
         let former = folder(50);
         let mut kept = folder(50);
-        kept.record_own_lapse();
+        kept.record_use_by_older_build();
         let mut replaced = folder(0);
-        let mut observer = Counters::default();
+        let mut observer = ProgressCounters::default();
         observer.merge(node, &former, 3);
         let absent = observer.clone();
-        observer.record_lapse(node);
+        observer.record_build_without_counters(node);
         observer.merge(ReplicaId(1), &absent, 3);
-        let results = [&former, &kept, &replaced].map(|disk| observer.has_passed(node, disk));
+        let results = [&former, &kept, &replaced].map(|disk| observer.proves_old_copy(node, disk));
         assert_eq!(results, [true, false, false]);
 
         replaced.merge(ReplicaId(0), &observer, 3);
         replaced.advance(node, 1);
         observer.merge(node, &replaced, 3);
-        let results = [&former, &kept, &replaced].map(|disk| observer.has_passed(node, disk));
+        let results = [&former, &kept, &replaced].map(|disk| observer.proves_old_copy(node, disk));
         assert_eq!(results, [true, true, false]);
     }
 }

@@ -53,7 +53,7 @@ pub struct Setup {
     /// The memory budget, if [`Setup::limit_memory`] has set one.
     pub(super) memory: Option<super::Shares>,
     /// The settings that the node compares with those of its peers.
-    pub(super) shared: Settings,
+    pub(super) reported_settings: Settings,
     /// The encryption keys other than the one that encrypts.
     pub(super) other_keys: OtherKeys,
     /// The root password that the node was started with.
@@ -85,7 +85,7 @@ pub struct Policy {
     pub vouches_above: usize,
     /// `cluster.front`: the address of a load balancer, which binary clients are told for every
     /// node.
-    pub(crate) front: Option<crate::config::Front>,
+    pub(crate) shared_address: Option<crate::config::Front>,
     /// Messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
     /// The nodes accept each other's HTTP tokens, so the listener forwards what the core refuses.
@@ -142,8 +142,8 @@ impl Setup {
         let mut setup = Self::new(config, identity, root, host.random);
         setup.limit_memory(host.memory);
         setup.shards = host.shards;
-        setup.shared.key = host.key_fingerprint;
-        setup.shared.previous_keys = host.other_keys.previous.clone();
+        setup.reported_settings.key = host.key_fingerprint;
+        setup.reported_settings.previous_keys = host.other_keys.previous.clone();
         setup.other_keys = host.other_keys;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
         let (options, safety) = (&mut setup.partition_options, config.safety());
@@ -188,7 +188,7 @@ impl Setup {
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,
             first_tick: 0,
             memory: None,
-            shared: reported_keys(config),
+            reported_settings: reported_keys(config),
             other_keys: OtherKeys::default(),
             root_password: None,
             policy: Policy {
@@ -201,7 +201,7 @@ impl Setup {
                 stop_ticks: config.sharding.shutdown_drain_timeout.ticks().into(),
                 size_divisor: 1,
                 vouches_above: 64,
-                front: config.front(),
+                shared_address: config.front(),
                 is_encrypted: false,
                 shares_http_tokens: true,
             },

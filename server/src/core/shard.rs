@@ -21,13 +21,13 @@ use biplane_partition_plane::{
 };
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
-use self::export::Task;
-use self::forwards::{Forwards, is_acknowledgement};
+use self::export::ExportTask;
+use self::forwards::{ForwardBuffer, is_acknowledgement};
 pub use self::job::{ShardDone, ShardJob};
 use self::prepare_budget::PrepareBudget;
 pub(super) use self::prepare_budget::ShardMemory;
 use super::budget::Shares;
-use super::invariants::{Leftover, first_left};
+use super::invariants::{Leak, first_leak};
 
 /// Returns the shard of a group. Consecutive partitions, topics and streams go to consecutive
 /// shards.
@@ -50,7 +50,7 @@ pub(super) enum Input {
         input: plane::Input,
     },
     /// The client of the writes with these tokens is gone.
-    Withdraw(GroupId, Vec<u64>),
+    CancelWrites(GroupId, Vec<u64>),
     Ask(u64, Question),
     /// Starts a read barrier. Its end is an answer with this token.
     ReadBarrier(u64, GroupId, Recency),
@@ -58,14 +58,14 @@ pub(super) enum Input {
     /// messages.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
     /// A query of `biplane backup`, with its number.
-    Export(u64, Box<Task>),
+    Export(u64, Box<ExportTask>),
     Tick(Box<Conditions>),
     /// A completion for the group commit, whose answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
     /// Creates a partition. A `Log` describes it: its id, incarnation and options.
     Create(Box<Log>),
     /// Opens a partition that may already have a folder.
-    Rejoin(Box<Log>),
+    OpenExisting(Box<Log>),
     Update(Box<Log>),
     Close(GroupId),
     /// Replaces the topology: these are all groups that exist.
@@ -73,7 +73,7 @@ pub(super) enum Input {
     History(History),
     /// Removes or quarantines the folders of partitions that do not exist at this topology
     /// revision.
-    Sweep(u64),
+    RemoveUnknownFolders(u64),
     /// Deletes the offsets of a deleted consumer group.
     ForgetConsumerGroup {
         stream: u32,
@@ -85,16 +85,16 @@ pub(super) enum Input {
     /// peer. `None` allows all.
     SharedRevision(ReplicaId, Option<u64>),
     /// A quorum has lost its links to this peer.
-    Gone(ReplicaId),
+    PeerGone(ReplicaId),
     /// Begins a graceful stop, and says which node should take over.
     BeginStop(Lead),
     /// Writes and syncs all committed data without the usual delays.
-    Sync,
+    SyncAll,
     /// Changes of the files that all partitions share. The first shard writes them, and any other
     /// shard learns that they were written.
-    Rows(Rows),
+    SharedFileRows(Rows),
     /// Lets the first shard write the shared files, since all shards have read their folders.
-    ReleaseRows,
+    AllowSharedFileWrites,
 }
 
 impl Input {
@@ -102,10 +102,10 @@ impl Input {
         matches!(
             self,
             Self::Create(_)
-                | Self::Rejoin(_)
+                | Self::OpenExisting(_)
                 | Self::Close(_)
                 | Self::Replace(..)
-                | Self::Sweep(_)
+                | Self::RemoveUnknownFolders(_)
                 | Self::Recovered(_)
         )
     }
@@ -115,11 +115,11 @@ pub(super) enum Output {
     Plane(plane::Output),
     Watched(WatchReport),
     /// The memory budget has no capacity for the request with this token.
-    Unavailable(u64),
+    OutOfMemory(u64),
     Answer(u64, Answer),
     /// The shard has added its groups to this survey of `biplane backup`.
-    Surveyed(u64, Box<Task>),
-    Rows(Rows),
+    Surveyed(u64, Box<ExportTask>),
+    SharedFileRows(Rows),
     Job(ShardJob),
     Recover(Recovery),
     Lost(Loss),
@@ -136,9 +136,9 @@ pub(super) enum Question {
     /// Where this many sealed segments end. The answer repeats the revision of the topology.
     SealedEnd((GroupId, u64), u32),
     /// Whether each of these partitions has committed the op of its last purge.
-    Purged(Vec<GroupId>),
+    PurgeCommitted(Vec<GroupId>),
     /// The stored offset of each of these consumers.
-    Stored(Vec<Cursor>),
+    StoredOffsets(Vec<Cursor>),
 }
 
 /// A consumer or a consumer group at one partition.
@@ -150,9 +150,9 @@ pub(super) enum Answer {
     Primary(GroupId, Option<ReplicaId>),
     Route((GroupId, u64), Option<(View, ReplicaId)>),
     SealedEnd((GroupId, u64), SealedEnd),
-    Purged(bool),
+    PurgeCommitted(bool),
     ReadBarrier(BarrierEnd),
-    Stored(Vec<(Cursor, Option<u64>)>),
+    StoredOffsets(Vec<(Cursor, Option<u64>)>),
 }
 
 /// A job that reads partition folders from the disk, in order to open their groups.
@@ -186,12 +186,12 @@ pub(super) struct Shard {
     count: usize,
     plane: PartitionPlane,
     /// The memory accounting, if the node has a memory budget.
-    prepares: Option<PrepareBudget>,
+    prepare_budget: Option<PrepareBudget>,
     /// The questions that wait while folders are read, since partitions would look empty until
     /// then.
     questions: Vec<(u64, Question)>,
     reading: Reading,
-    forwards: Forwards,
+    forwards: ForwardBuffer,
     wall_micros: u64,
     plane_out: Vec<plane::Output>,
 }
@@ -216,10 +216,10 @@ impl Shard {
             index,
             count,
             plane,
-            prepares: memory.map(|shares| PrepareBudget::new(shares, count)),
+            prepare_budget: memory.map(|shares| PrepareBudget::new(shares, count)),
             questions: Vec::new(),
             reading: Reading::Idle,
-            forwards: Forwards::default(),
+            forwards: ForwardBuffer::default(),
             wall_micros: 0,
             plane_out: Vec::new(),
         }
@@ -235,37 +235,37 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn prepares(&self) -> Option<&PrepareBudget> {
-        self.prepares.as_ref()
+    pub(super) fn prepare_budget(&self) -> Option<&PrepareBudget> {
+        self.prepare_budget.as_ref()
     }
 
     /// Returns what the shard's groups keep in memory.
     #[inline]
     pub(super) fn memory_use(&self) -> ShardMemory {
-        self.prepares()
+        self.prepare_budget()
             .map_or_else(ShardMemory::default, PrepareBudget::memory_use)
     }
 
     /// Sets the time for the next steps, and the memory that the other shards use meanwhile.
     #[inline]
-    pub(super) fn set_context(&mut self, wall_micros: u64, elsewhere: ShardMemory) {
+    pub(super) fn set_time_and_memory(&mut self, wall_micros: u64, other_shards: ShardMemory) {
         self.wall_micros = wall_micros;
-        if let Some(prepares) = &mut self.prepares {
-            prepares.elsewhere = elsewhere;
+        if let Some(prepare_budget) = &mut self.prepare_budget {
+            prepare_budget.other_shards = other_shards;
         }
     }
 
     pub(super) fn step(&mut self, input: Input, out: &mut Vec<Output>) {
-        if let Some(prepares) = &mut self.prepares
-            && !prepares.admits(&input, &mut self.plane, out)
+        if let Some(prepare_budget) = &mut self.prepare_budget
+            && !prepare_budget.admits(&input, &mut self.plane, out)
         {
             return;
         }
         self.plane.set_wall_clock(self.wall_micros);
-        if let Some(prepares) = &mut self.prepares {
-            prepares.release(&mut self.plane, &mut self.plane_out);
+        if let Some(prepare_budget) = &mut self.prepare_budget {
+            prepare_budget.release(&mut self.plane, &mut self.plane_out);
         }
-        let is_prepare_of_three = self.is_prepare_of_three(&input);
+        let is_prepare_with_three_replicas = self.is_prepare_with_three_replicas(&input);
         match input {
             Input::Plane(input) => self.step_plane(input),
             Input::Request {
@@ -277,7 +277,7 @@ impl Shard {
                 self.plane.watch(token, group, query, preconditions)
             }
             Input::Watch(token, group, None) => self.plane.unwatch(token, group),
-            Input::Withdraw(group, tokens) => {
+            Input::CancelWrites(group, tokens) => {
                 self.plane.withdraw(group, &tokens, &mut self.plane_out)
             }
             Input::Ask(token, question) => self.questions.push((token, question)),
@@ -301,12 +301,12 @@ impl Shard {
                 self.plane.create(*log, &mut self.plane_out);
                 self.want_recovery();
             }
-            Input::Rejoin(log) => self.rejoin(*log),
+            Input::OpenExisting(log) => self.open_existing(*log),
             Input::Update(log) => self.plane.update(*log, &mut self.plane_out),
             Input::Close(group) => self.step_plane(plane::Input::CloseGroup { group }),
             Input::Replace(logs) => self.replace(logs),
             Input::History(history) => self.plane.set_history(history),
-            Input::Sweep(revision) => {
+            Input::RemoveUnknownFolders(revision) => {
                 let Self { index, count, .. } = *self;
                 (self.plane).sweep(revision, move |group| index_of(group, count) == index);
                 self.want_recovery();
@@ -333,16 +333,16 @@ impl Shard {
                 self.plane
                     .set_shared_revision(peer, revision, &mut self.plane_out)
             }
-            Input::Gone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
+            Input::PeerGone(peer) => self.plane.note_gone(peer, &mut self.plane_out),
             Input::BeginStop(lead) => self.plane.begin_stop_toward(lead, &mut self.plane_out),
-            Input::Sync => self.plane.sync_all(&mut self.plane_out),
-            Input::Rows(rows) if self.index == 0 => {
+            Input::SyncAll => self.plane.sync_all(&mut self.plane_out),
+            Input::SharedFileRows(rows) if self.index == 0 => {
                 self.plane.write_rows(rows, &mut self.plane_out);
             }
-            Input::Rows(rows) => self.plane.note_rows_written(rows, &mut self.plane_out),
-            Input::ReleaseRows => self.plane.release_rows(&mut self.plane_out),
+            Input::SharedFileRows(rows) => self.plane.note_rows_written(rows, &mut self.plane_out),
+            Input::AllowSharedFileWrites => self.plane.release_rows(&mut self.plane_out),
         }
-        if is_prepare_of_three {
+        if is_prepare_with_three_replicas {
             self.forwards.buffer(&mut self.plane_out)
         } else {
             self.forwards.release(&mut self.plane_out)
@@ -351,7 +351,7 @@ impl Shard {
     }
 
     /// Whether this is a prepare for a group in which one backup completes the quorum.
-    fn is_prepare_of_three(&self, input: &Input) -> bool {
+    fn is_prepare_with_three_replicas(&self, input: &Input) -> bool {
         let Input::Plane(plane::Input::Frame {
             frame: ReplicaFrame::Prepare(prepare),
             ..
@@ -363,7 +363,7 @@ impl Shard {
         replica.is_some_and(|it| it.config().replica_count == 3)
     }
 
-    pub(super) fn is_reading(&self) -> bool {
+    pub(super) fn is_reading_folders(&self) -> bool {
         self.reading != Reading::Idle
     }
 
@@ -396,7 +396,7 @@ impl Shard {
     }
 
     /// Opens a group from its folder. A running group of the same incarnation is only updated.
-    fn rejoin(&mut self, log: Log) {
+    fn open_existing(&mut self, log: Log) {
         self.plane.rejoin(log, &mut self.plane_out);
         self.want_recovery();
     }
@@ -416,7 +416,7 @@ impl Shard {
         for group in gone.collect::<Vec<GroupId>>() {
             self.step_plane(plane::Input::CloseGroup { group });
         }
-        logs.into_iter().for_each(|log| self.rejoin(log));
+        logs.into_iter().for_each(|log| self.open_existing(log));
     }
 
     /// Passes on the plane's outputs, and answers the questions that can be answered.
@@ -439,7 +439,7 @@ impl Shard {
             out.push(Output::Answer(end.token, Answer::ReadBarrier(end)));
         }
         if let Some(rows) = self.plane.take_rows() {
-            out.push(Output::Rows(rows));
+            out.push(Output::SharedFileRows(rows));
         }
         let losses = self.plane.take_losses();
         if !losses.is_empty() {
@@ -474,12 +474,12 @@ impl Shard {
             Question::SealedEnd(asked, count) => {
                 Answer::SealedEnd(asked, plane.sealed_end(asked.0, count))
             }
-            Question::Purged(groups) => {
-                Answer::Purged(!groups.iter().any(|group| plane.awaits_purge_marker(*group)))
-            }
-            Question::Stored(cursors) => {
+            Question::PurgeCommitted(groups) => Answer::PurgeCommitted(
+                !groups.iter().any(|group| plane.awaits_purge_marker(*group)),
+            ),
+            Question::StoredOffsets(cursors) => {
                 let read = |(group, key)| ((group, key), plane.stored_offset(group, key));
-                Answer::Stored(cursors.into_iter().map(read).collect())
+                Answer::StoredOffsets(cursors.into_iter().map(read).collect())
             }
         }
     }
@@ -492,24 +492,24 @@ impl Shard {
         );
         assert!(self.plane_out.is_empty(), "a shard passes all outputs on");
         assert!(
-            self.questions.is_empty() || self.is_reading(),
+            self.questions.is_empty() || self.is_reading_folders(),
             "a question waits only while folders are read"
         );
         self.forwards.check_invariants();
-        self.prepares
+        self.prepare_budget
             .iter()
             .for_each(PrepareBudget::check_invariants);
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
+    pub(super) fn find_leak(&self) -> Leak {
         let queues = self.plane.queue_uses();
         let writes = queues.map(|(_, queue)| queue.sends + queue.offset_writes + queue.waiting);
-        first_left([
+        first_leak([
             ("a write in a partition", writes.sum()),
             ("a watch", self.plane.watch_count()),
             ("a question to a shard", self.questions.len()),
         ])
-        .or(self.prepares().and_then(PrepareBudget::leftover))
+        .or(self.prepare_budget().and_then(PrepareBudget::find_leak))
     }
 }
 

@@ -29,10 +29,10 @@ use biplane_wire::GroupId;
 use self::lending::{Lending, Queue};
 pub(crate) use self::partitions::Partitions;
 use self::partitions::ScrubPasses;
-use self::poll_admission::Polls;
+use self::poll_admission::PollAdmission;
 use self::routing::PartialAnswer;
 use super::budget::Shares;
-use super::invariants::{Leftover, first_left};
+use super::invariants::{Leak, first_leak};
 use super::shard::{Input, Output, Recovery, Shard, ShardMemory, index_of};
 
 /// The most shards of one node.
@@ -73,7 +73,7 @@ impl Slot {
 /// How far the shards have read their folders after the start. The shared files are written only
 /// when all are done, because the first write replaces a damaged file and must cover every group.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Start {
+enum StartupPhase {
     Unread,
     Reading,
     Done,
@@ -84,11 +84,11 @@ pub(super) struct Shards {
     /// The group commit, which gathers the synced writes of all groups into the redo files.
     commit: GroupCommit,
     /// The admission of polls, if the node has a memory budget.
-    pub(super) polls: Option<Polls>,
+    pub(super) polls: Option<PollAdmission>,
     /// The sum of the memory use of all slots.
     memory_use: ShardMemory,
     lending: Lending,
-    start: Start,
+    startup: StartupPhase,
     /// Questions that went to several shards, by token.
     partial_answers: BTreeMap<u64, PartialAnswer>,
     /// The number of scrub passes that all shards have completed.
@@ -112,7 +112,7 @@ impl Shards {
     ) -> Self {
         let count = planes.len();
         PartitionPlane::join(&mut planes, |group| index_of(group, count), disk);
-        let polls = memory.map(|shares| Polls::new(shares.replies, planes[0].limits()));
+        let polls = memory.map(|shares| PollAdmission::new(shares.replies, planes[0].limits()));
         let slots = planes.into_iter().enumerate().map(|(index, plane)| Slot {
             shard: Some(Box::new(Shard::new(index, count, plane, memory))),
             queue: Queue::default(),
@@ -127,9 +127,9 @@ impl Shards {
             polls,
             memory_use: ShardMemory::default(),
             lending: Lending::new(job_bytes_min, memory),
-            start: match count {
-                1 => Start::Done,
-                _ => Start::Unread,
+            startup: match count {
+                1 => StartupPhase::Done,
+                _ => StartupPhase::Unread,
             },
             partial_answers: BTreeMap::new(),
             scrub_passes: 0,
@@ -141,7 +141,7 @@ impl Shards {
     }
 
     /// Limits the bytes of the writes that only the redo files have.
-    pub(super) fn limit_redo(&mut self, bytes: u64) {
+    pub(super) fn limit_redo_bytes(&mut self, bytes: u64) {
         self.commit.limit_deferred_bytes(bytes);
     }
 
@@ -160,7 +160,7 @@ impl Shards {
     }
 
     /// Returns the shards that are not lent.
-    pub(super) fn present(&self) -> impl Iterator<Item = &Shard> {
+    pub(super) fn not_lent(&self) -> impl Iterator<Item = &Shard> {
         self.slots.iter().filter_map(|slot| slot.shard.as_deref())
     }
 
@@ -187,16 +187,17 @@ impl Shards {
         while let Some(recovery) = self.take_recovery(out) {
             out.push(Output::Recover(recovery));
         }
-        if self.start == Start::Reading && !self.present().any(Shard::is_reading) {
-            self.start = Start::Done;
-            self.run_here(0, Input::ReleaseRows, out);
+        if self.startup == StartupPhase::Reading && !self.not_lent().any(Shard::is_reading_folders)
+        {
+            self.startup = StartupPhase::Done;
+            self.run_inline(0, Input::AllowSharedFileWrites, out);
             self.relay_inputs(out);
         }
         self.commit.flush(&mut self.disk_out);
         self.relay_inputs(out);
         // The driver reads the node's backpressure from the first shard, which needs current
         // totals.
-        self.update_context(0);
+        self.update_time_and_memory(0);
     }
 
     /// Returns the next folders to read. Each shard runs one recovery at a time.
@@ -209,8 +210,8 @@ impl Shards {
             let recovery = shard.take_recovery(&self.commit, &mut self.shard_out);
             self.route_outputs(index, out);
             if recovery.is_some() {
-                if self.start == Start::Unread {
-                    self.start = Start::Reading;
+                if self.startup == StartupPhase::Unread {
+                    self.startup = StartupPhase::Reading;
                 }
                 return recovery;
             }
@@ -220,27 +221,27 @@ impl Shards {
 
     /// Sets the bytes of replies that clients have yet to read.
     #[inline]
-    pub(super) fn set_unwritten(&mut self, bytes: usize) {
+    pub(super) fn set_unread_reply_bytes(&mut self, bytes: usize) {
         if let Some(polls) = &mut self.polls {
-            polls.unwritten = bytes;
+            polls.unread_reply_bytes = bytes;
         }
     }
 
     #[inline]
     pub(super) fn has_waiting_polls(&self) -> bool {
-        self.polls.as_ref().is_some_and(Polls::is_waiting)
+        self.polls.as_ref().is_some_and(PollAdmission::is_waiting)
     }
 
     /// Runs a poll that has waited for memory. Returns false if none can run.
     pub(super) fn resume_poll(&mut self, out: &mut Vec<Output>) -> bool {
-        let Some(poll) = self.polls.as_mut().and_then(Polls::next) else {
+        let Some(poll) = self.polls.as_mut().and_then(PollAdmission::next) else {
             return false;
         };
         let index = self.index_for(&poll);
         // The poll skips the shard's queue. It arrived before those inputs, and after them it could
         // read a later topic with the same id.
         match self.slots[index].shard {
-            Some(_) => self.run_here(index, poll, out),
+            Some(_) => self.run_inline(index, poll, out),
             None => self.slots[index].queue.push_front(poll),
         }
         self.relay_inputs(out);
@@ -249,19 +250,19 @@ impl Shards {
 
     /// Gives a shard that is not lent the time, and the memory use of the other shards.
     #[inline]
-    fn update_context(&mut self, index: usize) {
+    fn update_time_and_memory(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         if let Some(shard) = &mut slot.shard {
-            shard.set_context(self.wall_micros, self.memory_use.minus(slot.memory_use));
+            shard.set_time_and_memory(self.wall_micros, self.memory_use.minus(slot.memory_use));
         }
     }
 
-    fn run_here(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
-        self.update_context(index);
+    fn run_inline(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
+        self.update_time_and_memory(index);
         let shard = self.slots[index].shard.as_deref_mut();
         let shard = shard.expect("only a shard that is here is stepped");
         match &mut self.polls {
-            Some(polls) if Polls::must_see(&input) => {
+            Some(polls) if PollAdmission::must_see(&input) => {
                 match polls.admit_input(input, shard.plane(), out) {
                     Some(admitted) => shard.step(admitted, &mut self.shard_out),
                     None => return,
@@ -293,11 +294,14 @@ impl Shards {
                     request.queue.0 += index as u64 * QUEUE_SPAN;
                     self.commit.submit(request, &mut self.disk_out);
                 }
-                Output::Rows(rows) if index > 0 => self.relayed.push_back((0, Input::Rows(rows))),
-                Output::Rows(rows) => {
+                Output::SharedFileRows(rows) if index > 0 => {
+                    self.relayed.push_back((0, Input::SharedFileRows(rows)))
+                }
+                Output::SharedFileRows(rows) => {
                     for owner in 1..count {
                         let own = rows.of(|group| index_of(group, count) == owner);
-                        self.relayed.extend(own.map(|it| (owner, Input::Rows(it))));
+                        self.relayed
+                            .extend(own.map(|it| (owner, Input::SharedFileRows(it))));
                     }
                 }
                 Output::Surveyed(number, task) if index + 1 < count => {
@@ -318,9 +322,9 @@ impl Shards {
             if let Some(mut done) = self.commit.next_answer() {
                 let index = (done.queue.0 & QUEUE_NUMBER) / QUEUE_SPAN;
                 done.queue.0 -= index * QUEUE_SPAN;
-                self.give(index as usize, Input::Plane(plane::Input::Disk(done)), out);
+                self.deliver(index as usize, Input::Plane(plane::Input::Disk(done)), out);
             } else if let Some((index, input)) = self.relayed.pop_front() {
-                self.give(index, input, out);
+                self.deliver(index, input, out);
             } else {
                 break;
             }
@@ -373,11 +377,11 @@ impl Shards {
         self.slots.iter().map(of_slot).sum()
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        let away = self.slots.len() - self.present().count();
-        self.present()
-            .find_map(Shard::leftover)
-            .or(self.polls.as_ref().and_then(Polls::leftover))
-            .or(first_left([("a shard on another thread", away)]))
+    pub(super) fn find_leak(&self) -> Leak {
+        let away = self.slots.len() - self.not_lent().count();
+        self.not_lent()
+            .find_map(Shard::find_leak)
+            .or(self.polls.as_ref().and_then(PollAdmission::find_leak))
+            .or(first_leak([("a shard on another thread", away)]))
     }
 }

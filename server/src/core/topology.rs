@@ -27,7 +27,7 @@ pub(super) fn translate(
     match change {
         TopologyChange::PartitionCreated(spec) => vec![Input::Create(log(spec))],
         // The partition may be older than this node's boot, and so may have files.
-        TopologyChange::PartitionLearnt(spec) => vec![Input::Rejoin(log(spec))],
+        TopologyChange::PartitionLearnt(spec) => vec![Input::OpenExisting(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
         TopologyChange::PartitionPurged { group, .. }
         | TopologyChange::PartitionTruncated { group, .. } => update(&|spec| spec.group == group),
@@ -61,8 +61,8 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
     // Primaries are not spread if clients reach all nodes through one load balancer.
-    log.is_spread =
-        policy.front.is_none() && topic.is_some_and(|topic| topic.options.spreads_primaries());
+    log.is_spread = policy.shared_address.is_none()
+        && topic.is_some_and(|topic| topic.options.spreads_primaries());
     // With prompt retention, segments also roll by age and by the topic's size limit.
     log.has_prompt_retention = topic.is_some_and(|topic| topic.options.has_prompt_retention());
     // The node has lost no disk since the partition was created, if its last recovery from the

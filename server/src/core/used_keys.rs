@@ -16,7 +16,7 @@ const RETIRED_MAX: usize = 16;
 /// The stage of a key's use. Of two values, the greater is the later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Period {
+pub(super) struct KeyPeriod {
     /// Increases when the cluster goes back to the key.
     pub(super) number: u32,
     /// No message under the key has a later timestamp. `None` while nodes may encrypt with it.
@@ -30,7 +30,7 @@ pub(super) struct Period {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyUse {
-    pub(super) period: Period,
+    pub(super) period: KeyPeriod,
     /// The operator has let this node start without the key.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_retired: bool,

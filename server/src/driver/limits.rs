@@ -105,12 +105,12 @@ pub(crate) fn shares(config: &Config) -> Shares {
 
 /// A reply that no connection has queued yet. It counts as unwritten until this is dropped.
 #[derive(Debug)]
-pub(crate) struct HeldReply {
+pub(crate) struct ReplyMemory {
     unwritten: Arc<Unwritten>,
     bytes: usize,
 }
 
-impl Drop for HeldReply {
+impl Drop for ReplyMemory {
     fn drop(&mut self) {
         self.unwritten.change(self.bytes, 0);
     }
@@ -201,11 +201,11 @@ impl Limits {
     }
 
     /// `None` for a small reply, which the memory of its connection covers.
-    pub(crate) fn hold_reply(&self, bytes: usize) -> Option<HeldReply> {
+    pub(crate) fn account_reply(&self, bytes: usize) -> Option<ReplyMemory> {
         (bytes > SMALL_REQUEST_MAX).then(|| {
             let unwritten = Arc::clone(&self.unwritten);
             unwritten.change(0, bytes);
-            HeldReply { unwritten, bytes }
+            ReplyMemory { unwritten, bytes }
         })
     }
 

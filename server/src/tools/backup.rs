@@ -83,7 +83,7 @@ struct BackupArgs {
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
     #[error(transparent)]
-    Standby(#[from] super::restore::held::HeldError),
+    Standby(#[from] super::restore::held::StandbyReadError),
     #[error(
         "a backup needs an administrator's login: set BIPLANE_USERNAME and BIPLANE_PASSWORD, or \
          BIPLANE_TOKEN"

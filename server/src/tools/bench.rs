@@ -50,7 +50,7 @@ use usage::{Sample, Usage};
 const PROGRESS_FAST: Duration = Duration::from_millis(250);
 const PROGRESS_SLOW: Duration = Duration::from_secs(2);
 /// How many times the nodes are sampled while a load runs.
-const LOOKS: u32 = 20;
+const SAMPLE_COUNT: u32 = 20;
 
 /// Why a load could not run to its end.
 #[derive(Debug, thiserror::Error)]
@@ -337,7 +337,7 @@ fn carry_out(
     })
 }
 
-fn look_at(pid: u32) -> Result<Sample, BenchError> {
+fn sample_process(pid: u32) -> Result<Sample, BenchError> {
     let what = format!("cannot read the statistics of process {pid}");
     Sample::of(pid).map_err(local(what))
 }
@@ -350,13 +350,13 @@ fn sample(plan: Arc<Plan>) -> thread::JoinHandle<Samples> {
     thread::spawn(move || {
         let pids = plan.load.args.pids.iter();
         let mut nodes: Vec<(u32, Vec<Sample>)> = pids.map(|pid| (*pid, Vec::new())).collect();
-        for look in 0..=LOOKS {
-            let at = plan.from + (plan.until - plan.from) * look / LOOKS;
+        for sample_index in 0..=SAMPLE_COUNT {
+            let at = plan.from + (plan.until - plan.from) * sample_index / SAMPLE_COUNT;
             while Instant::now() < at && !plan.failed.load(Ordering::Relaxed) {
                 thread::sleep(Duration::from_millis(5).min(at - Instant::now().min(at)));
             }
             for (pid, samples) in &mut nodes {
-                samples.push(look_at(*pid)?);
+                samples.push(sample_process(*pid)?);
             }
         }
         Ok(nodes)

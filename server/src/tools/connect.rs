@@ -47,9 +47,9 @@ pub(super) use crate::driver::http::{NodeEntry as Node, NodeList};
 use crate::driver::os::runtime::block_on;
 
 /// How long a request is repeated while the cluster cannot serve it, as during an election.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a read looks for a node whose figures are current.
-const CURRENT_PATIENCE: Duration = Duration::from_secs(6);
+const CURRENT_NODE_TIMEOUT: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A client of all nodes of one cluster.
@@ -81,7 +81,7 @@ impl Cluster {
 
     pub(super) fn connect_with(settings: Settings) -> Outcome<Self> {
         let cluster = Self::open(settings)?;
-        cluster.patiently(PATIENCE, || cluster.learn())?;
+        cluster.patiently(RETRY_TIMEOUT, || cluster.learn())?;
         Ok(cluster)
     }
 
@@ -168,7 +168,7 @@ impl Cluster {
         };
         let request = Request::change(method, target, &body);
         let attempt = |address| block_on(self.change_at(address, request));
-        let mut answer = self.patiently(PATIENCE, || self.at_each_address(attempt));
+        let mut answer = self.patiently(RETRY_TIMEOUT, || self.at_each_address(attempt));
         if !answer.as_ref().is_err_and(Error::is_frozen)
             && let Err(Error::Refused {
                 status: 503,
@@ -236,7 +236,7 @@ impl Cluster {
     /// Calls `read` for the nodes that a majority confirms, the primary first, until it finds one
     /// that is not [`Error::Stale`] either.
     pub(super) fn at_current_node<T>(&self, read: impl Fn(&Node) -> Outcome<T>) -> Outcome<T> {
-        self.patiently(CURRENT_PATIENCE, || {
+        self.patiently(CURRENT_NODE_TIMEOUT, || {
             let list = self.list();
             let mut nodes: Vec<&Node> = list.nodes.iter().collect();
             nodes.sort_by_key(|node| Some(node.replica_id) != list.primary);

@@ -24,7 +24,7 @@ use crate::config::is_configuration;
 use crate::driver::node::supervised::Report;
 use crate::driver::os::signals;
 use crate::tools::cli::DevArgs;
-use crate::tools::connect::home::DevNote;
+use crate::tools::connect::home::DevAddressFile;
 use crate::tools::words::counted;
 
 /// How long nodes may take to stop before they are killed.
@@ -85,7 +85,7 @@ pub fn run(args: &DevArgs) -> Result<(), DevError> {
     let http: Vec<_> = (0..layout.nodes)
         .map(|node| layout.address(node, HTTP))
         .collect();
-    let _note = DevNote::leave(&http).inspect_err(|error| {
+    let _address_file = DevAddressFile::leave(&http).inspect_err(|error| {
         println!(
             "commands will need --address {} and a login: {error}",
             http[0]

@@ -66,15 +66,15 @@ pub fn command() -> clap::Command {
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = MayStopArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
     match runtime::block_on(check(&args)) {
-        Ok(Verdict::MayStop) => {
+        Ok(StopDecision::MayStop) => {
             words::say("The node may stop: a majority is ready without it.");
             ExitCode::SUCCESS
         }
-        Ok(Verdict::BadCertificate) => {
+        Ok(StopDecision::BadCertificate) => {
             words::complain("the node must not stop: renew the certificates first");
             ExitCode::from(NEEDED)
         }
-        Ok(Verdict::Needed) => {
+        Ok(StopDecision::Needed) => {
             words::complain("the node must not stop: no majority is ready without it");
             ExitCode::from(NEEDED)
         }
@@ -86,7 +86,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 }
 
 #[derive(Clone, Copy)]
-enum Verdict {
+enum StopDecision {
     MayStop,
     Needed,
     BadCertificate,
@@ -128,13 +128,13 @@ impl Way {
     }
 }
 
-async fn check(args: &MayStopArgs) -> Result<Verdict, Box<dyn std::error::Error>> {
+async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::Error>> {
     let config = Config::without_secrets(args.config.as_deref(), &Variables::of_process()?)?;
     let edited = Way::of(&config, args)
         .ok_or("the configuration names no cluster that serves HTTP: check --config")?;
     let running = Way::of_running(&config, args);
     let own = Identity::new(&config, args.replica_id)?.replica;
-    let mut verdict = Verdict::Needed;
+    let mut verdict = StopDecision::Needed;
     let mut shown = Vec::new();
     let began = Instant::now();
     let time_left = || {
@@ -164,13 +164,13 @@ async fn check(args: &MayStopArgs) -> Result<Verdict, Box<dyn std::error::Error>
                     for file in unchecked {
                         words::complain(format_args!("warning: not checked: {file}"));
                     }
-                    return Ok(Verdict::MayStop);
+                    return Ok(StopDecision::MayStop);
                 }
-                verdict = Verdict::BadCertificate;
+                verdict = StopDecision::BadCertificate;
                 obstacles
             }
             Some(Err(troubles)) => {
-                verdict = Verdict::Needed;
+                verdict = StopDecision::Needed;
                 troubles
             }
         };

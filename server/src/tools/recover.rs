@@ -319,7 +319,7 @@ fn adopt(
     let node = Stopped::open(location)?;
     for group in found.keys() {
         BootFolder::of(node.folder.path())
-            .run(|files| boot::adopt(files, &partition_folder(*group)))?;
+            .run(|files| boot::remove_folder_owner(files, &partition_folder(*group)))?;
     }
     let peers = if node.is_single_node() {
         ""
@@ -435,7 +435,7 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         old_hash: root.password_hash,
         new_hash,
     };
-    BootFolder::of(&folder).run(|folder| boot::order_root_password(folder, &order))?;
+    BootFolder::of(&folder).run(|folder| boot::request_root_password_reset(folder, &order))?;
     let lead = if node.is_single_node() {
         ""
     } else {

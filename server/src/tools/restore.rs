@@ -31,7 +31,7 @@ use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::cuts::Piece;
-use self::held::{Finished, Held, HeldError};
+use self::held::{Finished, StandbyReadError, StandbyReader};
 use self::history::Direction;
 use self::pursuit::Pursuit;
 use self::record::Record;
@@ -126,7 +126,7 @@ enum RestoreError {
     )]
     OtherHistory(String),
     #[error(transparent)]
-    Held(#[from] HeldError),
+    Held(#[from] StandbyReadError),
     #[error(
         "{0}. This standby holds generation {1}: finish all nodes with that one, or name the \
          folder of a standby that holds the other as the source"
@@ -253,7 +253,7 @@ fn attempt(
     pursuit: &mut Pursuit,
 ) -> Result<Attempt, RestoreError> {
     let record = target::read_record(&node.data)?;
-    let held = Held::open(
+    let held = StandbyReader::open(
         location,
         args.choice.generation.as_ref(),
         Finished::AsGeneration,

@@ -16,7 +16,7 @@ pub const DRAIN: &str = "drain";
 pub const LEAD: &str = "lead";
 
 /// How long a command waits while no group moves.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
@@ -138,13 +138,13 @@ fn wait(
     loop {
         let report = match ask() {
             // The metadata group is just moving.
-            Err(error) if error.has_status(503) && since.elapsed() < PATIENCE => None,
+            Err(error) if error.has_status(503) && since.elapsed() < PROGRESS_TIMEOUT => None,
             report => Some(report?),
         };
         match report.map(|it| (left(&it), it)) {
             Some((0, report)) => return Ok(report),
             Some((count, _)) if count < fewest => (fewest, since) = (count, Instant::now()),
-            Some((count, _)) if since.elapsed() >= PATIENCE => {
+            Some((count, _)) if since.elapsed() >= PROGRESS_TIMEOUT => {
                 return Err(SteerError::Stuck(count));
             }
             _ => {}

@@ -40,15 +40,15 @@ pub(super) struct Consent {
 
 impl Consent {
     /// Succeeds once the user has agreed to `action`.
-    pub(super) fn require(&self, cluster: &Cluster, deed: &str) -> Outcome<()> {
+    pub(super) fn require(&self, cluster: &Cluster, action: &str) -> Outcome<()> {
         if self.yes {
             return Ok(());
         }
         if !Self::can_be_asked() {
-            return Err(format!("nothing was changed: pass --yes to {deed}").into());
+            return Err(format!("nothing was changed: pass --yes to {action}").into());
         }
         let answer =
-            ask(&format!("{}. Really {deed}? [y/N] ", cluster.title())).unwrap_or_default();
+            ask(&format!("{}. Really {action}? [y/N] ", cluster.title())).unwrap_or_default();
         match answer.to_lowercase().as_str() {
             "y" | "yes" => Ok(()),
             _ => Err("nothing was changed".into()),
@@ -63,13 +63,13 @@ impl Consent {
         cluster: &Cluster,
         path: &str,
         seen: &Value,
-        deed: &str,
+        action: &str,
     ) -> Outcome<()> {
         const IDENTITY: [&str; 5] = ["id", "created_at", "name", "username", "partitions_count"];
         if self.yes {
             return Ok(());
         }
-        self.require(cluster, deed)?;
+        self.require(cluster, action)?;
         // A stream must not take along a topic that the question did not count.
         let was_seen = |topic: &Value| {
             items(&seen["topics"]).any(|old| old["created_at"] == topic["created_at"])

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use super::progress::Progress;
-use super::restore::held::{Finished, Held, HeldError};
+use super::restore::held::{Finished, StandbyReadError, StandbyReader};
 use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
 use super::words;
@@ -106,11 +106,12 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
 
 /// `None` unless the place is a standby.
 fn verify_standby(location: &Location, choice: &Choice) -> Option<u8> {
-    let held = Held::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;
+    let held =
+        StandbyReader::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;
     let code = held.and_then(|held| {
         Ok(verify(held.source()?, REPAIR_STANDBY, AtRemoval::Fail).unwrap_or(FAILED))
     });
-    Some(code.unwrap_or_else(|error: HeldError| {
+    Some(code.unwrap_or_else(|error: StandbyReadError| {
         words::complain(&error);
         if error.is_damage() { DAMAGED } else { FAILED }
     }))

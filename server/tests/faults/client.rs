@@ -15,7 +15,7 @@ use biplane_wire::{
     Operation, OptionalPartition, Options, PollingKind, PollingStrategy, TlvBuilder, TlvKind,
 };
 
-use super::record::{self, NEXT_COUNT, Place, Record, Source};
+use super::record::{self, NEXT_COUNT, Record, Source, TopicPartition};
 use crate::support::Credential;
 use crate::support::deployment::Deployment;
 use crate::support::polled::{Fields, RawMessage, RawPolled};
@@ -53,7 +53,7 @@ fn consumer(id: u32) -> Consumer<'static> {
 }
 
 /// The body of a request that sends the message of this id.
-pub(crate) fn message_body(place: Place, id: u128) -> Vec<u8> {
+pub(crate) fn message_body(place: TopicPartition, id: u128) -> Vec<u8> {
     let payload = record::payload(id);
     send_body(STREAM, place.topic, place.partition, id, &payload)
 }
@@ -159,7 +159,7 @@ impl Client {
     /// the node has applied all earlier stores, and is asked for the offset of consumer `witness`.
     pub(crate) fn send(
         &mut self,
-        place: Place,
+        place: TopicPartition,
         length: u64,
         witness: Option<u32>,
     ) -> Result<(), RawError> {
@@ -189,7 +189,7 @@ impl Client {
     /// Stores an offset that `choose` takes from the end of the messages that are known.
     pub(crate) fn store(
         &mut self,
-        place: Place,
+        place: TopicPartition,
         id: u32,
         choose: impl FnOnce(u64) -> Option<u64>,
     ) -> Result<(), RawError> {
@@ -214,7 +214,11 @@ impl Client {
         })
     }
 
-    pub(crate) fn offset(&mut self, place: Place, id: u32) -> Result<Option<u64>, RawError> {
+    pub(crate) fn offset(
+        &mut self,
+        place: TopicPartition,
+        id: u32,
+    ) -> Result<Option<u64>, RawError> {
         self.call(|raw, source, record| {
             let offset = stored_offset(raw, place, id)?;
             record.on_offset((place, source), (id, offset), None);
@@ -223,7 +227,7 @@ impl Client {
     }
 
     /// Reads the messages from offset `from` on; the offset after them.
-    pub(crate) fn read(&mut self, place: Place, mut from: u64) -> Result<u64, RawError> {
+    pub(crate) fn read(&mut self, place: TopicPartition, mut from: u64) -> Result<u64, RawError> {
         self.call(|raw, source, record| {
             let mut next = from;
             loop {
@@ -242,7 +246,7 @@ impl Client {
     }
 
     /// Polls the next messages with auto-commit.
-    pub(crate) fn next(&mut self, place: Place) -> Result<Vec<RawMessage>, RawError> {
+    pub(crate) fn next(&mut self, place: TopicPartition) -> Result<Vec<RawMessage>, RawError> {
         let request = PollMessages {
             consumer: consumer(AUTO_CONSUMER),
             stream: named(STREAM),
@@ -267,7 +271,11 @@ impl Client {
     }
 }
 
-fn stored_offset(raw: &mut RawClient, place: Place, id: u32) -> Result<Option<u64>, RawError> {
+fn stored_offset(
+    raw: &mut RawClient,
+    place: TopicPartition,
+    id: u32,
+) -> Result<Option<u64>, RawError> {
     let request = GetConsumerOffset {
         consumer: consumer(id),
         stream: named(STREAM),

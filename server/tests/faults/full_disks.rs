@@ -10,13 +10,13 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::client::REFUSED;
-use super::record::Place;
+use super::record::TopicPartition;
 use super::site::Site;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::RawError;
 use crate::support::server;
 
-const PLACE: Place = Place {
+const PLACE: TopicPartition = TopicPartition {
     topic: "replicated",
     partition: 0,
 };

@@ -10,7 +10,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::client::Client;
-use super::record::{Place, Record};
+use super::record::{Record, TopicPartition};
 use super::site::Site;
 use crate::support::Random;
 use crate::support::raw_client::RawError;
@@ -102,7 +102,7 @@ impl Drop for Load {
     }
 }
 
-fn recent_consumer(place: Place, record: &Record, random: &mut Random) -> u32 {
+fn recent_consumer(place: TopicPartition, record: &Record, random: &mut Random) -> u32 {
     let last = record.facts(place, |facts| facts.last_consumer());
     last.saturating_sub(random.between(0, 4) as u32).max(1)
 }
@@ -110,7 +110,7 @@ fn recent_consumer(place: Place, record: &Record, random: &mut Random) -> u32 {
 /// In a hurry a writer takes no new consumer and sends no large message, since the checks read all.
 fn write(
     client: &mut Client,
-    (place, record): (Place, &Record),
+    (place, record): (TopicPartition, &Record),
     random: &mut Random,
     is_hurried: bool,
 ) -> Result<(), RawError> {

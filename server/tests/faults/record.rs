@@ -19,7 +19,7 @@ pub(crate) const NEXT_COUNT: u32 = 3;
 
 /// A partition of one of the topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct TopicPartition {
     pub(crate) topic: &'static str,
     pub(crate) partition: u32,
 }
@@ -113,7 +113,7 @@ impl Partition {
 /// The record of all partitions.
 #[derive(Debug)]
 pub(crate) struct Record {
-    partitions: BTreeMap<Place, Mutex<Partition>>,
+    partitions: BTreeMap<TopicPartition, Mutex<Partition>>,
     pub(crate) outages: Outages,
     era: AtomicU64,
     numbers: AtomicU64,
@@ -127,7 +127,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Record {
     /// For topics of so many partitions.
     pub(crate) fn new(partitions: u32, outages: Outages) -> Self {
-        let of = |topic| (0..partitions).map(move |partition| Place { topic, partition });
+        let of = |topic| (0..partitions).map(move |partition| TopicPartition { topic, partition });
         let places = TOPICS.into_iter().flat_map(of);
         Self {
             partitions: places.map(|place| (place, Mutex::default())).collect(),
@@ -138,7 +138,7 @@ impl Record {
         }
     }
 
-    pub(crate) fn places(&self) -> Vec<Place> {
+    pub(crate) fn places(&self) -> Vec<TopicPartition> {
         self.partitions.keys().copied().collect()
     }
 
@@ -151,7 +151,7 @@ impl Record {
         u128::from(length) << 64 | u128::from(self.numbers.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(crate) fn facts<T>(&self, place: Place, read: impl FnOnce(&Facts) -> T) -> T {
+    pub(crate) fn facts<T>(&self, place: TopicPartition, read: impl FnOnce(&Facts) -> T) -> T {
         read(&lock(&self.partitions[&place]).facts)
     }
 
@@ -173,7 +173,7 @@ impl Record {
     /// Applies a rule to a reply, if that is evidence.
     fn judge(
         &self,
-        (place, source): (Place, Source),
+        (place, source): (TopicPartition, Source),
         rule: impl FnOnce(&mut Partition) -> Result<(), String>,
     ) {
         let mut partition = lock(&self.partitions[&place]);
@@ -205,7 +205,7 @@ impl Record {
     }
 
     /// A send was confirmed, with an offset unless it was a retry.
-    pub(crate) fn on_confirmed(&self, at: (Place, Source), id: u128, offset: Option<u64>) {
+    pub(crate) fn on_confirmed(&self, at: (TopicPartition, Source), id: u128, offset: Option<u64>) {
         self.judge(at, |partition| match offset {
             Some(offset) => partition.place(&self.outages, offset, id),
             None => {
@@ -216,7 +216,7 @@ impl Record {
     }
 
     /// The only attempt to send a message was not accepted.
-    pub(crate) fn on_refused(&self, at: (Place, Source), id: u128) {
+    pub(crate) fn on_refused(&self, at: (TopicPartition, Source), id: u128) {
         self.judge(at, |partition| {
             partition.barred.insert(id, "refused");
             let offset = partition.facts.offsets.get(&id).copied();
@@ -225,7 +225,12 @@ impl Record {
     }
 
     /// A poll from offset `from` has returned these messages.
-    pub(crate) fn on_polled(&self, at: (Place, Source), from: u64, messages: &[RawMessage]) {
+    pub(crate) fn on_polled(
+        &self,
+        at: (TopicPartition, Source),
+        from: u64,
+        messages: &[RawMessage],
+    ) {
         let is_sent = |it: &RawMessage| {
             it.id >> 64 == it.payload.len() as u128 && it.payload == payload(it.id)
         };
@@ -245,7 +250,7 @@ impl Record {
     }
 
     /// A poll with auto-commit was not refused. Without `messages` its reply was lost.
-    pub(crate) fn on_next(&self, at: (Place, Source), messages: Option<&[RawMessage]>) {
+    pub(crate) fn on_next(&self, at: (TopicPartition, Source), messages: Option<&[RawMessage]>) {
         let mut partition = lock(&self.partitions[&at.0]);
         let is_evidence = at.1.era >= partition.since;
         let Some(messages) = messages.filter(|_| is_evidence) else {
@@ -273,14 +278,14 @@ impl Record {
     }
 
     /// Before a store is sent.
-    pub(crate) fn begin_store(&self, place: Place, store: (u32, u64)) {
+    pub(crate) fn begin_store(&self, place: TopicPartition, store: (u32, u64)) {
         lock(&self.partitions[&place]).facts.attempted.insert(store);
     }
 
     /// A store has ended. It `is_stray` if the node may not even have read it yet.
     pub(crate) fn end_store(
         &self,
-        (place, source): (Place, Source),
+        (place, source): (TopicPartition, Source),
         store: (u32, u64),
         (is_confirmed, is_stray): (bool, bool),
     ) {
@@ -295,7 +300,7 @@ impl Record {
     /// A node has named the offset of a consumer. It had applied a store of `floor` before.
     pub(crate) fn on_offset(
         &self,
-        at: (Place, Source),
+        at: (TopicPartition, Source),
         (consumer, offset): (u32, Option<u64>),
         floor: Option<u64>,
     ) {
@@ -323,7 +328,13 @@ impl Record {
     }
 
     /// Whether `offset` is what a consumer may have after a store of `floor`.
-    pub(crate) fn covers(&self, place: Place, consumer: u32, offset: u64, floor: u64) -> bool {
+    pub(crate) fn covers(
+        &self,
+        place: TopicPartition,
+        consumer: u32,
+        offset: u64,
+        floor: u64,
+    ) -> bool {
         let partition = lock(&self.partitions[&place]);
         offset >= floor || partition.stray.contains(&(consumer, offset))
     }

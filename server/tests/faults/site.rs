@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::client::Client;
-use super::record::{Facts, Place, Record, TOPICS};
+use super::record::{Facts, Record, TOPICS, TopicPartition};
 use crate::support::content;
 use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::raw_client::RawError;
@@ -126,7 +126,7 @@ impl Site {
     fn served(
         (client, record): (&mut Client, &Record),
         nodes: &[usize],
-        place: Place,
+        place: TopicPartition,
     ) -> Result<Vec<Served>, String> {
         let known = |facts: &Facts| (facts.end(), facts.stored(), facts.last_consumer());
         let (known_end, stored, consumers) = record.facts(place, known);

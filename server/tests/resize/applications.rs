@@ -20,7 +20,7 @@ use iggy::prelude::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 
-use super::ledger::{Ledger, Place};
+use super::ledger::{Ledger, MessagePosition};
 use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::sdk::named;
 use crate::support::wait_until;
@@ -175,7 +175,10 @@ impl Drop for Applications {
 }
 
 /// The numbers of the messages that a node has.
-pub(super) fn held_by(cluster: &Deployment, node: usize) -> Result<BTreeMap<Place, u64>, String> {
+pub(super) fn held_by(
+    cluster: &Deployment,
+    node: usize,
+) -> Result<BTreeMap<MessagePosition, u64>, String> {
     let mut raw = cluster.login(node).map_err(|error| error.to_string())?;
     let mut held = BTreeMap::new();
     for partition in 0..PARTITIONS {

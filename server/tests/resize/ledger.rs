@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::applications::Protocol;
 
 /// Partition and offset.
-pub(super) type Place = (u32, u64);
+pub(super) type MessagePosition = (u32, u64);
 
 /// Whether a message may be stored twice, as by a retry after a kill.
 #[derive(Clone, Copy, PartialEq)]
@@ -31,9 +31,9 @@ struct Account {
 #[derive(Default)]
 pub(super) struct Ledger {
     /// By number, with the time of the acknowledgement and the place that it names.
-    pub(super) acknowledged: BTreeMap<u64, (SystemTime, Option<Place>)>,
+    pub(super) acknowledged: BTreeMap<u64, (SystemTime, Option<MessagePosition>)>,
     /// The first number that anyone has seen at each place.
-    places: BTreeMap<Place, u64>,
+    places: BTreeMap<MessagePosition, u64>,
     conflicts: Vec<String>,
     accounts: BTreeMap<Protocol, Account>,
 }
@@ -47,7 +47,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn note_sent(&mut self, by: Protocol, number: u64, place: Option<Place>) {
+    pub(super) fn note_sent(&mut self, by: Protocol, number: u64, place: Option<MessagePosition>) {
         self.acknowledged.insert(number, (SystemTime::now(), place));
         self.account(by).sent_at.push(Instant::now());
         if let Some(place) = place {
@@ -55,7 +55,7 @@ impl Ledger {
         }
     }
 
-    pub(super) fn note_read(&mut self, by: Protocol, number: u64, place: Place) {
+    pub(super) fn note_read(&mut self, by: Protocol, number: u64, place: MessagePosition) {
         let account = self.account(by);
         if account.read.insert(number) {
             account.read_at.push(Instant::now());
@@ -63,7 +63,7 @@ impl Ledger {
         self.note_place(number, place);
     }
 
-    pub(super) fn note_place(&mut self, number: u64, place: Place) {
+    pub(super) fn note_place(&mut self, number: u64, place: MessagePosition) {
         let first = *self.places.entry(place).or_insert(number);
         if first != number {
             (self.conflicts).push(format!("{place:?} had message {first}, and then {number}"));

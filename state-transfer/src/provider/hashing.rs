@@ -111,7 +111,7 @@ impl Hashes {
             known.hasher.update(bytes);
             known.hashed = known.hashed.saturating_add(bytes.len() as u64);
             known.asked = known.asked.max(known.hashed);
-            known.note();
+            known.store_awaited_digest();
         } else {
             known.asked = known.hashed;
         }
@@ -146,11 +146,11 @@ impl Memo {
             self.lengths.remove(0);
         }
         self.lengths.push((len, None));
-        self.note();
+        self.store_awaited_digest();
     }
 
     /// Stores the digest of the bytes hashed so far, if the digest at this length is awaited.
-    fn note(&mut self) {
+    fn store_awaited_digest(&mut self) {
         let expected = self.lengths.iter_mut().find(|(at, _)| *at == self.hashed);
         if let Some((_, digest)) = expected {
             *digest = Some(self.hasher.digest());
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_asks_for_is_forgotten() {
+    fn unused_digests_are_forgotten() {
         let mut hashes = Hashes::default();
         run(&mut hashes, b"snap");
         hashes.sweep(2);

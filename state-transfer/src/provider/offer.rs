@@ -153,7 +153,7 @@ pub(super) struct Offer {
 
 /// The location of a chunk in a stored artifact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ChunkLocation {
     /// Index in the manifest.
     pub(super) artifact: u32,
     pub(super) offset: u64,
@@ -163,7 +163,7 @@ pub(super) struct Place {
 /// A chunk that is being read, or that was read ahead.
 #[derive(Clone)]
 pub(super) struct Piece {
-    pub(super) place: Place,
+    pub(super) place: ChunkLocation,
     /// It was asked for and goes out as soon as it is read.
     pub(super) wanted: bool,
     /// The frame, once it was read.
@@ -215,8 +215,14 @@ impl Offer {
 
     /// The chunks that a receiver asks for from `first` on, if it goes on with chunks of `want`
     /// bytes: `count` of them, or fewer where something follows that is not stored.
-    pub(super) fn chain(&self, first: Place, want: u32, most: u32, count: usize) -> Vec<Place> {
-        let next = |place: &Place| {
+    pub(super) fn chain(
+        &self,
+        first: ChunkLocation,
+        want: u32,
+        most: u32,
+        count: usize,
+    ) -> Vec<ChunkLocation> {
+        let next = |place: &ChunkLocation| {
             let end = place.offset.saturating_add(u64::from(place.len));
             let next = [
                 (place.artifact, end),
@@ -224,7 +230,7 @@ impl Offer {
             ];
             next.into_iter().find_map(|(artifact, offset)| {
                 match self.plan(artifact, offset, want, most) {
-                    ChunkPlan::Read { len, .. } => Some(Place {
+                    ChunkPlan::Read { len, .. } => Some(ChunkLocation {
                         artifact,
                         offset,
                         len,
@@ -239,7 +245,7 @@ impl Offer {
     }
 
     /// Takes out the pieces at the start of `chain` that are read and make one chunk.
-    pub(super) fn take_ready(&mut self, chain: &[Place]) -> Vec<Message> {
+    pub(super) fn take_ready(&mut self, chain: &[ChunkLocation]) -> Vec<Message> {
         let artifact = chain.first().map(|first| first.artifact);
         let places = chain.iter().take(self.span.pieces());
         places

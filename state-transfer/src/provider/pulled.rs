@@ -36,7 +36,7 @@ impl Pulled {
     }
 
     /// A chunk is asked for; returns the one before it.
-    pub(super) fn note_request(&mut self, artifact: u32) -> Option<Sent> {
+    pub(super) fn record_request(&mut self, artifact: u32) -> Option<Sent> {
         self.fresh_from = self.after(artifact);
         let before = self.close(artifact);
         if self.open.len() == ARTIFACTS_AT_ONCE {
@@ -49,7 +49,7 @@ impl Pulled {
         before
     }
 
-    pub(super) fn note_sent(&mut self, artifact: u32, sent: Sent) {
+    pub(super) fn record_sent(&mut self, artifact: u32, sent: Sent) {
         if let Some(open) = self.open.iter_mut().find(|open| open.artifact == artifact) {
             open.sent = Some(sent);
         }

@@ -8,7 +8,7 @@
 
 use biplane_wire::{Message, ReplicaId, RequestStateChunkHeader};
 
-use super::offer::{ChunkPlan, Piece, Place, Ticket};
+use super::offer::{ChunkLocation, ChunkPlan, Piece, Ticket};
 use super::span::Sent;
 use super::{ProvideOutput, Provider, ProviderView, Purpose, ReadError};
 use crate::limits::CHUNK_PIECES_MAX;
@@ -32,7 +32,7 @@ impl Provider {
         };
         let (artifact, offset) = (request.artifact(), request.offset());
         let most = self.config.limits.chunk_bytes;
-        let has_room = self.admits(ticket.group);
+        let has_capacity = self.admits(ticket.group);
         let chunk_ticks = self.delays.chunk;
         let now = self.ticks;
         let served = self.offers.values().filter(|offer| offer.is_served());
@@ -40,12 +40,12 @@ impl Provider {
         let Some(offer) = self.offer_of(&ticket) else {
             return self.send_refusal(&ticket, true, view, out);
         };
-        if !offer.pulled.has_begun() && !has_room {
+        if !offer.pulled.has_begun() && !has_capacity {
             // Others began to pull since it was made.
             self.offers.remove(&(ticket.group, from));
             return self.send_refusal(&ticket, true, view, out);
         }
-        let sent = offer.pulled.note_request(artifact);
+        let sent = offer.pulled.record_request(artifact);
         match offer.plan(artifact, offset, request.length(), most) {
             ChunkPlan::Outside => {}
             ChunkPlan::Bytes(bytes) => {
@@ -61,7 +61,7 @@ impl Provider {
                 let pieces_max = pieces_max.min((request.length() / most.max(1)) as usize);
                 offer.span.adapt(sent, now, chunk_ticks, pieces_max);
                 offer.idle = 0;
-                let place = Place {
+                let place = ChunkLocation {
                     artifact,
                     offset,
                     len,
@@ -75,7 +75,7 @@ impl Provider {
     fn serve_piece(
         &mut self,
         ticket: &Ticket,
-        place: Place,
+        place: ChunkLocation,
         want: u32,
         out: &mut Vec<ProvideOutput>,
     ) {
@@ -112,12 +112,12 @@ impl Provider {
 
     /// Pieces that are neither there nor being read, grouped where they follow each other within an
     /// artifact.
-    fn missing(&mut self, ticket: &Ticket, chain: &[Place]) -> Vec<Vec<Place>> {
+    fn missing(&mut self, ticket: &Ticket, chain: &[ChunkLocation]) -> Vec<Vec<ChunkLocation>> {
         let Some(offer) = self.offer_of(ticket) else {
             return Vec::new();
         };
-        let mut runs: Vec<Vec<Place>> = Vec::new();
-        let mut last: Option<Place> = None;
+        let mut runs: Vec<Vec<ChunkLocation>> = Vec::new();
+        let mut last: Option<ChunkLocation> = None;
         for place in chain {
             if offer.pieces.iter().any(|piece| piece.place == *place) {
                 last = None;
@@ -138,8 +138,8 @@ impl Provider {
     fn read_block(
         &mut self,
         ticket: &Ticket,
-        wanted: Place,
-        block: &[Place],
+        wanted: ChunkLocation,
+        block: &[ChunkLocation],
         want: u32,
         out: &mut Vec<ProvideOutput>,
     ) {
@@ -170,7 +170,7 @@ impl Provider {
     pub(super) fn on_block(
         &mut self,
         ticket: &Ticket,
-        (first, want, len): (Place, u32, u32),
+        (first, want, len): (ChunkLocation, u32, u32),
         result: Result<&[u8], ReadError>,
         out: &mut Vec<ProvideOutput>,
     ) {
@@ -179,7 +179,8 @@ impl Provider {
             return;
         };
         let end = first.offset.saturating_add(u64::from(len));
-        let is_inside = |place: &Place| place.artifact == first.artifact && place.offset < end;
+        let is_inside =
+            |place: &ChunkLocation| place.artifact == first.artifact && place.offset < end;
         let places = offer.chain(first, want, limits.chunk_bytes, limits.chunks_per_block());
         let mut rest = result;
         for place in places.into_iter().take_while(is_inside) {
@@ -195,7 +196,7 @@ impl Provider {
     fn on_piece(
         &mut self,
         ticket: &Ticket,
-        place: Place,
+        place: ChunkLocation,
         result: Result<&[u8], ReadError>,
         out: &mut Vec<ProvideOutput>,
     ) {
@@ -236,7 +237,7 @@ impl Provider {
     fn send_pieces(
         &mut self,
         ticket: &Ticket,
-        first: Place,
+        first: ChunkLocation,
         pieces: Vec<Message>,
         out: &mut Vec<ProvideOutput>,
     ) {
@@ -255,7 +256,7 @@ impl Provider {
         if let Some(offer) = self.offer_of(ticket) {
             offer.mark_served(first.artifact, first.offset, chunk.body().len() as u64);
             if sent.pieces == offer.span.pieces() {
-                offer.pulled.note_sent(first.artifact, sent);
+                offer.pulled.record_sent(first.artifact, sent);
             }
         }
         out.push(ProvideOutput::Send {

@@ -13,7 +13,7 @@ pub(super) struct Attempt {
     pub(super) nonce: u128,
     pub(super) peer: ReplicaId,
     /// Whether the attempt asks only for a descriptor, and so takes no slot in the pull budget.
-    pub(super) looks: bool,
+    pub(super) is_descriptor_only: bool,
     /// Ticks since the last progress or request: those that the links explain, and the others.
     under_way: u32,
     pub(super) idle: u32,
@@ -30,7 +30,7 @@ impl Attempt {
         Self {
             nonce,
             peer,
-            looks: false,
+            is_descriptor_only: false,
             under_way: 0,
             idle: 0,
             stalls: 0,

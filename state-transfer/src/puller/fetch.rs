@@ -49,9 +49,9 @@ impl Download {
     }
 
     /// The same for a summed segment, of which the owner has `local_bytes` bytes.
-    pub(super) fn from_byte(index: u32, entry: ManifestEntry, held: u64) -> Self {
+    pub(super) fn from_byte(index: u32, entry: ManifestEntry, local_bytes: u64) -> Self {
         Self {
-            cursor: ChunkCursor::at(held, entry.length),
+            cursor: ChunkCursor::at(local_bytes, entry.length),
             ..Self::new(index, entry)
         }
     }
@@ -82,7 +82,7 @@ pub(super) enum Plan {
     /// The owner has yet to say what it has of the summed segments.
     Awaited,
     /// So many bytes of each, by their place in the offer.
-    Held(Vec<u64>),
+    LocalBytes(Vec<u64>),
 }
 
 /// The downloads of one offer.
@@ -107,7 +107,7 @@ impl Fetch {
         let plan = match offer.entries.first().map(|first| first.kind) {
             Some(artifact_kind::ENTRY_LIST) => Plan::Listing(Vec::new()),
             Some(artifact_kind::SUMMED_SEGMENT) => Plan::Awaited,
-            _ => Plan::Held(Vec::new()),
+            _ => Plan::LocalBytes(Vec::new()),
         };
         Self {
             plan,
@@ -161,9 +161,9 @@ impl Fetch {
     }
 
     /// What the owner has of a summed segment.
-    pub(super) fn held(&self, index: u32) -> u64 {
+    pub(super) fn local_bytes(&self, index: u32) -> u64 {
         match &self.plan {
-            Plan::Held(held) => held.get(index as usize).copied().unwrap_or(0),
+            Plan::LocalBytes(local_bytes) => local_bytes.get(index as usize).copied().unwrap_or(0),
             Plan::Listing(_) | Plan::Awaited => 0,
         }
     }
@@ -202,9 +202,9 @@ impl Fetch {
         // The provider takes the end of the last one for the end of the transfer.
         let is_last = index as usize + 1 == self.offer.entries.len();
         let left = |download: &Download| download.entry.length - download.cursor.received();
-        let has_room = self.open.len() < self.open_max
+        let has_capacity = self.open.len() < self.open_max
             && self.open.iter().map(left).sum::<u64>() <= u64::from(self.chunk_bytes);
-        (self.open.is_empty() || has_room && !is_last).then(|| {
+        (self.open.is_empty() || has_capacity && !is_last).then(|| {
             self.next += 1;
             (index, entry)
         })

@@ -68,7 +68,7 @@ impl Puller {
         );
         self.failures = 0;
         self.failed = None;
-        self.owed = false;
+        self.must_reinstall = false;
         self.verified.clear();
         let peer = self.attempt.as_ref().map(|attempt| attempt.peer);
         self.end(Ended::Installed, peer, out);
@@ -89,7 +89,7 @@ impl Puller {
         match self.config.plane {
             PlaneKind::Metadata => self.end(Ended::Failed, None, out),
             PlaneKind::Partition => {
-                self.owed = true;
+                self.must_reinstall = true;
                 self.rest(Charge::Failure, Ended::Failed, out);
             }
         }
@@ -105,7 +105,7 @@ impl Puller {
             return;
         }
         self.rearm = None;
-        self.owed = false;
+        self.must_reinstall = false;
         let active = self.stage != Stage::Idle;
         self.discard_partial(out);
         self.discard_verified(out);
@@ -179,7 +179,7 @@ impl Puller {
             return self.send_requests(out);
         }
         self.failed = Some(attempt.peer);
-        self.silent.note(attempt.peer);
+        self.silent.record(attempt.peer);
         self.discard_partial(out);
         match self.config.plane {
             PlaneKind::Metadata => {
@@ -220,7 +220,7 @@ impl Puller {
         out: &mut Vec<PullOutput>,
     ) {
         let Some(left) = self.rearm else { return };
-        if view.commit_min >= view.commit_max && !self.owed {
+        if view.commit_min >= view.commit_max && !self.must_reinstall {
             self.rearm = None;
             self.failures = 0;
             return self.discard_verified(out);

@@ -15,7 +15,7 @@ pub(super) struct Silent {
 
 impl Silent {
     /// An attempt with `peer` ran out of stalls.
-    pub(super) fn note(&mut self, peer: ReplicaId) {
+    pub(super) fn record(&mut self, peer: ReplicaId) {
         self.peers.insert(peer);
         self.attempts_left = SILENT_ATTEMPTS;
     }

@@ -50,7 +50,7 @@ impl Puller {
             artifact_kind::SUMMED_SEGMENT => held(entry),
             _ => 0,
         });
-        fetch.plan = Plan::Held(bytes.collect());
+        fetch.plan = Plan::LocalBytes(bytes.collect());
         self.pull(out);
     }
 
@@ -112,8 +112,8 @@ impl Puller {
                 (download.index, download.entry, false)
             } else if let Some((index, entry)) = fetch.take_next() {
                 if entry.kind == artifact_kind::SUMMED_SEGMENT {
-                    if fetch.held(index) < entry.length {
-                        fetch.open(Download::from_byte(index, entry, fetch.held(index)));
+                    if fetch.local_bytes(index) < entry.length {
+                        fetch.open(Download::from_byte(index, entry, fetch.local_bytes(index)));
                         continue;
                     }
                 } else if !self.verified.contains(&entry) {

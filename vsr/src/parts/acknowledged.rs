@@ -22,7 +22,7 @@ pub(crate) struct Acknowledged {
     /// The highest op that was missing when it was skipped.
     hole: Op,
     /// The commit point that the superblock has to reach.
-    to_record: Op,
+    commit_to_persist: Op,
 }
 
 impl Acknowledged {
@@ -41,7 +41,7 @@ impl Acknowledged {
     }
 
     /// Returns the append number for a new entry: the count of appends up to and including its own.
-    pub(crate) fn number_entry(&mut self, is_appended: bool) -> u64 {
+    pub(crate) fn next_append_number(&mut self, is_appended: bool) -> u64 {
         self.appends += u64::from(is_appended);
         self.appends
     }
@@ -51,11 +51,11 @@ impl Acknowledged {
     pub(crate) fn skip(&mut self, log: &Log, limit: Op) {
         let op = self.through.next();
         let entry = log.entry(op);
-        self.through = entry.map_or_else(|| log.last_empty(op, limit), |_| op);
+        self.through = entry.map_or_else(|| log.end_of_hole(op, limit), |_| op);
         match entry {
             // The op is still being written, and may reach the disk after the ops that follow it.
             Some(entry) if entry.trust == Trust::Verified => {
-                self.late_append = self.late_append.max(entry.number);
+                self.late_append = self.late_append.max(entry.append_number);
                 self.late_op = op;
             }
             _ => self.hole = self.through,
@@ -76,29 +76,33 @@ impl Acknowledged {
     /// Whether the durable commit point `recorded` covers the holes below `entry`. If not,
     /// [`Self::commit_to_persist`] rises to cover them. An entry that is only in memory needs no
     /// record.
-    pub(crate) fn check_holes(&mut self, entry: Option<&PrepareEntry>, recorded: Op) -> bool {
+    pub(crate) fn commit_covers_holes(
+        &mut self,
+        entry: Option<&PrepareEntry>,
+        recorded: Op,
+    ) -> bool {
         // The journal writes in order. So a skipped op that was appended before this entry is
         // durable with it, and one that was appended later is still a hole on disk.
-        if entry.is_some_and(|entry| entry.number < self.late_append) {
+        if entry.is_some_and(|entry| entry.append_number < self.late_append) {
             self.hole = self.hole.max(self.late_op);
         }
         let is_in_memory = entry.is_some_and(|entry| entry.storage == Storage::Memory);
         let is_recorded = is_in_memory || self.hole <= recorded;
         if !is_recorded {
-            self.to_record = self.hole;
+            self.commit_to_persist = self.hole;
         }
         is_recorded
     }
 
-    pub(crate) fn to_record(&self) -> Op {
-        self.to_record
+    pub(crate) fn commit_to_persist(&self) -> Op {
+        self.commit_to_persist
     }
 
-    pub(crate) fn record_at_least(&mut self, op: Op) {
-        self.to_record = self.to_record.max(op);
+    pub(crate) fn persist_commit_at_least(&mut self, op: Op) {
+        self.commit_to_persist = self.commit_to_persist.max(op);
     }
 
-    pub(crate) fn record_at_most(&mut self, op: Op) {
-        self.to_record = self.to_record.min(op);
+    pub(crate) fn persist_commit_at_most(&mut self, op: Op) {
+        self.commit_to_persist = self.commit_to_persist.min(op);
     }
 }

@@ -21,10 +21,10 @@ pub(crate) struct Adoption {
     headers: Vec<Option<PrepareHeader>>,
     /// The op up to which all uncommitted ops are in the log, verified and durable; `None` once
     /// that is true of the whole adopted log.
-    covered: Option<Op>,
+    complete_through: Option<Op>,
     /// Whether the message had no header at its commit point. No known header then anchors the hash
     /// chain of the committed ops. This flag stays when the headers are freed.
-    lacks_anchor: bool,
+    lacks_commit_header: bool,
 }
 
 impl Adoption {
@@ -32,10 +32,10 @@ impl Adoption {
         let mut adoption = Self {
             head,
             headers,
-            covered: Some(commit),
-            lacks_anchor: false,
+            complete_through: Some(commit),
+            lacks_commit_header: false,
         };
-        adoption.lacks_anchor = commit > Op::ZERO && adoption.at(commit).is_none();
+        adoption.lacks_commit_header = commit > Op::ZERO && adoption.at(commit).is_none();
         adoption
     }
 
@@ -46,11 +46,11 @@ impl Adoption {
 
     /// Whether the replica has every uncommitted op. Only then may the log view be recorded.
     pub(crate) fn is_complete(&self) -> bool {
-        self.covered.is_none()
+        self.complete_through.is_none()
     }
 
-    pub(crate) fn lacks_anchor(&self) -> bool {
-        self.lacks_anchor
+    pub(crate) fn lacks_commit_header(&self) -> bool {
+        self.lacks_commit_header
     }
 
     /// Returns the lowest op above `op` that has a header here and is not verified in `log`.
@@ -61,11 +61,11 @@ impl Adoption {
 
     /// Advances over the ops above `commit_max` that have become verified and durable in `log`.
     pub(crate) fn advance(&mut self, log: &Log, commit_max: Op) {
-        let Some(covered) = &mut self.covered else {
+        let Some(covered) = &mut self.complete_through else {
             return;
         };
-        if log.extend_intact(covered, commit_max, self.head) {
-            self.covered = None;
+        if log.advance_over_verified_durable(covered, commit_max, self.head) {
+            self.complete_through = None;
         }
     }
 
@@ -81,6 +81,6 @@ impl Adoption {
     /// Frees the headers, and stops waiting for their prepares.
     pub(crate) fn release(&mut self) {
         self.headers = Vec::new();
-        self.covered = None;
+        self.complete_through = None;
     }
 }

@@ -19,12 +19,12 @@ const TIMELY_SLACK_MICROS: u64 = 10_000;
 
 /// The size class of a prepare, which decides whether a second copy is cheap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Size {
+pub(crate) enum SizeClass {
     Small,
     Large,
 }
 
-impl Size {
+impl SizeClass {
     pub(crate) fn of(prepare: &Message) -> Self {
         match prepare.size() {
             ..=SMALL_BYTES_MAX => Self::Small,
@@ -36,9 +36,9 @@ impl Size {
 #[derive(Debug, Default)]
 pub(crate) struct Bypass {
     /// The backups that small prepares bypass.
-    late: ReplicaSet,
+    for_small: ReplicaSet,
     /// The subset of `for_small` that all prepares bypass.
-    slow: ReplicaSet,
+    for_all: ReplicaSet,
     /// The bypassed backup that is acknowledging in time again, and how many times in a row it has.
     streak: Option<(ReplicaId, u8)>,
     /// The time that the last committed prepare took to reach its quorum.
@@ -47,26 +47,26 @@ pub(crate) struct Bypass {
 
 impl Bypass {
     /// Returns the backups that prepares of this size bypass.
-    pub(crate) fn bypassed(&self, size: Size) -> ReplicaSet {
+    pub(crate) fn bypassed(&self, size: SizeClass) -> ReplicaSet {
         match size {
-            Size::Small => self.late,
-            Size::Large => self.slow,
+            SizeClass::Small => self.for_small,
+            SizeClass::Large => self.for_all,
         }
     }
 
     /// Returns the backups that all prepares bypass, except one that is acknowledging in time
     /// again.
     pub(crate) fn unreliable(&self) -> ReplicaSet {
-        self.streak.map_or(self.slow, |(streak_owner, _)| {
-            self.slow.without(streak_owner)
+        self.streak.map_or(self.for_all, |(streak_owner, _)| {
+            self.for_all.without(streak_owner)
         })
     }
 
     /// Makes prepares up to this size bypass `backup` from now on.
-    pub(crate) fn start(&mut self, backup: ReplicaId, size: Size) {
-        self.late.insert(backup);
-        if size == Size::Large {
-            self.slow.insert(backup);
+    pub(crate) fn start(&mut self, backup: ReplicaId, size: SizeClass) {
+        self.for_small.insert(backup);
+        if size == SizeClass::Large {
+            self.for_all.insert(backup);
         }
         self.streak = None;
     }
@@ -79,7 +79,7 @@ impl Bypass {
     /// Records that `backup` acknowledged a prepare of this age, and ends its bypass after enough
     /// timely ones. Only one backup is counted at a time: the one with the lowest id.
     pub(crate) fn record_acknowledgement(&mut self, backup: ReplicaId, age_micros: u64) {
-        if !self.late.contains(backup) {
+        if !self.for_small.contains(backup) {
             return;
         }
         let limit = self
@@ -103,8 +103,8 @@ impl Bypass {
 
     /// Ends the bypass of `backup`.
     pub(crate) fn forget(&mut self, backup: ReplicaId) {
-        self.late.remove(backup);
-        self.slow.remove(backup);
+        self.for_small.remove(backup);
+        self.for_all.remove(backup);
         self.streak
             .take_if(|(streak_owner, _)| *streak_owner == backup);
     }
@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn only_an_unbroken_run_of_timely_answers_ends_a_bypass() {
         let mut bypass = Bypass::default();
-        bypass.start(BACKUP, Size::Small);
-        assert!(bypass.bypassed(Size::Large).is_empty());
+        bypass.start(BACKUP, SizeClass::Small);
+        assert!(bypass.bypassed(SizeClass::Large).is_empty());
         bypass.record_quorum(2_000);
         for age in [2_000; TIMELY_STREAK as usize - 1]
             .into_iter()
@@ -131,9 +131,9 @@ mod tests {
         // On a full link every answer takes long.
         bypass.record_quorum(1_000_000);
         for _ in 0..TIMELY_STREAK {
-            assert!(bypass.bypassed(Size::Small).contains(BACKUP));
+            assert!(bypass.bypassed(SizeClass::Small).contains(BACKUP));
             bypass.record_acknowledgement(BACKUP, 1_200_000);
         }
-        assert!(bypass.bypassed(Size::Small).is_empty());
+        assert!(bypass.bypassed(SizeClass::Small).is_empty());
     }
 }

@@ -82,7 +82,7 @@ impl CommitPoint {
     }
 
     /// Sets the identity of the applied op, unless it is already known.
-    pub(crate) fn identify(&mut self, identity: Option<Checksum>) {
+    pub(crate) fn set_applied_identity(&mut self, identity: Option<Checksum>) {
         self.applied.identity = self.applied.identity.or(identity);
     }
 

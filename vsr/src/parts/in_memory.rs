@@ -18,7 +18,7 @@ use biplane_wire::{Op, ReplicaId, View};
 
 use super::commit::Applied;
 use super::views::Views;
-use crate::log::{Log, chains};
+use crate::log::{Log, has_parent};
 use crate::peer_query::Position;
 use crate::quorum::ReplicaSet;
 
@@ -78,10 +78,10 @@ pub(crate) struct InMemory {
     /// replica's view.
     may_pass_at: u64,
     /// The peers that the caller knows to track positions too.
-    pub(crate) current_peers: ReplicaSet,
+    pub(crate) peers_with_positions: ReplicaSet,
     /// The result of the last election by position, until [`crate::Replica::take_election`] returns
     /// it.
-    pub(crate) elected: Option<ElectedByPosition>,
+    pub(crate) election_result: Option<ElectedByPosition>,
 }
 
 impl InMemory {
@@ -96,7 +96,7 @@ impl InMemory {
     }
 
     /// Ends membership: the replica may have forgotten what it acknowledged in `view` or before.
-    pub(crate) fn forget(&mut self, view: View) {
+    pub(crate) fn end_membership(&mut self, view: View) {
         self.forgot_in.get_or_insert(view);
     }
 
@@ -132,7 +132,7 @@ impl InMemory {
     pub(crate) fn position(&self, log: &Log, applied: &Applied) -> Position {
         match &self.detached {
             Some(base) => Position::new(base.view, base.applied.op),
-            None => Position::new(self.view, log.last_chained(applied.op, applied.identity)),
+            None => Position::new(self.view, log.hash_chain_end(applied.op, applied.identity)),
         }
     }
 
@@ -144,12 +144,16 @@ impl InMemory {
         }
         let mut contiguous_op = self.contiguous_op.max(applied.op);
         while let Some(next) = log.header(contiguous_op.next())
-            && (contiguous_op > applied.op || applied.identity.is_none_or(|it| chains(next, it)))
+            && (contiguous_op > applied.op
+                || applied.identity.is_none_or(|it| has_parent(next, it)))
         {
             contiguous_op = contiguous_op.next();
         }
         self.contiguous_op = contiguous_op;
-        if views.start_head().is_some_and(|head| contiguous_op >= head) {
+        if views
+            .head_at_view_start()
+            .is_some_and(|head| contiguous_op >= head)
+        {
             self.view = views.view();
             self.forgot_in = None;
             self.outranked = Default::default();
@@ -157,7 +161,7 @@ impl InMemory {
     }
 
     /// Whether the position includes `op` of `view`, so that the replica may acknowledge it.
-    pub(crate) fn covers(&self, view: View, op: Op) -> bool {
+    pub(crate) fn position_covers(&self, view: View, op: Op) -> bool {
         !self.is_detached() && self.view == view && op <= self.contiguous_op
     }
 
@@ -174,9 +178,9 @@ impl InMemory {
 
     /// Records that the replica leaves status Normal. Outranked peers stay so for another
     /// `ranking_ticks`, in which the replica ranks them again.
-    pub(crate) fn end_normal(&mut self, now: u64, comparing_ticks: u64) {
+    pub(crate) fn end_normal(&mut self, now: u64, ranking_ticks: u64) {
         self.normal_until = now;
-        self.outranked.1 = now + comparing_ticks;
+        self.outranked.1 = now + ranking_ticks;
     }
 
     pub(crate) fn record_link(&mut self, peer: ReplicaId, is_connected: bool, now: u64) {
@@ -201,7 +205,7 @@ impl InMemory {
 
     /// Returns for how many ticks the replica was last Normal while neither it nor a connected peer
     /// had a link to any of `peers`. Those peers acknowledged none of the ops committed then.
-    pub(crate) fn normal_without(&self, peers: ReplicaSet) -> u64 {
+    pub(crate) fn ticks_normal_without(&self, peers: ReplicaSet) -> u64 {
         let without = |peer| {
             let link = self.disconnected.iter().find(|link| link.peer == peer);
             let link = link.filter(|_| !self.linked_elsewhere.contains(peer));
@@ -211,7 +215,7 @@ impl InMemory {
     }
 
     /// Returns the ticks since the replica was last Normal, or since its start.
-    pub(crate) fn without_primary(&self, now: u64) -> u64 {
+    pub(crate) fn ticks_without_primary(&self, now: u64) -> u64 {
         now.saturating_sub(self.normal_until)
     }
 
@@ -254,7 +258,7 @@ mod tests {
         let mut peers = ReplicaSet::EMPTY;
         peers.insert(behind);
         let mut log = InMemory::new(View(0), Op(1));
-        log.forget(View(0));
+        log.end_membership(View(0));
         log.set_outranked(peers, 600);
         log.begin_normal(Op(1));
         log.end_normal(1_000, 600);

@@ -6,7 +6,7 @@
 
 use biplane_wire::{ReplicaId, View};
 
-use super::bypass::{Bypass, Size};
+use super::bypass::{Bypass, SizeClass};
 use crate::config::Config;
 use crate::constants::REPLICA_COUNT_MAX;
 use crate::delays::Delays;
@@ -19,7 +19,7 @@ pub(crate) struct Peers {
     connected: ReplicaSet,
     /// The peers that are disconnected from a quorum, not just from this replica. None of them is
     /// in `connected`.
-    gone: ReplicaSet,
+    down_for_quorum: ReplicaSet,
     /// The backups to which the primary also sends each prepare directly, because the ring is slow
     /// before them.
     shortcuts: ReplicaSet,
@@ -34,7 +34,7 @@ impl Peers {
             own: config.replica,
             replica_count: config.replica_count,
             connected: ReplicaSet::all(config.replica_count),
-            gone: ReplicaSet::EMPTY,
+            down_for_quorum: ReplicaSet::EMPTY,
             shortcuts: ReplicaSet::EMPTY,
             bypass: Bypass::default(),
         }
@@ -55,7 +55,7 @@ impl Peers {
         let was_connected = self.connected.contains(peer);
         if is_connected {
             self.connected.insert(peer);
-            self.gone.remove(peer);
+            self.down_for_quorum.remove(peer);
         } else {
             self.connected.remove(peer);
             self.bypass.forget(peer);
@@ -65,16 +65,16 @@ impl Peers {
 
     /// Records that a quorum has lost its links to `peer`, provided that this replica has too.
     /// Returns whether it has.
-    pub(crate) fn mark_gone(&mut self, peer: ReplicaId) -> bool {
+    pub(crate) fn mark_down_for_quorum(&mut self, peer: ReplicaId) -> bool {
         let agrees = peer.0 < self.replica_count && !self.connected.contains(peer);
         if agrees {
-            self.gone.insert(peer);
+            self.down_for_quorum.insert(peer);
         }
         agrees
     }
 
-    pub(crate) fn is_gone(&self, peer: ReplicaId) -> bool {
-        self.gone.contains(peer)
+    pub(crate) fn is_down_for_quorum(&self, peer: ReplicaId) -> bool {
+        self.down_for_quorum.contains(peer)
     }
 
     /// Returns the connected replicas that follow this one in the ring, stopping before the
@@ -91,7 +91,7 @@ impl Peers {
     pub(crate) fn next_hops(
         &self,
         primary: ReplicaId,
-        size: Size,
+        size: SizeClass,
     ) -> impl Iterator<Item = ReplicaId> + '_ {
         let mut is_hop = true;
         self.ring(primary).filter(move |peer| {
@@ -115,7 +115,7 @@ impl Peers {
     /// `silent` peers.
     pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
         let unreliable = self.bypass.unreliable().union(delays.silent);
-        let mut hops = self.next_hops(self.own, Size::Large).peekable();
+        let mut hops = self.next_hops(self.own, SizeClass::Large).peekable();
         let mut arrivals = [u32::MAX; REPLICA_COUNT_MAX as usize];
         let mut arrival = 0;
         let mut latest = 0;
@@ -138,19 +138,21 @@ impl Peers {
 
     /// Makes prepares up to this size bypass the first backup in the ring that has not acknowledged
     /// the primary's oldest, overdue prepare. Returns the backup after that one.
-    pub(crate) fn bypass_silent_backup(
+    pub(crate) fn bypass_overdue_backup(
         &mut self,
         acknowledged: ReplicaSet,
-        size: Size,
+        size: SizeClass,
     ) -> Option<ReplicaId> {
         let exempt = acknowledged.union(self.bypass.bypassed(size));
         // A backup whose successor has a shortcut is bypassed already.
-        let (silent, behind) = self
-            .ring(self.own)
-            .zip(self.ring(self.own).skip(1))
-            .find(|(peer, behind)| !exempt.contains(*peer) && !self.shortcuts.contains(*behind))?;
-        self.bypass.start(silent, size);
-        Some(behind)
+        let (overdue, successor) =
+            self.ring(self.own)
+                .zip(self.ring(self.own).skip(1))
+                .find(|(peer, successor)| {
+                    !exempt.contains(*peer) && !self.shortcuts.contains(*successor)
+                })?;
+        self.bypass.start(overdue, size);
+        Some(successor)
     }
 
     /// Returns the first view after `view` whose primary is a connected peer.

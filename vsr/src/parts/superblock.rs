@@ -8,14 +8,14 @@ use crate::constants::PERSIST_RETRY_TICKS_MAX;
 
 /// The values that the superblock stores for a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct SuperblockRecord {
     pub(crate) view: View,
     pub(crate) log_view: View,
     /// The commit point recorded with them.
     pub(crate) commit: Op,
 }
 
-impl Record {
+impl SuperblockRecord {
     /// Whether both records have the same view and log view.
     pub(crate) fn has_views_of(&self, other: &Self) -> bool {
         (self.view, self.log_view) == (other.view, other.log_view)
@@ -36,9 +36,9 @@ enum Persist {
 /// The durable record, the requested one, and the truncations that must complete before a write.
 #[derive(Clone, Debug)]
 pub(crate) struct Superblock {
-    durable: Record,
+    durable: SuperblockRecord,
     /// The last record that was requested.
-    requested: Record,
+    requested: SuperblockRecord,
     persist: Persist,
     failures: u32,
     /// The first op of every truncation that the journal has not confirmed, oldest first.
@@ -46,7 +46,7 @@ pub(crate) struct Superblock {
 }
 
 impl Superblock {
-    pub(crate) fn new(durable: Record) -> Self {
+    pub(crate) fn new(durable: SuperblockRecord) -> Self {
         Self {
             durable,
             requested: durable,
@@ -56,12 +56,12 @@ impl Superblock {
         }
     }
 
-    pub(crate) fn durable(&self) -> Record {
+    pub(crate) fn durable(&self) -> SuperblockRecord {
         self.durable
     }
 
     /// Returns the last record that was requested. It is never older than the durable one.
-    pub(crate) fn requested(&self) -> Record {
+    pub(crate) fn requested(&self) -> SuperblockRecord {
         self.requested
     }
 
@@ -70,7 +70,7 @@ impl Superblock {
     /// The write waits for pending truncations. If the superblock recorded a log view while entries
     /// that the view discarded were still on disk, a crash would bring them back as part of its
     /// log.
-    pub(crate) fn take_persist_request(&mut self, wanted: Record, now: u64) -> bool {
+    pub(crate) fn take_persist_request(&mut self, wanted: SuperblockRecord, now: u64) -> bool {
         // The superblock may already have a higher commit point, from the plane's checkpoint or
         // from before a restart. It would stay, so another write would change nothing.
         if wanted.has_views_of(&self.durable) && wanted.commit <= self.durable.commit {
@@ -104,8 +104,8 @@ impl Superblock {
 
     /// Records a completed write, which the plane may also have requested itself. The durable views
     /// never move back.
-    pub(crate) fn persisted(&mut self, done: Record) {
-        let views = |it: &Record| (it.view, it.log_view);
+    pub(crate) fn persisted(&mut self, done: SuperblockRecord) {
+        let views = |it: &SuperblockRecord| (it.view, it.log_view);
         self.durable.commit = if done.has_views_of(&self.durable) {
             self.durable.commit.max(done.commit)
         } else if views(&done) < views(&self.durable) {
@@ -160,19 +160,19 @@ impl Superblock {
 mod tests {
     use super::*;
 
-    const ZERO: Record = Record {
+    const ZERO: SuperblockRecord = SuperblockRecord {
         view: View(0),
         log_view: View(0),
         commit: Op::ZERO,
     };
-    const ONE: Record = Record {
+    const ONE: SuperblockRecord = SuperblockRecord {
         view: View(1),
         log_view: View(0),
         commit: Op::ZERO,
     };
 
     #[test]
-    fn superblock_waits_for_the_journal_to_cut() {
+    fn superblock_write_waits_for_journal_truncation() {
         let mut superblock = Superblock::new(ZERO);
         superblock.truncation_started(Op(4));
         assert!(!superblock.take_persist_request(ONE, 0));
@@ -180,7 +180,7 @@ mod tests {
         assert!(superblock.truncation_done(Op(4)));
         assert!(superblock.take_persist_request(ONE, 0));
         assert!(!superblock.take_persist_request(ONE, 0), "asked once");
-        let two = Record {
+        let two = SuperblockRecord {
             view: View(2),
             ..ONE
         };
@@ -215,12 +215,12 @@ mod tests {
 
     #[test]
     fn records_move_forward_only() {
-        let mut superblock = Superblock::new(Record {
+        let mut superblock = Superblock::new(SuperblockRecord {
             view: View(3),
             log_view: View(2),
             commit: Op(7),
         });
-        let done = |view, log_view, commit| Record {
+        let done = |view, log_view, commit| SuperblockRecord {
             view: View(view),
             log_view: View(log_view),
             commit: Op(commit),
@@ -229,7 +229,7 @@ mod tests {
         superblock.persisted(done(4, 4, 8));
         assert_eq!(
             superblock.durable(),
-            Record {
+            SuperblockRecord {
                 view: View(5),
                 log_view: View(4),
                 commit: Op(9),
@@ -238,9 +238,9 @@ mod tests {
     }
 
     #[test]
-    fn commit_point_is_durable_when_a_write_says_so() {
+    fn commit_point_is_durable_only_when_a_completed_write_has_it() {
         let mut superblock = Superblock::new(ZERO);
-        let at = |commit| Record {
+        let at = |commit| SuperblockRecord {
             commit: Op(commit),
             ..ONE
         };
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn completion_during_a_cut_belongs_to_the_entry_that_is_gone() {
+    fn append_completed_during_a_truncation_belongs_to_the_removed_entry() {
         let mut superblock = Superblock::new(ZERO);
         superblock.truncation_started(Op(4));
         assert!(!superblock.is_being_truncated(Op(3)));

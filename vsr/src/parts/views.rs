@@ -18,7 +18,7 @@ pub(crate) struct Views {
     /// Whether the log of `log_view` was lost in a restart.
     is_log_lost: bool,
     /// The highest view of the frames that were ignored for being ahead.
-    observed: View,
+    highest_seen: View,
     since_boot: SinceBoot,
 }
 
@@ -42,7 +42,7 @@ impl Views {
             view: boot.view,
             log_view: boot.log_view,
             is_log_lost: boot.log_lost,
-            observed: View(0),
+            highest_seen: View(0),
             since_boot: SinceBoot::NeverNormal {
                 hears_all_first: false,
                 awaited: ReplicaSet::EMPTY,
@@ -63,7 +63,7 @@ impl Views {
     }
 
     /// Returns the head with which the log view started; `None` until the replica has been Normal.
-    pub(crate) fn start_head(&self) -> Option<Op> {
+    pub(crate) fn head_at_view_start(&self) -> Option<Op> {
         match self.since_boot {
             SinceBoot::NeverNormal { .. } => None,
             SinceBoot::WasNormal { head } => Some(head),
@@ -75,7 +75,7 @@ impl Views {
     }
 
     /// Makes the current view the log view.
-    pub(crate) fn claim_log(&mut self) {
+    pub(crate) fn raise_log_view_to_view(&mut self) {
         self.log_view = self.view;
     }
 
@@ -89,7 +89,7 @@ impl Views {
     /// Records that the replica becomes Normal with the log that it booted with, which ends at
     /// `head`.
     pub(crate) fn start_with_own_log(&mut self, head: Op) {
-        self.claim_log();
+        self.raise_log_view_to_view();
         self.since_boot = SinceBoot::WasNormal { head };
     }
 
@@ -103,7 +103,7 @@ impl Views {
 
     /// Raises the head that the log must reach in this view to `op`, for example because the
     /// replica dropped a log that reached that far.
-    pub(crate) fn raise_start_head(&mut self, op: Op) {
+    pub(crate) fn raise_head_at_view_start(&mut self, op: Op) {
         if let SinceBoot::WasNormal { head } = &mut self.since_boot {
             *head = op.max(*head);
         }
@@ -120,7 +120,7 @@ impl Views {
         }
     }
 
-    pub(crate) fn set_awaited(&mut self, peers: ReplicaSet) {
+    pub(crate) fn set_peers_with_newer_data(&mut self, peers: ReplicaSet) {
         if let SinceBoot::NeverNormal { awaited, .. } = &mut self.since_boot {
             *awaited = peers;
         }
@@ -128,7 +128,7 @@ impl Views {
 
     /// Whether the first election must still wait for `peer`, which has not answered. `has_waited`
     /// says whether a probe interval has passed.
-    pub(crate) fn awaits(&self, peer: ReplicaId, has_waited: bool) -> bool {
+    pub(crate) fn first_election_awaits(&self, peer: ReplicaId, has_waited: bool) -> bool {
         match self.since_boot {
             SinceBoot::NeverNormal {
                 hears_all_first,
@@ -138,27 +138,27 @@ impl Views {
         }
     }
 
-    pub(crate) fn hears_all_first(&self) -> bool {
+    pub(crate) fn first_election_waits_for_all(&self) -> bool {
         matches!(self.since_boot, SinceBoot::NeverNormal { hears_all_first, .. } if hears_all_first)
     }
 
     /// Records that a frame of a later view was ignored.
-    pub(crate) fn observe(&mut self, view: View) {
-        self.observed = self.observed.max(view);
+    pub(crate) fn record_later_view(&mut self, view: View) {
+        self.highest_seen = self.highest_seen.max(view);
     }
 
-    pub(crate) fn observed(&self) -> View {
-        self.observed
+    pub(crate) fn highest_seen(&self) -> View {
+        self.highest_seen
     }
 
     /// Whether a frame of a later view was seen.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.observed > self.view
+    pub(crate) fn has_seen_later_view(&self) -> bool {
+        self.highest_seen > self.view
     }
 
     /// Forgets the later views that were seen. A quorum has joined the current view, so none of
     /// them can have started.
-    pub(crate) fn forget_observed(&mut self) {
-        self.observed = self.view;
+    pub(crate) fn forget_later_views(&mut self) {
+        self.highest_seen = self.view;
     }
 }

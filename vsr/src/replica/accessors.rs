@@ -26,7 +26,7 @@ impl Replica {
         let prepares = self.log.iter_all().rev();
         let open = prepares
             .take_while(|it| it.header::<biplane_wire::PrepareHeader>().op() > self.commit_min());
-        let early = self.role.backup().map_or(0, |it| it.early.bytes());
+        let early = self.role.backup().map_or(0, |it| it.early_prepares.bytes());
         open.map(|it| it.size()).sum::<usize>() + early
     }
 
@@ -99,7 +99,7 @@ impl Replica {
     pub fn is_caught_up_primary(&self) -> bool {
         self.is_primary()
             && self.commit_min() == self.commit_max()
-            && self.commit_max() >= self.recovery_barrier
+            && self.commit_max() >= self.recovered_head
     }
 
     /// Always returns `false`. [`Replica::take_election`] reports a possible loss.
@@ -166,7 +166,7 @@ impl Replica {
     /// primaries of thousands of groups that start on one tick would always send their heartbeats
     /// on the same tick. The heartbeat never comes later, and a backup's timeout is not changed.
     pub fn stagger_heartbeat(&mut self, seed: u64) {
-        self.timers.stagger(TimerName::Commit, seed);
+        self.timers.stagger(TimerName::SendHeartbeat, seed);
     }
 
     /// Returns the probe or election that the next tick would start, if any. A host of thousands of
@@ -175,9 +175,9 @@ impl Replica {
     pub fn begins_next_tick(&self) -> Option<Begins> {
         let is_due = |timer| self.halted.is_none() && self.timers.is_due_next(timer);
         match &self.role {
-            Role::Backup { .. } if is_due(TimerName::Heartbeat) => Some(Begins::Election),
+            Role::Backup { .. } if is_due(TimerName::HeartbeatTimeout) => Some(Begins::Election),
             Role::Recovering { probe, amnesia } if is_due(TimerName::Probe) => {
-                probe.begins(&self.config, amnesia.is_some())
+                probe.next_expiry_begins(&self.config, amnesia.is_some())
             }
             _ => None,
         }
@@ -210,8 +210,8 @@ impl Replica {
             primary: self.primary(),
             is_primary: self.is_primary(),
             // A replica has *ceded* its role while it has not been Normal since its start.
-            ceded: self.views.start_head().is_none(),
-            recovery_barrier: self.recovery_barrier,
+            ceded: self.views.head_at_view_start().is_none(),
+            recovery_barrier: self.recovered_head,
             transfer_stage: self.transfer_stage,
             prepares_in_flight: self.role.primary().map_or(0, |it| it.pipeline.len()),
             requests_queued: self.requests_queued(),

@@ -13,7 +13,7 @@ use biplane_wire::{
 
 use super::{Context, Replica};
 use crate::config::{Boot, Config, OpenError};
-use crate::constants::{PIPELINE_MAX, VIEW_LAST};
+use crate::constants::{PIPELINE_MAX, VIEW_MAX};
 use crate::io::{Output, RoleChange};
 use crate::peer_query::{Membership, PeerQuery, Standing};
 use crate::plane::Plane;
@@ -120,7 +120,7 @@ impl Replica {
                 .is_none_or(|entry| entry.is_durable())
         };
         !self.is_transferring()
-            && !self.controls.is_partial
+            && !self.controls.has_partial_state
             && !self.is_detached()
             && self.view_is_durable()
             && self.log_view_is_durable()
@@ -263,7 +263,7 @@ impl Replica {
         plane: &mut P,
         out: &mut Vec<Output>,
     ) {
-        if self.halted.is_some() || header.frame.view() > VIEW_LAST {
+        if self.halted.is_some() || header.frame.view() > VIEW_MAX {
             return;
         }
         let mut cx = Context { plane, out };
@@ -272,7 +272,7 @@ impl Replica {
         {
             self.conclude_query(&mut cx);
         }
-        if let Some(forced) = &mut self.controls.forced {
+        if let Some(forced) = &mut self.controls.forced_lead {
             forced.on_answer(&self.config, header);
         }
         self.on_position_answer(header, &mut cx);
@@ -319,7 +319,7 @@ impl Replica {
         }
         // An older peer's answer does not show whether it has a log. A replica that may lead the
         // first view asks for the log first, so that this answer arrives before the query can end.
-        if amnesia.is_blank() && self.is_primary_by_index() {
+        if amnesia.is_blank() && self.is_primary_by_view_number() {
             let mut header = RequestPreparesHeader::new(Command::RequestPrepares);
             header.frame.set_cluster(self.config.cluster);
             header.frame.set_replica(self.config.replica);
@@ -342,12 +342,12 @@ impl Replica {
         else {
             return;
         };
-        let Some(floor) = amnesia.conclude(&self.config, self.quorums, view, is_detached, now)
+        let Some(min_view) = amnesia.conclude(&self.config, self.quorums, view, is_detached, now)
         else {
             return;
         };
-        self.views.raise(floor);
-        probe.move_to(&self.config, floor);
+        self.views.raise(min_view);
+        probe.move_to(&self.config, min_view);
         if amnesia.is_following() {
             // If this replica was the primary of that view, its probe makes the others start an
             // election at once.
@@ -365,7 +365,7 @@ impl Replica {
     /// Requires the superblock to record the commit point once the refill has reached its head.
     pub(super) fn record_refill(&mut self) {
         if let Some(head) = self.applied_refill_head() {
-            self.acknowledged.record_at_least(head);
+            self.acknowledged.persist_commit_at_least(head);
         }
     }
 

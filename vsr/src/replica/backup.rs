@@ -7,13 +7,13 @@
 
 use biplane_wire::{Checksum, CommitHeader, Message, Op, PrepareHeader, prepare};
 
-use super::reconcile::is_same;
+use super::reconcile::has_same_identity;
 use super::{Context, Handled, Heartbeat, Replica};
 use crate::config::Forward;
 use crate::io::HaltReason;
-use crate::log::{Storage, Trust, chains};
+use crate::log::{Storage, Trust, has_parent};
 use crate::mutation::mutated;
-use crate::parts::bypass::Size;
+use crate::parts::bypass::SizeClass;
 use crate::plane::{Plane, Source};
 use crate::status::Ignored;
 use crate::timeout::TimerName;
@@ -27,7 +27,7 @@ impl Replica {
         cx: &mut Context<'_, P>,
     ) -> Handled {
         let header = message.header::<PrepareHeader>();
-        self.check_origin(&header.frame, header.group())?;
+        self.check_frame_ids(&header.frame, header.group())?;
         if prepare::verify_ingest(header, message.body()).is_err() {
             return Err(Ignored::Corrupt);
         }
@@ -42,7 +42,7 @@ impl Replica {
             // This does not show that the current primary is alive, so the heartbeat timer keeps
             // running. When it expires, this replica probes for the newer view instead of starting
             // another.
-            self.views.observe(view);
+            self.views.record_later_view(view);
             return Err(Ignored::ViewNewer);
         }
         if view < self.view() {
@@ -73,12 +73,14 @@ impl Replica {
         if op <= self.op_head {
             return self.fill_hole(message, cx);
         }
-        if !self.is_within_window(op) {
+        if !self.is_within_repair_window(op) {
             return Err(Ignored::Gap);
         }
         if op != self.op_head.next() {
             if let Some(backup) = self.role.backup_mut() {
-                backup.early.keep(message, view, &self.config.limits);
+                backup
+                    .early_prepares
+                    .keep(message, view, &self.config.limits);
             }
             return Err(Ignored::Gap);
         }
@@ -88,18 +90,25 @@ impl Replica {
             return Err(Ignored::Plane);
         }
         self.op_head = op;
-        self.journal(message, Trust::Verified, true, cx);
+        self.add_to_log(message, Trust::Verified, true, cx);
         Ok(())
     }
 
     /// Handles the buffered prepares that now follow the head directly.
     pub(super) fn process_early_prepares<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let is_transferring = self.is_transferring();
-        while let Some(backup) = self.role.backup_mut().filter(|it| !it.early.is_empty()) {
+        while let Some(backup) = self
+            .role
+            .backup_mut()
+            .filter(|it| !it.early_prepares.is_empty())
+        {
             if is_transferring {
-                return backup.early.clear();
+                return backup.early_prepares.clear();
             }
-            let Some(message) = backup.early.take(self.op_head.next(), self.views.view()) else {
+            let Some(message) = backup
+                .early_prepares
+                .take(self.op_head.next(), self.views.view())
+            else {
                 return;
             };
             if let Err(reason) = self.on_prepare(message, cx) {
@@ -123,7 +132,7 @@ impl Replica {
         let op = message.header::<PrepareHeader>().op();
         self.log.set_trust(op, Trust::Verified);
         self.verify_ancestors(op);
-        if Size::of(&message) == Size::Small {
+        if SizeClass::of(&message) == SizeClass::Small {
             self.forward_again(message, cx);
         }
         self.acknowledge_again(op, cx);
@@ -155,7 +164,7 @@ impl Replica {
             return Ok(());
         }
         if let Some(stored) = self.log.header(below) {
-            if chains(header, stored.frame.checksum()) {
+            if has_parent(header, stored.frame.checksum()) {
                 return Ok(());
             }
             if stored.frame.view() == header.frame.view() && self.config.halt_on_fork {
@@ -163,8 +172,8 @@ impl Replica {
             }
             return Err(Ignored::Unchained);
         }
-        match self.certain_identity(below) {
-            Some(identity) if !chains(header, identity) => Err(Ignored::Unchained),
+        match self.verified_identity(below) {
+            Some(identity) if !has_parent(header, identity) => Err(Ignored::Unchained),
             _ => Ok(()),
         }
     }
@@ -173,7 +182,10 @@ impl Replica {
         let Some(below) = header.op().previous() else {
             return Ok(());
         };
-        let earlier = self.log.header(below).or_else(|| self.view_header(below));
+        let earlier = self
+            .log
+            .header(below)
+            .or_else(|| self.view_log_header(below));
         match earlier {
             // Timestamps must rise along the log, or peers could not decode a suffix with these two
             // ops.
@@ -188,19 +200,23 @@ impl Replica {
     fn fill_hole<P: Plane>(&mut self, message: Message, cx: &mut Context<'_, P>) -> Handled {
         let header = message.header::<PrepareHeader>();
         let op = header.op();
-        if !self.is_within_window(op) {
+        if !self.is_within_repair_window(op) {
             return Err(Ignored::Gap);
         }
         let identity = header.frame.checksum();
-        match self.view_header(op) {
-            Some(listed) if !is_same(listed, header) => return Err(Ignored::Differs),
+        match self.view_log_header(op) {
+            Some(listed) if !has_same_identity(listed, header) => return Err(Ignored::Differs),
             Some(_) => {}
             None => {
-                let above = self.certain_above(op).map(|above| chains(above, identity));
+                let above = self
+                    .verified_header_above(op)
+                    .map(|above| has_parent(above, identity));
                 if above == Some(false) {
                     return Err(Ignored::Unchained);
                 }
-                let below = op.previous().and_then(|below| self.certain_identity(below));
+                let below = op
+                    .previous()
+                    .and_then(|below| self.verified_identity(below));
                 if above.is_none() && below.is_none() {
                     return Err(Ignored::Gap);
                 }
@@ -214,7 +230,7 @@ impl Replica {
             tracing::warn!(group = %self.config.group, op = op.0, reason, "prepare refused");
             return Err(Ignored::Plane);
         }
-        self.journal(message, Trust::Verified, true, cx);
+        self.add_to_log(message, Trust::Verified, true, cx);
         self.acknowledge_again(op, cx);
         Ok(())
     }
@@ -253,7 +269,7 @@ impl Replica {
         if !self.is_normal() || self.acknowledged.through() >= self.op_head {
             return;
         }
-        if self.is_transferring() || !self.is_recorded() {
+        if self.is_transferring() || !self.both_views_are_durable() {
             return;
         }
         while self.acknowledged.through() < self.op_head {
@@ -270,7 +286,7 @@ impl Replica {
                 self.acknowledged.skip(&self.log, limit);
                 continue;
             }
-            if !self.holes_are_recorded(op, cx) {
+            if !self.superblock_covers_holes(op, cx) {
                 return;
             }
             if !(cx.plane.may_acknowledge() && cx.plane.may_acknowledge_op(op)) {
@@ -283,7 +299,7 @@ impl Replica {
     }
 
     /// Whether the superblock has both the current view and the current log view.
-    fn is_recorded(&self) -> bool {
+    fn both_views_are_durable(&self) -> bool {
         self.view_is_durable() && self.log_view_is_durable()
     }
 
@@ -313,8 +329,9 @@ impl Replica {
         if op > self.acknowledged.through() || !self.position_covers(op) {
             return;
         }
-        let may =
-            self.is_recorded() && self.holes_are_recorded(op, cx) && cx.plane.may_acknowledge();
+        let may = self.both_views_are_durable()
+            && self.superblock_covers_holes(op, cx)
+            && cx.plane.may_acknowledge();
         if !self.log.is_durable(op) {
             if let Some(stored) = self.log.entry_mut(op) {
                 stored.acknowledge_due = true;
@@ -328,9 +345,9 @@ impl Replica {
     /// committed at an op, and the log of every later view has it. So the prepare that the primary
     /// sends is the one that was applied here.
     fn acknowledge_evicted<P: Plane>(&mut self, header: &PrepareHeader, cx: &mut Context<'_, P>) {
-        if self.is_recorded()
+        if self.both_views_are_durable()
             && self.position_covers(header.op())
-            && self.holes_are_recorded(header.op(), cx)
+            && self.superblock_covers_holes(header.op(), cx)
             && cx.plane.may_acknowledge()
             && header.op() > Op::ZERO
         {
@@ -380,7 +397,8 @@ impl Replica {
             return Err(Ignored::StaleCompletion);
         };
         let is_fresh = stored.storage == Storage::Writing && op > self.commit_min();
-        if !is_fresh || self.log.top() != Some(op) || !self.undo_append(op, checksum, cx) {
+        if !is_fresh || self.log.highest_entry() != Some(op) || !self.undo_append(op, checksum, cx)
+        {
             self.halt(HaltReason::AppendFailed { op }, cx);
         }
         Ok(())
@@ -403,14 +421,14 @@ impl Replica {
             };
             entry.cancel(cx.out);
             if primary.pipeline.is_empty() {
-                self.timers.stop(TimerName::Prepare);
+                self.timers.stop(TimerName::RetransmitPrepares);
             }
         }
         let removed = self.log.remove_from(op);
         let messages: Vec<_> = removed.into_iter().map(|stored| stored.message).collect();
         cx.plane.truncated(op, &messages);
         self.acknowledged.on_truncated(op);
-        let is_adopted = self.view_header(self.op_head).is_some();
+        let is_adopted = self.view_log_header(self.op_head).is_some();
         if self.op_head == op && !is_adopted {
             self.op_head = Op(op.0 - 1);
         }
@@ -423,9 +441,9 @@ impl Replica {
         self.check_sender(&header.frame, header.group())?;
         let view = header.frame.view();
         let is_from_primary = header.frame.replica() == view.primary(self.config.replica_count);
-        if self.is_primary_by_index() {
+        if self.is_primary_by_view_number() {
             if view > self.view() {
-                self.views.observe(view);
+                self.views.record_later_view(view);
                 return Err(Ignored::ViewNewer);
             }
             if view < self.view()
@@ -442,7 +460,7 @@ impl Replica {
             return Err(Ignored::Status);
         }
         if view > self.view() {
-            self.views.observe(view);
+            self.views.record_later_view(view);
             return Err(Ignored::ViewNewer);
         }
         if view < self.view() {
@@ -458,7 +476,7 @@ impl Replica {
         let is_fresh = fresh > self.heartbeat;
         if is_fresh {
             self.heartbeat = fresh;
-            self.timers.reset(TimerName::Heartbeat);
+            self.timers.reset(TimerName::HeartbeatTimeout);
             if let Some(backup) = self.role.backup_mut() {
                 backup.release_idle_frames();
             }

@@ -11,14 +11,14 @@ use biplane_wire::{Message, Op, View};
 
 use super::{Controls, Heartbeat, Replica};
 use crate::config::{Boot, Config, LogEntry, OpenError, Start};
-use crate::constants::VIEW_UNSURE;
-use crate::log::{Log, PrepareEntry, Storage, Trust, chains};
+use crate::constants::VIEW_UNVERIFIED;
+use crate::log::{Log, PrepareEntry, Storage, Trust, has_parent};
 use crate::mutation::mutated;
 use crate::parts::acknowledged::Acknowledged;
 use crate::parts::adoption::Adoption;
 use crate::parts::commit::{Applied, CommitPoint};
 use crate::parts::peers::Peers;
-use crate::parts::superblock::{Record, Superblock};
+use crate::parts::superblock::{Superblock, SuperblockRecord};
 use crate::parts::views::Views;
 use crate::prng::Prng;
 use crate::quorum::Quorums;
@@ -69,8 +69,8 @@ impl Replica {
                 await_transfer,
                 view_floor,
             } => {
-                replica.open_used(await_transfer, view_floor);
-                replica.clear_unsure_views();
+                replica.open_after_restart(await_transfer, view_floor);
+                replica.replace_unverified_views();
             }
             Start::Single => unreachable!("a cluster of one was handled"),
         }
@@ -79,7 +79,7 @@ impl Replica {
 
     fn with_log(config: Config, boot: &Boot, log: Log) -> Self {
         // A damaged entry at the top may have been acknowledged, so it counts for the head.
-        let op_head = log.top().unwrap_or_default().max(boot.commit_min);
+        let op_head = log.highest_entry().unwrap_or_default().max(boot.commit_min);
         let last_timestamp = log
             .iter()
             .map(|message| message.header::<biplane_wire::PrepareHeader>().timestamp())
@@ -91,7 +91,7 @@ impl Replica {
                 amnesia: None,
             },
             views: Views::new(boot),
-            superblock: Superblock::new(Record {
+            superblock: Superblock::new(SuperblockRecord {
                 view: boot.view,
                 log_view: boot.log_view,
                 // The stored commit point may be lower than `boot.commit_max`, so none is assumed.
@@ -103,7 +103,7 @@ impl Replica {
             adoption: Adoption::default(),
             commit: CommitPoint::new(boot),
             acknowledged: Acknowledged::default(),
-            recovery_barrier: Op::ZERO,
+            recovered_head: Op::ZERO,
             in_memory: None,
             peers: Peers::new(&config),
             heartbeat: Heartbeat::default(),
@@ -124,13 +124,13 @@ impl Replica {
             self.commit.install(Applied::NOTHING);
         }
         self.op_head = self.commit_max();
-        let top = self.log.top().unwrap_or_default();
+        let top = self.log.highest_entry().unwrap_or_default();
         let mut op = self.first_to_verify();
         while op <= top {
             let log_view = self.views.log_view();
             if let Some(stored) = self.log.entry_mut(op) {
                 let (view, commit) = (stored.header().frame.view(), stored.header().commit());
-                if view == VIEW_UNSURE {
+                if view == VIEW_UNVERIFIED {
                     stored.trust = Trust::Suspect;
                     self.op_head = self.op_head.max(op);
                 } else if view > log_view {
@@ -169,7 +169,8 @@ impl Replica {
         let stored = self.log.entry(self.commit_min());
         let sure =
             stored.filter(|stored| stored.trust == Trust::Verified || mutated!(StaleRecordNames));
-        self.commit.identify(sure.map(PrepareEntry::checksum));
+        self.commit
+            .set_applied_identity(sure.map(PrepareEntry::checksum));
         if self.commit.applied().identity.is_none() {
             // The entries cannot be verified. The view's log will supply the identity later.
             self.log.evict_through(self.commit_min());
@@ -179,9 +180,9 @@ impl Replica {
     /// Replaces `VIEW_UNVERIFIED` with the current view in all entries in memory. That value is
     /// meant only for the boot that reads it. An entry may be sent to peers once it is verified,
     /// and they would take a view that no replica ever reaches for a sign of another incarnation.
-    fn clear_unsure_views(&mut self) {
+    fn replace_unverified_views(&mut self) {
         let view = self.view();
-        let marked = |stored: &&mut PrepareEntry| stored.header().frame.view() == VIEW_UNSURE;
+        let marked = |stored: &&mut PrepareEntry| stored.header().frame.view() == VIEW_UNVERIFIED;
         for stored in self.log.iter_entries_mut().filter(marked) {
             stored.message = stored.message.prepare_in_view(view);
         }
@@ -222,7 +223,11 @@ impl Replica {
         // Timestamps rise along a log. An entry that is not older than a verified entry above it
         // belongs to another log, even if the entries between them are gone.
         let mut sure_since = None;
-        let mut op = self.log.top().unwrap_or_default().min(self.op_head);
+        let mut op = self
+            .log
+            .highest_entry()
+            .unwrap_or_default()
+            .min(self.op_head);
         let first = self.first_to_verify();
         while op >= first {
             let above = self
@@ -230,7 +235,7 @@ impl Replica {
                 .entry(op.next())
                 .filter(|above| above.trust != Trust::Stray);
             let link = match (above, self.log.checksum(op)) {
-                (Some(above), Some(identity)) => Some(chains(above.header(), identity)),
+                (Some(above), Some(identity)) => Some(has_parent(above.header(), identity)),
                 _ => None,
             };
             is_unbroken = is_unbroken && link != Some(false);
@@ -249,11 +254,11 @@ impl Replica {
                 .filter(|stored| stored.trust != Trust::Stray);
             if let Some(stored) = stored {
                 proven_commit = proven_commit.max(stored.header().commit());
-                let is_marked_unsure = stored.header().frame.view() == VIEW_UNSURE;
+                let has_unverified_view = stored.header().frame.view() == VIEW_UNVERIFIED;
                 let is_sure = op <= proven_commit
                     || is_verified_parent
                     || stored.header().frame.view() == log_view
-                    || (op >= commit_max && is_unbroken && !is_marked_unsure);
+                    || (op >= commit_max && is_unbroken && !has_unverified_view);
                 let timestamp = stored.header().timestamp();
                 let is_late = sure_since.is_some_and(|above| timestamp >= above);
                 let is_refuted = (is_refuted || is_late) && !mutated!(RefutedIsCertain);
@@ -271,7 +276,8 @@ impl Replica {
     /// Opens the only replica of a cluster. Every op in the journal is committed, and a missing one
     /// is fatal, since no peer can repair it.
     fn open_single(&mut self) -> Result<(), OpenError> {
-        self.commit.identify(self.log.checksum(self.commit_min()));
+        self.commit
+            .set_applied_identity(self.log.checksum(self.commit_min()));
         self.op_head = self.op_head.max(self.commit_max());
         let mut op = self.commit_min().next();
         while op <= self.op_head {
@@ -292,24 +298,24 @@ impl Replica {
         self.views.start_with_own_log(self.op_head);
         self.acknowledged.continue_after(self.commit_max());
         self.begin_normal();
-        if self.is_primary_by_index() {
+        if self.is_primary_by_view_number() {
             self.role = Role::Primary(Primary::new(&self.config.limits));
-            self.timers.start(TimerName::Commit);
+            self.timers.start(TimerName::SendHeartbeat);
         } else {
             self.role.follow();
-            self.timers.start(TimerName::Heartbeat);
+            self.timers.start(TimerName::HeartbeatTimeout);
         }
         self.timers.wake_at(1);
     }
 
     /// Starts probing for the current view after a restart.
-    fn open_used(&mut self, await_transfer: bool, view_floor: View) {
+    fn open_after_restart(&mut self, await_transfer: bool, view_floor: View) {
         if self.views.log_view() == View(0) {
             self.views.raise(view_floor);
         }
         self.role.recover(Probe::new(&self.config, self.view()));
         if self.commit_max() < self.op_head {
-            self.recovery_barrier = self.op_head;
+            self.recovered_head = self.op_head;
         }
         if await_transfer {
             self.transfer_stage = TransferStage::AwaitingTarget;

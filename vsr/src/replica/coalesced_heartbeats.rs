@@ -19,9 +19,11 @@ impl Replica {
     pub fn postpone_heartbeat(&mut self) {
         let timers = &self.config.timers;
         let (name, interval) = match self.role.primary() {
-            _ if self.views.is_behind() => return,
-            Some(primary) if primary.is_long_idle() => (TimerName::Commit, timers.commit_idle),
-            None if self.awaits_heartbeats() => (TimerName::Heartbeat, timers.heartbeat),
+            _ if self.views.has_seen_later_view() => return,
+            Some(primary) if primary.is_long_idle() => {
+                (TimerName::SendHeartbeat, timers.commit_idle)
+            }
+            None if self.awaits_heartbeats() => (TimerName::HeartbeatTimeout, timers.heartbeat),
             _ => return,
         };
         self.timers.postpone(name, INTERVALS * u64::from(interval));
@@ -34,23 +36,26 @@ impl Replica {
         let timers = &self.config.timers;
         if self.leads() {
             let ticks = 1 + seed % u64::from(timers.commit_idle);
-            self.timers.shorten_postponement(TimerName::Commit, ticks);
-        } else if self.awaits_heartbeats() && !self.views.is_behind() {
+            self.timers
+                .shorten_postponement(TimerName::SendHeartbeat, ticks);
+        } else if self.awaits_heartbeats() && !self.views.has_seen_later_view() {
             let left = timers.heartbeat.saturating_sub(age).max(1);
-            self.timers.extend_to(TimerName::Heartbeat, left);
+            self.timers.extend_to(TimerName::HeartbeatTimeout, left);
         }
     }
 
     fn awaits_heartbeats(&self) -> bool {
-        self.role.backup().is_some() && !self.peers.is_gone(self.primary())
+        self.role.backup().is_some() && !self.peers.is_down_for_quorum(self.primary())
     }
 
     /// Ends the postponement if the replica has seen a later view, so that it probes for that view
     /// on the next tick.
     pub(super) fn end_postponement_if_behind(&mut self) {
-        if self.views.is_behind() {
-            self.timers.shorten_postponement(TimerName::Commit, 1);
-            self.timers.shorten_postponement(TimerName::Heartbeat, 1);
+        if self.views.has_seen_later_view() {
+            self.timers
+                .shorten_postponement(TimerName::SendHeartbeat, 1);
+            self.timers
+                .shorten_postponement(TimerName::HeartbeatTimeout, 1);
         }
     }
 }

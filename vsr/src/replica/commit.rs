@@ -8,7 +8,7 @@ use biplane_wire::{Checksum, Message, Op};
 
 use super::{Context, Handled, Replica};
 use crate::io::{Output, TransferNotice};
-use crate::log::{PrepareEntry, Trust, chains};
+use crate::log::{PrepareEntry, Trust, has_parent};
 use crate::mutation::mutated;
 use crate::parts::commit::Applied;
 use crate::plane::Plane;
@@ -52,7 +52,7 @@ impl Replica {
         let pipeline = &mut self.role.primary_mut()?.pipeline;
         let entry = pipeline.pop(op)?;
         if pipeline.is_empty() {
-            self.timers.stop(TimerName::Prepare);
+            self.timers.stop(TimerName::RetransmitPrepares);
         }
         entry.token
     }
@@ -98,17 +98,17 @@ impl Replica {
     ) {
         let mut cx = Context { plane, out };
         self.commit.raise(commit_max.max(floor));
-        let merged_head = self.role.elect().map(|elect| elect.merged().head);
+        let merged_head = self.role.primary_elect().map(|elect| elect.merged().head);
         if merged_head.is_some_and(|head| head < self.commit_max()) {
             // More is committed than the `DoViewChange` messages showed, so the merged log is
             // outdated.
-            self.abandon_elect();
+            self.abandon_merged_log();
         }
         if floor > self.commit_min() {
             let known = self
                 .log
                 .header(floor)
-                .or_else(|| self.view_header(floor))
+                .or_else(|| self.view_log_header(floor))
                 .copied();
             let listed = known.map(|header| header.frame.checksum());
             let identity = head_checksum.or(listed);
@@ -139,13 +139,19 @@ impl Replica {
                 .commit
                 .applied()
                 .identity
-                .is_some_and(|floor| chains(stored.header(), floor)),
+                .is_some_and(|floor| has_parent(stored.header(), floor)),
         };
         if !stays {
             self.truncate_from(above, cx);
             // Without an adopted log that reaches higher, the log now ends where it was truncated.
-            if self.view_header(self.op_head).is_none() && self.log.entry(self.op_head).is_none() {
-                self.op_head = self.log.top().unwrap_or_default().max(self.commit_min());
+            if self.view_log_header(self.op_head).is_none()
+                && self.log.entry(self.op_head).is_none()
+            {
+                self.op_head = self
+                    .log
+                    .highest_entry()
+                    .unwrap_or_default()
+                    .max(self.commit_min());
             }
         }
     }

@@ -13,22 +13,22 @@ use crate::timeout::TimerName;
 /// The number of round trips by which each timer is delayed. An election takes several, and the
 /// measured delay lags behind a growing queue.
 const ROUND_TRIPS: [(TimerName, u16); 5] = [
-    (TimerName::Heartbeat, 2),
+    (TimerName::HeartbeatTimeout, 2),
     (TimerName::StartViewChange, 1),
     (TimerName::DoViewChange, 1),
     (TimerName::Probe, 1),
-    (TimerName::ViewChangeStatus, 4),
+    (TimerName::ViewChangeTimeout, 4),
 ];
 
 impl Replica {
     /// Delays the timers that would expire on the next tick.
-    pub(super) fn defer_timers_for_congestion(&mut self, delays: &Delays) {
+    pub(super) fn delay_timers_for_congestion(&mut self, delays: &Delays) {
         for (name, round_trips) in ROUND_TRIPS {
             if self.timers.is_due_next(name) {
                 let ticks = self
                     .congested_round_trip(delays)
                     .saturating_mul(round_trips);
-                self.timers.defer(name, ticks);
+                self.timers.delay(name, ticks);
             }
         }
     }
@@ -44,7 +44,7 @@ impl Replica {
             Role::Recovering { .. } => delays
                 .congestion_delay(self.primary())
                 .max(quorum_of(reachable)),
-            Role::ViewChange(_) if self.peers.is_gone(self.primary()) => 0,
+            Role::ViewChange(_) if self.peers.is_down_for_quorum(self.primary()) => 0,
             // Every replica has failed as primary-elect, so the fastest quorum may lack an op that
             // a slower replica has.
             Role::ViewChange(_) if views_tried > all.into() => {

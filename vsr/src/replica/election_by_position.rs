@@ -76,18 +76,18 @@ use crate::suffix_merge::{MergedLog, Vote};
 const ABSENT_TIMEOUTS: u64 = 12;
 /// The number of view change timeouts without a primary after which a replica that is not a member
 /// ranks its peers. The result stays valid for as long.
-const COMPARING_TIMEOUTS: u64 = 3;
+const RANKING_TIMEOUTS: u64 = 3;
 /// The number of view change timeouts for which the first election after a start waits for a better
 /// replica that is still probing.
 const PROBING_TIMEOUTS: u64 = 2;
 /// The lowest op that a replica may assign to state without a position. No log then has op 1, so an
 /// empty peer cannot catch up by repair and must fetch the state.
-const BASE_OP_MIN: Op = Op(2);
+const ASSIGNED_OP_MIN: Op = Op(2);
 
 impl Replica {
     /// Returns the result of the election by position that made this replica primary, once.
     pub fn take_election(&mut self) -> Option<ElectedByPosition> {
-        self.in_memory.as_mut()?.elected.take()
+        self.in_memory.as_mut()?.election_result.take()
     }
 
     pub(super) fn census(&self) -> Option<&Census> {
@@ -102,7 +102,7 @@ impl Replica {
         };
         let own = self.config.replica;
         let is_known =
-            |it: &Vote| it.replica == own || in_memory.current_peers.contains(it.replica);
+            |it: &Vote| it.replica == own || in_memory.peers_with_positions.contains(it.replica);
         // An empty merged log is not conclusive if this replica has state, or if a voter may be an
         // older peer, which votes with an empty log although it has state.
         let hides_state = merged.head == Op::ZERO && (extent > 0 || !votes.iter().all(is_known));
@@ -119,9 +119,9 @@ impl Replica {
         let (own, elect) = (self.config.replica, self.primary());
         let peers = if elect == own {
             peers.without(own)
-        } else if self.compares_peers() {
+        } else if self.ranks_peers() {
             peers.without(own)
-        } else if self.is_member() || in_memory.current_peers.contains(elect) {
+        } else if self.is_member() || in_memory.peers_with_positions.contains(elect) {
             return;
         } else {
             peers.minus(peers.without(elect))
@@ -137,15 +137,16 @@ impl Replica {
         }
     }
 
-    pub(super) fn comparing_ticks(&self) -> u64 {
-        COMPARING_TIMEOUTS * u64::from(self.config.timers.view_change_status)
+    pub(super) fn ranking_ticks(&self) -> u64 {
+        RANKING_TIMEOUTS * u64::from(self.config.timers.view_change_status)
     }
 
     /// Whether this replica ranks its peers, because it is not a member and has long had no
     /// primary.
-    fn compares_peers(&self) -> bool {
+    fn ranks_peers(&self) -> bool {
         let is_due = |log: &InMemory| {
-            log.has_outranked() || log.without_primary(self.timers.now()) >= self.comparing_ticks()
+            log.has_outranked()
+                || log.ticks_without_primary(self.timers.now()) >= self.ranking_ticks()
         };
         !self.is_member() && self.in_memory.as_deref().is_some_and(is_due)
     }
@@ -175,10 +176,10 @@ impl Replica {
             return;
         };
         let candidate = self.candidate(header, &standing, cx.plane.extent());
-        let compares = self.compares_peers();
-        let until = self.timers.now() + self.comparing_ticks();
-        let is_elect = self.is_primary_by_index();
-        if (is_elect || compares)
+        let ranks = self.ranks_peers();
+        let until = self.timers.now() + self.ranking_ticks();
+        let is_elect = self.is_primary_by_view_number();
+        if (is_elect || ranks)
             && let Some(census) = self
                 .role
                 .election_mut()
@@ -186,7 +187,7 @@ impl Replica {
         {
             census.record(candidate);
             let outranked = census.outranked(self.quorums.view_change);
-            if compares
+            if ranks
                 && !outranked.is_empty()
                 && let Some(in_memory) = &mut self.in_memory
             {
@@ -221,13 +222,13 @@ impl Replica {
             is_in_view: standing.has_durable_views && standing.view == self.view(),
             is_older_and_ahead: position.is_none()
                 && standing.has_durable_views
-                && self.is_behind_older(standing, header.available(), own_extent),
+                && self.is_behind_older_peer(standing, header.available(), own_extent),
         }
     }
 
     /// Whether an older peer should lead in place of this replica, judged by its commit point or
     /// the extent of its state. `has_offered` says whether it offered state for a transfer.
-    fn is_behind_older(&self, older: &Standing, has_offered: bool, extent: u64) -> bool {
+    fn is_behind_older_peer(&self, older: &Standing, has_offered: bool, extent: u64) -> bool {
         let (own, commit) = (self.position().op, older.commit_max);
         let unknown = if has_offered { extent.max(1) } else { extent };
         let theirs = older.extent.unwrap_or(unknown);
@@ -242,7 +243,7 @@ impl Replica {
 
     /// On the primary-elect: leads, or passes the turn to a better replica, if the answers suffice.
     pub(super) fn elect_by_position<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        let Some(census) = self.census().filter(|_| self.is_primary_by_index()) else {
+        let Some(census) = self.census().filter(|_| self.is_primary_by_view_number()) else {
             return;
         };
         let own = Candidate {
@@ -285,7 +286,7 @@ impl Replica {
             // A member also counts the time for which it worked without the absent replicas: they
             // have none of the ops committed then.
             let earlier = if own.is_member {
-                in_memory.normal_without(missing)
+                in_memory.ticks_normal_without(missing)
             } else {
                 0
             };
@@ -294,13 +295,15 @@ impl Replica {
             let is_connected = |peer| self.peers.connected().contains(peer);
             let expects_answer = age < answer_ticks.into() && missing.iter().any(is_connected);
             missing.is_empty() || !expects_answer && waited + earlier >= timeouts(ABSENT_TIMEOUTS)
-        } else if self.views.hears_all_first() {
+        } else if self.views.first_election_waits_for_all() {
             // In the first election after a start, the data folders may be copies of different
             // ages. A member with an old copy has also forgotten ops, so wait for every connected
             // peer.
             let has_waited = age >= timers.request_start_view.into();
-            let is_awaited =
-                |peer| self.peers.connected().contains(peer) && self.views.awaits(peer, has_waited);
+            let is_awaited = |peer| {
+                self.peers.connected().contains(peer)
+                    && self.views.first_election_awaits(peer, has_waited)
+            };
             let not_amnesic: Vec<_> = all.iter().copied().filter(|it| !it.is_amnesic).collect();
             !others(|_| true).iter().any(is_awaited)
                 && (best_candidate(&not_amnesic, quorum) == own.replica
@@ -325,9 +328,9 @@ impl Replica {
     fn are_old_copies(&self, counted: &[Candidate]) -> bool {
         let mut members = counted.iter().filter(|candidate| candidate.is_member);
         let mut others = counted.iter().filter(|candidate| !candidate.is_member);
-        self.views.hears_all_first()
+        self.views.first_election_waits_for_all()
             && (members.all(|member| member.position.op < self.commit_min())
-                || others.any(|other| self.views.awaits(other.replica, true)))
+                || others.any(|other| self.views.first_election_awaits(other.replica, true)))
     }
 
     /// Starts a view change to the next view of `peer`, at most once in a probe interval. Without
@@ -359,11 +362,11 @@ impl Replica {
         if let Some(applied) = detached {
             self.commit.install(applied);
         }
-        if self.last_chained() == Op::ZERO && (detached.is_some() || cx.plane.extent() > 0) {
-            self.assign_position(highest.next().max(BASE_OP_MIN), cx);
+        if self.hash_chain_end() == Op::ZERO && (detached.is_some() || cx.plane.extent() > 0) {
+            self.assign_position(highest.next().max(ASSIGNED_OP_MIN), cx);
             outcome.has_new_base = true;
         }
-        let (head, mut commit) = (self.last_chained(), self.commit_min());
+        let (head, mut commit) = (self.hash_chain_end(), self.commit_min());
         while commit < self.commit_max().min(head) && self.log.is_verified(commit.next()) {
             commit = commit.next();
         }
@@ -381,19 +384,19 @@ impl Replica {
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));
         self.elect_with_own_log(head, cx);
         if let Some(in_memory) = &mut self.in_memory {
-            in_memory.elected = Some(outcome);
+            in_memory.election_result = Some(outcome);
         }
     }
 
     /// Prepares the plane's [`Plane::after_loss`] request, an offset jump, if this view may have
     /// lost ops. It runs before the `StartView` is sent, so that the message includes the op.
     pub(super) fn prepare_loss_marker<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        let elected = self.in_memory.as_ref().and_then(|log| log.elected);
+        let elected = self.in_memory.as_ref().and_then(|log| log.election_result);
         if elected.is_some_and(|outcome| outcome.may_have_lost)
             && let Some(request) = cx.plane.after_loss(self.config.group)
         {
             let op = self.prepare_request(request, None, cx);
-            self.views.raise_start_head(op);
+            self.views.raise_head_at_view_start(op);
         }
     }
 
@@ -408,7 +411,7 @@ impl Replica {
             header.set_parent(parent);
             *prepare::build(request, header).header::<PrepareHeader>()
         });
-        if self.log.reaches(Op(1)) {
+        if self.log.has_entry_from(Op(1)) {
             self.truncate_from(Op(1), cx);
         }
         self.commit.install(Applied {

@@ -55,7 +55,7 @@ impl Replica {
             && self.is_member()
             && self.commit_max() == Op::ZERO
             && head.is_some_and(|header| header.commit() == Op::ZERO)
-            && self.intact_head() == self.op_head;
+            && self.verified_durable_head() == self.op_head;
         if !is_first_primary || self.is_normal() || self.halted.is_some() {
             return;
         }

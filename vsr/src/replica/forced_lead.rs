@@ -43,7 +43,7 @@ impl Replica {
     /// a primary.
     pub fn force_lead(&mut self) {
         let wait = WAIT_TIMEOUTS * u64::from(self.config.timers.view_change_status);
-        self.controls.forced = (!self.is_normal()).then(|| {
+        self.controls.forced_lead = (!self.is_normal()).then(|| {
             Box::new(ForcedLead {
                 query: PeerQuery::new(self.prng.next_u64()),
                 due: self.timers.now() + wait,
@@ -54,17 +54,21 @@ impl Replica {
     /// Whether a command of [`Replica::force_lead`] is still pending.
     #[must_use]
     pub fn is_forced(&self) -> bool {
-        self.controls.forced.is_some()
+        self.controls.forced_lead.is_some()
     }
 
     pub(super) fn forced_query(&self) -> Option<&PeerQuery> {
-        Some(&self.controls.forced.as_ref()?.query)
+        Some(&self.controls.forced_lead.as_ref()?.query)
     }
 
     /// Queries the peers, or acts on their answers. Returns whether the replica now starts a view.
     pub(super) fn try_forced_lead<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let now = self.timers.now();
-        let Some(forced) = self.controls.forced.take_if(|forced| now >= forced.due) else {
+        let Some(forced) = self
+            .controls
+            .forced_lead
+            .take_if(|forced| now >= forced.due)
+        else {
             return false;
         };
         let answered = forced.query.answered();
@@ -73,7 +77,7 @@ impl Replica {
             for to in silent.iter() {
                 self.send(to, forced.query.request(&self.config), cx.out);
             }
-            self.controls.forced = Some(forced);
+            self.controls.forced_lead = Some(forced);
             return false;
         }
         let voters = forced.query.members() + u8::from(self.is_member());
@@ -81,7 +85,7 @@ impl Replica {
         let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
         if may_elect
             || forced.query.answers().any(|peer| peer.is_normal)
-            || self.controls.is_partial
+            || self.controls.has_partial_state
             || self.is_installing_in_memory()
         {
             // The group may still recover without a loss, or this replica's state is incomplete.
@@ -146,7 +150,7 @@ impl Replica {
 
     /// The group has a primary again, so the operator's command has served its purpose.
     pub(super) fn end_forced_lead(&mut self) {
-        (self.controls.forced, self.controls.accepts_loss) = (None, false);
+        (self.controls.forced_lead, self.controls.accepts_loss) = (None, false);
     }
 
     fn usable_commit(&self) -> Op {
@@ -157,16 +161,17 @@ impl Replica {
     fn usable_head(&self) -> Op {
         match self.in_memory {
             Some(_) => self.position().op,
-            None => self.intact_head(),
+            None => self.verified_durable_head(),
         }
     }
 
     /// Returns the end of the unbroken run of verified and durable ops above the applied op, at
     /// most one pipeline above the commit point.
-    pub(super) fn intact_head(&self) -> Op {
+    pub(super) fn verified_durable_head(&self) -> Op {
         let most = Op(self.commit_max().0 + u64::from(self.config.limits.prepare_queue));
         let mut head = self.commit_min();
-        self.log.extend_intact(&mut head, self.commit_min(), most);
+        self.log
+            .advance_over_verified_durable(&mut head, self.commit_min(), most);
         head
     }
 

@@ -150,7 +150,7 @@ impl Replica {
                 }
             }
         }
-        let has_turn = self.is_primary_by_index() && self.role.status() != Status::Recovering;
+        let has_turn = self.is_primary_by_view_number() && self.role.status() != Status::Recovering;
         let is_successor_gone = !self.peers.connected().contains(self.primary());
         let tried = match handover.stage {
             HandoverStage::Drained if has_turn => Some(0),
@@ -205,6 +205,6 @@ impl Replica {
     /// Makes a primary broadcast its commit point in `ticks` at the latest. Backups that keep ops
     /// in memory write them only once they know them to be committed.
     pub fn broadcast_commit_within(&mut self, ticks: u32) {
-        self.timers.shorten_to(TimerName::Commit, ticks);
+        self.timers.shorten_to(TimerName::SendHeartbeat, ticks);
     }
 }

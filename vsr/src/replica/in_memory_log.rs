@@ -8,7 +8,7 @@ use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
 use super::{Context, Replica};
 use crate::io::Output;
-use crate::log::{Log, PrepareEntry, Storage, chains};
+use crate::log::{Log, PrepareEntry, Storage, has_parent};
 use crate::parts::adoption::Adoption;
 use crate::parts::commit::Applied;
 use crate::parts::in_memory::InMemory;
@@ -55,7 +55,7 @@ impl Replica {
         self.ensure_incarnation();
         let mut in_memory = Box::new(InMemory::new(view, self.commit_min()));
         if !resume.is_member || resume.is_detached {
-            in_memory.forget(self.view());
+            in_memory.end_membership(self.view());
         }
         if resume.is_detached {
             in_memory.detach(View(0), self.applied_with_header());
@@ -78,7 +78,7 @@ impl Replica {
     /// Returns the state that [`Replica::resume`] needs to continue exactly here.
     #[must_use]
     pub fn suspend(&self) -> Resume {
-        let ops = self.commit_min().0 + 1..=self.last_chained().0;
+        let ops = self.commit_min().0 + 1..=self.hash_chain_end().0;
         let stored = ops.filter_map(|op| self.log.entry(Op(op)));
         Resume {
             view: self.position().view,
@@ -107,7 +107,10 @@ impl Replica {
     /// of the previous one.
     #[must_use]
     pub fn view_of_checkpoint(&self, op: Op) -> Option<View> {
-        let head = self.views.start_head().filter(|_| !self.is_detached())?;
+        let head = self
+            .views
+            .head_at_view_start()
+            .filter(|_| !self.is_detached())?;
         (op >= head).then_some(self.views.log_view())
     }
 
@@ -122,7 +125,7 @@ impl Replica {
     /// empty log although it has state.
     pub fn set_current_peers(&mut self, peers: ReplicaSet) {
         if let Some(in_memory) = &mut self.in_memory {
-            in_memory.current_peers = peers;
+            in_memory.peers_with_positions = peers;
         }
     }
 
@@ -143,7 +146,7 @@ impl Replica {
             self.detach_log(&mut cx);
             // The ops that it acknowledged in this view are gone with the log. It must have them
             // again before it is a member.
-            self.views.raise_start_head(self.op_head);
+            self.views.raise_head_at_view_start(self.op_head);
             if was_primary {
                 self.enter_view_change(self.view().next(), &mut cx);
             }
@@ -168,9 +171,9 @@ impl Replica {
             return;
         };
         in_memory.detach(view, applied);
-        in_memory.forget(self.views.view());
+        in_memory.end_membership(self.views.view());
         in_memory.clear_position();
-        self.abandon_elect();
+        self.abandon_merged_log();
         match &mut self.role {
             Role::Primary(primary) => {
                 primary.release_clients(cx.out);
@@ -199,9 +202,9 @@ impl Replica {
     }
 
     /// Returns the end of the hash chain above the applied op.
-    pub(super) fn last_chained(&self) -> Op {
+    pub(super) fn hash_chain_end(&self) -> Op {
         self.log
-            .last_chained(self.commit_min(), self.commit.applied().identity)
+            .hash_chain_end(self.commit_min(), self.commit.applied().identity)
     }
 
     /// Updates the position and the membership of a Normal replica from its log.
@@ -216,34 +219,34 @@ impl Replica {
 
     /// Whether the position covers `op` in this view. It is always true if the log is durable.
     pub(super) fn position_covers(&self, op: Op) -> bool {
-        let covers = |it: &InMemory| it.covers(self.view(), op);
+        let covers = |it: &InMemory| it.position_covers(self.view(), op);
         self.in_memory.as_deref().is_none_or(covers)
     }
 
     /// Whether a `StartView` may be older than acknowledgements that this replica has forgotten.
     pub(super) fn may_predate_crash(&self, header: &StartViewHeader) -> bool {
         let in_memory = self.in_memory.as_ref();
-        self.views.start_head().is_none()
+        self.views.head_at_view_start().is_none()
             && in_memory.is_some_and(|it| it.may_have_forgotten(header.frame.view()))
             && header.incarnation() != self.config.incarnation
     }
 
     /// Whether a `StartView` is newer than everything that this replica knows about the log, and so
     /// overrules its commit point. With logs in memory, a later view may lack committed ops.
-    pub(super) fn is_overruled_by(&self, header: &StartViewHeader) -> bool {
-        let is_answer =
-            self.views.start_head().is_none() && header.incarnation() == self.config.incarnation;
+    pub(super) fn is_commit_point_overruled_by(&self, header: &StartViewHeader) -> bool {
+        let is_answer = self.views.head_at_view_start().is_none()
+            && header.incarnation() == self.config.incarnation;
         self.in_memory.is_some() && (header.frame.view() > self.views.log_view() || is_answer)
     }
 
     /// Whether the log of a `StartView`, which ends at `head`, lacks or contradicts the applied op.
-    pub(super) fn lacks_applied(&self, adoption: &Adoption, head: Op) -> bool {
+    pub(super) fn new_log_lacks_applied_op(&self, adoption: &Adoption, head: Op) -> bool {
         let applied = self.commit_min();
         let differs = self.applied_identity().is_some_and(|identity| {
             let listed = adoption.at(applied).map(|it| it.frame.checksum());
             let child = adoption.at(applied.next());
             listed.is_some_and(|listed| !listed.is_zero() && listed != identity)
-                || child.is_some_and(|child| !chains(child, identity))
+                || child.is_some_and(|child| !has_parent(child, identity))
         });
         self.in_memory.is_some() && (head < applied || differs)
     }
@@ -257,7 +260,7 @@ impl Replica {
     /// Lowers the commit point to `op`, because a later view may lack the ops above it.
     pub(super) fn lower_commit_max(&mut self, op: Op) {
         self.commit.reset(op);
-        self.acknowledged.record_at_most(op);
+        self.acknowledged.persist_commit_at_most(op);
     }
 
     /// Updates the position when the replica becomes Normal in a view.

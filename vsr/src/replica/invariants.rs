@@ -6,7 +6,7 @@
 use biplane_wire::Op;
 
 use super::Replica;
-use crate::log::{Trust, chains};
+use crate::log::{Trust, has_parent};
 use crate::role::Role;
 use crate::role::primary::Primary;
 
@@ -23,15 +23,15 @@ impl Replica {
         match &self.role {
             Role::Primary(primary) if self.halted.is_none() => self.check_primary(primary),
             Role::Backup { backup, .. } => {
-                assert!(backup.early.len() <= usize::from(limits.early_prepares));
-                assert!(backup.early.bytes() <= limits.early_bytes);
+                assert!(backup.early_prepares.len() <= usize::from(limits.early_prepares));
+                assert!(backup.early_prepares.bytes() <= limits.early_bytes);
             }
             _ => {}
         }
         assert!(self.requests_queued() <= usize::from(limits.request_queue));
-        if let Some(elect) = self.role.elect() {
+        if let Some(elect) = self.role.primary_elect() {
             assert!(
-                self.is_primary_by_index(),
+                self.is_primary_by_view_number(),
                 "only its primary decides a view"
             );
             assert!(
@@ -71,7 +71,7 @@ impl Replica {
                 "a normal replica has the log of its view"
             );
             assert!(
-                self.leads() == self.is_primary_by_index(),
+                self.leads() == self.is_primary_by_view_number(),
                 "the view says which replica leads"
             );
         }
@@ -101,7 +101,7 @@ impl Replica {
             let adjacent = below.op().next() == above.op();
             if adjacent && is_sure(below.op()) && is_sure(above.op()) {
                 assert!(
-                    chains(above, below.frame.checksum()),
+                    has_parent(above, below.frame.checksum()),
                     "verified neighbours chain: op {} to {}",
                     above.op(),
                     below.op()
@@ -112,7 +112,7 @@ impl Replica {
         if self.is_normal() {
             let reach = self.op_head.max(self.commit_max());
             assert!(
-                self.log.top().is_none_or(|last| last <= reach),
+                self.log.highest_entry().is_none_or(|last| last <= reach),
                 "nothing above the log"
             );
         }

@@ -14,12 +14,12 @@ use biplane_wire::{
 use super::{Heartbeat, Replica};
 use crate::config::Forward;
 use crate::io::Output;
-use crate::parts::bypass::Size;
+use crate::parts::bypass::SizeClass;
 use crate::role::election::Election;
 use crate::role::primary::ProbeAnswer;
 
 impl Replica {
-    fn set_frame_origin(&self, frame: &mut FramePrefix) {
+    fn set_frame_sender(&self, frame: &mut FramePrefix) {
         frame.set_cluster(self.config.cluster);
         frame.set_replica(self.config.replica);
         frame.set_view(self.view());
@@ -59,7 +59,7 @@ impl Replica {
     /// primary also sends it past each slow backup.
     pub(super) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
         self.assert_prepare_may_leave(prepare);
-        for next in self.peers.next_hops(self.primary(), Size::of(prepare)) {
+        for next in self.peers.next_hops(self.primary(), SizeClass::of(prepare)) {
             self.send(next, prepare.clone(), out);
         }
     }
@@ -130,7 +130,7 @@ impl Replica {
             self.log_view_is_durable(),
             "the log view is durable before PrepareOk"
         );
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_max());
         let backup = self
@@ -165,7 +165,7 @@ impl Replica {
             counter: self.heartbeat.counter.saturating_add(1),
         };
         let mut header = CommitHeader::new(Command::Commit);
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_min());
         header.set_timestamp_monotonic(self.heartbeat.counter);
@@ -175,7 +175,7 @@ impl Replica {
     pub(super) fn broadcast_start_view_change(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = StartViewChangeHeader::new(Command::StartViewChange);
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         self.broadcast(&Message::sealed(header, &[]), out);
     }
@@ -187,7 +187,7 @@ impl Replica {
             "DoViewChange needs enough StartViewChange messages"
         );
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         header.set_log_view(self.log_view_to_send());
         header.set_commit(self.commit_to_send());
@@ -200,7 +200,7 @@ impl Replica {
     pub(super) fn send_empty_vote(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         let message = SuffixBuilder::new(Op::ZERO).do_view_change(header);
         self.send(self.primary(), message, out);
@@ -226,7 +226,7 @@ impl Replica {
         );
         self.assert_view_is_durable();
         let mut header = StartViewHeader::new(Command::StartView);
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         header.set_commit(self.commit_to_send().min(head));
         header.set_incarnation(incarnation);
@@ -238,7 +238,7 @@ impl Replica {
     pub(super) fn broadcast_request_start_view(&self, out: &mut Vec<Output>) {
         assert!(!self.is_normal(), "a normal replica does not probe");
         let mut header = RequestStartViewHeader::new(Command::RequestStartView);
-        self.set_frame_origin(&mut header.frame);
+        self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
         header.set_incarnation(self.config.incarnation);
         self.broadcast(&Message::sealed(header, &[]), out);

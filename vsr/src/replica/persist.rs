@@ -10,7 +10,7 @@ use biplane_wire::Op;
 use super::{Context, Handled, Replica};
 use crate::io::Output;
 use crate::mutation::mutated;
-use crate::parts::superblock::Record;
+use crate::parts::superblock::SuperblockRecord;
 use crate::plane::Plane;
 use crate::role::Role;
 use crate::status::Ignored;
@@ -29,9 +29,15 @@ impl Replica {
     /// Whether the superblock's commit point covers the holes below `op`. If not, it requests that
     /// write, which must complete before `op` is acknowledged. Otherwise a restart could take a
     /// hole for the end of the log, and nack `op`.
-    pub(super) fn holes_are_recorded<P: Plane>(&mut self, op: Op, cx: &mut Context<'_, P>) -> bool {
+    pub(super) fn superblock_covers_holes<P: Plane>(
+        &mut self,
+        op: Op,
+        cx: &mut Context<'_, P>,
+    ) -> bool {
         let recorded = self.superblock.durable().commit;
-        let is_recorded = self.acknowledged.check_holes(self.log.entry(op), recorded);
+        let is_recorded = self
+            .acknowledged
+            .commit_covers_holes(self.log.entry(op), recorded);
         if !is_recorded {
             self.request_persist(cx);
         }
@@ -42,7 +48,7 @@ impl Replica {
     /// recorded only once that log is complete here. Until then the record keeps the previous log
     /// view and that log's commit point. The adopted log's commit point would wrongly commit the
     /// older log's entries.
-    fn record(&self) -> Record {
+    fn record(&self) -> SuperblockRecord {
         // A requested record may reach the disk at any time, and records never move back.
         let recorded = self.superblock.requested();
         let is_older = !self.adoption.is_complete() && recorded.log_view < self.views.log_view();
@@ -51,7 +57,7 @@ impl Replica {
         } else {
             (self.views.log_view(), self.commit.of_log_view())
         };
-        let wanted = Record {
+        let wanted = SuperblockRecord {
             view: self.view(),
             log_view,
             commit,
@@ -59,8 +65,8 @@ impl Replica {
         // A durable or requested record with the same views suffices if its commit point covers the
         // holes. That avoids a write for every commit.
         let known = [self.superblock.durable(), recorded];
-        let suffices = |known: &Record| {
-            known.has_views_of(&wanted) && self.acknowledged.to_record() <= known.commit
+        let suffices = |known: &SuperblockRecord| {
+            known.has_views_of(&wanted) && self.acknowledged.commit_to_persist() <= known.commit
         };
         known.into_iter().find(suffices).unwrap_or(wanted)
     }
@@ -70,7 +76,7 @@ impl Replica {
         let record = self.record();
         let now = self.timers.now();
         if self.superblock.take_persist_request(record, now) {
-            let Record {
+            let SuperblockRecord {
                 view,
                 log_view,
                 commit: commit_max,
@@ -85,7 +91,7 @@ impl Replica {
 
     pub(super) fn on_persisted<P: Plane>(
         &mut self,
-        record: Record,
+        record: SuperblockRecord,
         cx: &mut Context<'_, P>,
     ) -> Handled {
         if record.view > self.view() || record.log_view > self.views.log_view() {
@@ -142,7 +148,7 @@ impl Replica {
             // Apache Iggy accepts no prepare at or below the head that it has adopted. So the first
             // `StartView` leaves out the ops that were admitted during the superblock write, none
             // of which has been sent yet.
-            let start_head = self.views.start_head().filter(|_| due.is_first);
+            let start_head = self.views.head_at_view_start().filter(|_| due.is_first);
             let head = start_head.map_or(self.op_head, |head| head.min(self.op_head));
             if due.to_all {
                 self.broadcast_start_view(head, out);

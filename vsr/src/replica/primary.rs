@@ -12,7 +12,7 @@ use crate::delays::Delays;
 use crate::io::{Admission, DenyReason, Output, Refusal};
 use crate::log::Trust;
 use crate::mutation::mutated;
-use crate::parts::bypass::Size;
+use crate::parts::bypass::SizeClass;
 use crate::plane::{Plane, Promotion};
 use crate::quorum::ReplicaSet;
 use crate::role::pipeline::{Counted, InFlight};
@@ -41,8 +41,9 @@ impl Replica {
             // Queued requests go first, or the requests of one client could be reordered.
             self.promote_waiting(&mut cx);
         }
-        let must_wait =
-            |primary: &Primary| primary.queued() > 0 || !primary.has_capacity(self.depth());
+        let must_wait = |primary: &Primary| {
+            primary.queued() > 0 || !primary.has_capacity(self.pipeline_limit())
+        };
         let admission = if self.role.primary().is_none_or(must_wait) {
             self.enqueue(request, token)
         } else {
@@ -82,12 +83,14 @@ impl Replica {
     /// Keeps fewer prepares in flight than [`Limits::prepare_queue`](crate::Limits), so that a peer
     /// with that lower limit can take them over in a view change.
     pub fn limit_pipeline(&mut self, depth: u16) {
-        self.controls.depth_max = Some(depth.max(1));
+        self.controls.pipeline_max = Some(depth.max(1));
     }
 
-    fn depth(&self) -> u16 {
+    fn pipeline_limit(&self) -> u16 {
         let own = self.config.limits.prepare_queue;
-        self.controls.depth_max.map_or(own, |depth| depth.min(own))
+        self.controls
+            .pipeline_max
+            .map_or(own, |depth| depth.min(own))
     }
 
     #[inline]
@@ -118,7 +121,7 @@ impl Replica {
 
     pub(super) fn promote_waiting<P: Plane>(&mut self, cx: &mut Context<'_, P>) -> bool {
         let mut promoted = false;
-        let depth = self.depth();
+        let depth = self.pipeline_limit();
         while self.is_primary()
             && let Some(primary) = self.role.primary_mut()
         {
@@ -168,11 +171,11 @@ impl Replica {
         self.op_head = op;
         let primary = self.role.primary_mut().expect("only the primary prepares");
         primary.pipeline.push(InFlight::new(built, token));
-        if !self.timers.is_running(TimerName::Prepare) {
-            self.timers.start(TimerName::Prepare);
+        if !self.timers.is_running(TimerName::RetransmitPrepares) {
+            self.timers.start(TimerName::RetransmitPrepares);
         }
         self.end_idle_heartbeats();
-        self.journal(message, Trust::Verified, true, cx);
+        self.add_to_log(message, Trust::Verified, true, cx);
         op
     }
 
@@ -271,9 +274,9 @@ impl Replica {
             return;
         }
         if self.op_head > self.commit_max() {
-            self.timers.start(TimerName::Prepare);
+            self.timers.start(TimerName::RetransmitPrepares);
         } else {
-            self.timers.stop(TimerName::Prepare);
+            self.timers.stop(TimerName::RetransmitPrepares);
         }
     }
 
@@ -283,9 +286,9 @@ impl Replica {
     /// ops.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
         // `awaited` are the peers with newer data, which the first election waits for.
-        self.views.set_awaited(delays.awaited);
+        self.views.set_peers_with_newer_data(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
-        if self.timers.is_running(TimerName::Prepare) {
+        if self.timers.is_running(TimerName::RetransmitPrepares) {
             self.controls.retransmit_delay = self
                 .peers
                 .quorum_delay(self.quorums.replication - 1, delays);
@@ -296,15 +299,15 @@ impl Replica {
         if self.role.backup().is_some() && delays.occupied.contains(self.primary()) {
             // One long frame occupies the link from the primary. Its heartbeats are queued after
             // it, so their absence proves nothing.
-            self.timers.suppress_next_tick(TimerName::Heartbeat);
+            self.timers.suppress_next_tick(TimerName::HeartbeatTimeout);
         }
         if delays.is_congested() && !self.config.group.is_metadata() {
-            self.defer_timers_for_congestion(delays);
+            self.delay_timers_for_congestion(delays);
         }
         // This is the time in which the nearest backups would acknowledge a small prepare.
         if let Some(expected) = delays.nearest_quorum {
-            let rounds = 1 + u64::from(self.peers.bypass.bypassed(Size::Small).len());
-            let waited = self.timers.elapsed(TimerName::Prepare);
+            let rounds = 1 + u64::from(self.peers.bypass.bypassed(SizeClass::Small).len());
+            let waited = self.timers.elapsed(TimerName::RetransmitPrepares);
             if waited.is_some_and(|ticks| ticks > rounds * u64::from(expected)) {
                 self.bypass_late_backup(out);
             }
@@ -314,7 +317,8 @@ impl Replica {
     /// Bypasses the backup that delays the oldest prepare, and sends the pending small prepares to
     /// its successor.
     fn bypass_late_backup(&mut self, out: &mut Vec<Output>) {
-        let is_small = |replica: &Self, op| replica.log.get(op).map(Size::of) == Some(Size::Small);
+        let is_small =
+            |replica: &Self, op| replica.log.get(op).map(SizeClass::of) == Some(SizeClass::Small);
         let mut op = self.commit_max().next();
         let Some(acknowledged) = self.in_flight(op).map(|oldest| oldest.acknowledged) else {
             return;
@@ -323,10 +327,12 @@ impl Replica {
         let is_stalled = acknowledged.contains(self.config.replica) && is_small(self, op);
         if is_stalled
             && self.may_retransmit()
-            && let Some(behind) = self.peers.bypass_silent_backup(acknowledged, Size::Small)
+            && let Some(successor) = self
+                .peers
+                .bypass_overdue_backup(acknowledged, SizeClass::Small)
         {
             while op <= self.op_head && is_small(self, op) {
-                self.retransmit_prepare(op, behind, out);
+                self.retransmit_prepare(op, successor, out);
                 op = op.next();
             }
         }
@@ -338,21 +344,25 @@ impl Replica {
 
     pub(super) fn on_prepare_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if !self.leads() || self.op_head <= self.commit_max() {
-            self.timers.stop(TimerName::Prepare);
+            self.timers.stop(TimerName::RetransmitPrepares);
             return;
         }
         // The prepares may still be in transit. The timer stays expired, so the next tick checks
         // again.
-        if self.timers.overdue(TimerName::Prepare) < u64::from(self.controls.retransmit_delay) {
+        if self.timers.overdue(TimerName::RetransmitPrepares)
+            < u64::from(self.controls.retransmit_delay)
+        {
             return;
         }
         if self.may_retransmit() {
             let oldest = self.in_flight(self.commit_max().next());
             let acknowledged = oldest.map_or(ReplicaSet::EMPTY, |entry| entry.acknowledged);
-            self.peers.bypass_silent_backup(acknowledged, Size::Large);
+            self.peers
+                .bypass_overdue_backup(acknowledged, SizeClass::Large);
             self.retransmit(ReplicaSet::all(self.config.replica_count), cx.out);
         }
-        self.timers.back_off(TimerName::Prepare, &mut self.prng);
+        self.timers
+            .back_off(TimerName::RetransmitPrepares, &mut self.prng);
     }
 
     /// Sends the prepares without a quorum to those of `replicas` that have not acknowledged them.
@@ -373,31 +383,33 @@ impl Replica {
 
     fn may_send_heartbeat(&self) -> bool {
         self.view_is_durable()
-            && !(self.controls.is_mute || self.controls.is_cut_off || mutated!(NoHeartbeat))
+            && !(self.controls.sends_no_heartbeats
+                || self.controls.is_cut_off
+                || mutated!(NoHeartbeat))
     }
 
     /// Makes a primary broadcast its commit point now, for backups whose clients wait for it.
     pub fn broadcast_commit_now(&mut self, out: &mut Vec<Output>) {
-        let is_deposed = self.views.is_behind() || self.halted.is_some();
+        let is_deposed = self.views.has_seen_later_view() || self.halted.is_some();
         if self.leads() && !is_deposed && self.may_send_heartbeat() {
             self.broadcast_commit(out);
         }
     }
 
     pub(super) fn on_commit_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        if self.leads() && self.views.is_behind() {
+        if self.leads() && self.views.has_seen_later_view() {
             // A frame of a later view was seen, so this primary may have been replaced.
             return self.begin_probe(cx);
         }
         let (is_idle, may_send) = (self.has_no_work(), self.may_send_heartbeat());
         let Some(primary) = self.role.primary_mut() else {
-            return self.timers.stop(TimerName::Commit);
+            return self.timers.stop(TimerName::SendHeartbeat);
         };
         if !is_idle {
             primary.end_idle();
         }
         let interval = primary.heartbeat_interval(&self.config.timers);
-        self.timers.start_for(TimerName::Commit, interval);
+        self.timers.start_for(TimerName::SendHeartbeat, interval);
         if may_send {
             if is_idle {
                 primary.count_idle_heartbeat();
@@ -411,20 +423,20 @@ impl Replica {
     /// quorum. Otherwise this primary continues when it is unmuted. To its peers the heartbeats
     /// appear lost.
     pub fn set_mute(&mut self, is_mute: bool) {
-        self.controls.is_mute = is_mute;
+        self.controls.sends_no_heartbeats = is_mute;
     }
 
     /// Sets whether the plane lacks part of the state that the applied ops produced. Such a replica
     /// votes and acts as a backup, since its log is complete. It starts no view, because clients of
     /// that primary would miss the data.
     pub fn set_partial(&mut self, is_partial: bool) {
-        self.controls.is_partial = is_partial;
+        self.controls.has_partial_state = is_partial;
     }
 
     /// Whether the plane lacks part of the state that the applied ops produced.
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        self.controls.is_partial
+        self.controls.has_partial_state
     }
 
     /// Whether every op is committed and applied and no request is queued, so that a heartbeat
@@ -441,6 +453,6 @@ impl Replica {
         if let Some(primary) = self.role.primary_mut() {
             primary.end_idle();
         }
-        self.timers.shorten(TimerName::Commit);
+        self.timers.shorten(TimerName::SendHeartbeat);
     }
 }

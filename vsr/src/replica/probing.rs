@@ -9,7 +9,7 @@
 use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
 use super::{Context, Handled, Replica};
-use crate::constants::VIEW_LAST;
+use crate::constants::VIEW_MAX;
 use crate::io::{Output, RoleChange};
 use crate::mutation::mutated;
 use crate::plane::Plane;
@@ -24,9 +24,9 @@ impl Replica {
     pub(super) fn begin_probe<P>(&mut self, cx: &mut Context<'_, P>) {
         self.leave_role(cx);
         self.role.recover(Probe::new(&self.config, self.view()));
-        self.timers.stop(TimerName::Prepare);
-        self.timers.stop(TimerName::Commit);
-        self.timers.stop(TimerName::Heartbeat);
+        self.timers.stop(TimerName::RetransmitPrepares);
+        self.timers.stop(TimerName::SendHeartbeat);
+        self.timers.stop(TimerName::HeartbeatTimeout);
         self.timers.start(TimerName::Probe);
         cx.out
             .push(Output::Role(RoleChange::Recovering { view: self.view() }));
@@ -35,7 +35,7 @@ impl Replica {
             node = self.config.replica.0,
             group = %self.config.group,
             view = self.view().0,
-            observed = self.views.observed().0,
+            observed = self.views.highest_seen().0,
             "probing"
         );
     }
@@ -60,8 +60,8 @@ impl Replica {
     /// it starts a view change.
     pub(super) fn on_heartbeat_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.role.backup().is_none() {
-            self.timers.stop(TimerName::Heartbeat);
-        } else if self.views.is_behind() {
+            self.timers.stop(TimerName::HeartbeatTimeout);
+        } else if self.views.has_seen_later_view() {
             self.begin_probe(cx);
         } else {
             self.enter_view_change(self.view().next(), cx);
@@ -75,11 +75,11 @@ impl Replica {
         match &mut self.role {
             Role::Primary(_) | Role::Backup { .. } => self.timers.stop(TimerName::Probe),
             Role::ViewChange(election) => {
-                election.has_waited = true;
+                election.probe_interval_passed = true;
                 self.timers.start(TimerName::Probe);
                 // The view may have started and its `StartView` been lost. The primary-elect has no
                 // replica to ask.
-                if !self.is_primary_by_index() && !mutated!(NoViewProbe) {
+                if !self.is_primary_by_view_number() && !mutated!(NoViewProbe) {
                     self.broadcast_request_start_view(cx.out);
                 }
                 self.ask_by_identity(cx.out);
@@ -142,7 +142,7 @@ impl Replica {
             amnesia: None,
         } = &mut self.role
             && view > self.views.view()
-            && probe.joins(from, self.views.hears_all_first())
+            && probe.joins(from, self.views.first_election_waits_for_all())
         {
             self.elect_after_probing(view, cx);
         }
@@ -178,7 +178,7 @@ impl Replica {
         if view > self.views.view() {
             // The sender never follows an older view, and if it is amnesic it cannot start a view
             // change either. It also cannot lead, so a view that names it as primary is skipped.
-            let is_skipped = view <= VIEW_LAST && view.primary(self.config.replica_count) == from;
+            let is_skipped = view <= VIEW_MAX && view.primary(self.config.replica_count) == from;
             self.enter_view_change(if is_skipped { view.next() } else { view }, cx);
             return Ok(());
         }

@@ -9,9 +9,9 @@
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::{Context, Replica};
-use crate::constants::{PIPELINE_MAX, VIEW_UNSURE};
+use crate::constants::{PIPELINE_MAX, VIEW_UNVERIFIED};
 use crate::io::Output;
-use crate::log::{PrepareEntry, Storage, Trust, chains};
+use crate::log::{PrepareEntry, Storage, Trust, has_parent};
 use crate::mutation::mutated;
 use crate::parts::commit::Applied;
 use crate::plane::{Durability, Plane, Source};
@@ -19,7 +19,7 @@ use crate::plane::{Durability, Plane, Source};
 impl Replica {
     /// Adds a prepare that the plane has accepted to the log, replacing any entry at its op. It
     /// requests an append if the prepare must be on disk.
-    pub(super) fn journal<P: Plane>(
+    pub(super) fn add_to_log<P: Plane>(
         &mut self,
         message: Message,
         trust: Trust,
@@ -45,9 +45,9 @@ impl Replica {
         }
         let stored = PrepareEntry {
             message,
-            number: self
+            append_number: self
                 .acknowledged
-                .number_entry(durability == Durability::Disk),
+                .next_append_number(durability == Durability::Disk),
             storage,
             trust,
             forward_due,
@@ -79,22 +79,22 @@ impl Replica {
         let header = message.header::<PrepareHeader>();
         let view = header.frame.view();
         let recorded = self.superblock.durable().log_view;
-        let is_recorded = self.log_view_is_durable() && self.role.elect().is_none();
+        let is_recorded = self.log_view_is_durable() && self.role.primary_elect().is_none();
         let fills_damage = self.log.is_damaged(header.op());
-        let is_above_own = self.role.elect().is_some() && header.op() > self.op_head;
+        let is_above_own = self.role.primary_elect().is_some() && header.op() > self.op_head;
         message.prepare_in_view(match (is_recorded, trust) {
             // The log that this replica votes with ends below this op, so it acknowledged nothing
             // here.
             _ if is_above_own => self.view(),
-            (_, Trust::Stray | Trust::Suspect | Trust::Offered) => VIEW_UNSURE,
+            (_, Trust::Stray | Trust::Suspect | Trust::FromPeer) => VIEW_UNVERIFIED,
             (true, Trust::Verified) => view.min(recorded),
-            (false, Trust::Verified) if fills_damage => VIEW_UNSURE,
+            (false, Trust::Verified) if fills_damage => VIEW_UNVERIFIED,
             (false, Trust::Verified) => self.view(),
         })
     }
 
     /// Whether `op` is close enough to the applied op to be added to the log.
-    pub(super) fn is_within_window(&self, op: Op) -> bool {
+    pub(super) fn is_within_repair_window(&self, op: Op) -> bool {
         op.0.saturating_sub(self.commit_min().0) <= u64::from(self.config.limits.repair_window)
     }
 
@@ -108,7 +108,7 @@ impl Replica {
     /// it. The log view is not recorded before that.
     pub(super) fn truncate_from<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
         assert!(from > self.commit_min(), "applied ops are never taken out");
-        let damaged = self.damaged_between(from, self.op_target());
+        let damaged = self.damaged_between(from, self.target_head());
         let (kept, uncertain) = if mutated!(CutTakesWhatItKeeps) {
             (None, Vec::new())
         } else {
@@ -116,7 +116,7 @@ impl Replica {
         };
         let highest_kept = kept.max(uncertain.last().copied());
         let disk_from = highest_kept.map_or(from, Op::next);
-        let reached_disk = self.log.reaches_disk(disk_from);
+        let reached_disk = self.log.has_disk_entry_from(disk_from);
         let removed = self.log.remove_from(from);
         let messages: Vec<Message> = removed
             .iter()
@@ -133,7 +133,7 @@ impl Replica {
         }
         for mut stored in removed {
             let op = stored.header().op();
-            let is_right = stored.trust == Trust::Verified && op <= self.op_target();
+            let is_right = stored.trust == Trust::Verified && op <= self.target_head();
             let is_uncertain = uncertain.contains(&op);
             let goes_back = (is_right || is_uncertain)
                 && cx.plane.accept(&stored.message, Source::Restored).is_ok();
@@ -164,7 +164,7 @@ impl Replica {
 
     /// Returns the highest op from `from` on whose record on disk must survive a truncation.
     fn last_kept_on_disk(&self, from: Op) -> Option<Op> {
-        let top = self.log.top()?.min(self.op_target());
+        let top = self.log.highest_entry()?.min(self.target_head());
         let mut ops = (from.0..=top.0).rev().map(Op);
         ops.find(|op| {
             let stored = self.log.entry(*op);
@@ -177,7 +177,11 @@ impl Replica {
     /// they were gone. Nothing shows that they are wrong too: the view's log does not contradict
     /// them, and they do not chain to a wrong entry.
     fn uncertain_above(&self, from: Op) -> Vec<Op> {
-        let top = self.log.top().unwrap_or_default().min(self.op_target());
+        let top = self
+            .log
+            .highest_entry()
+            .unwrap_or_default()
+            .min(self.target_head());
         let recorded = self.superblock.durable().commit;
         let mut uncertain = Vec::new();
         let mut wrong = self.log.checksum(from);
@@ -185,7 +189,7 @@ impl Replica {
         while op <= top {
             let stored = self.log.entry(op);
             wrong = stored.and_then(|stored| {
-                let is_wrong = wrong.is_some_and(|below| chains(stored.header(), below))
+                let is_wrong = wrong.is_some_and(|below| has_parent(stored.header(), below))
                     || self.matches_view_log(stored.header()) == Some(false);
                 let may_be_nacked = op > recorded
                     && stored.trust == Trust::Suspect
@@ -203,17 +207,17 @@ impl Replica {
     /// Whether a header belongs to the view's log: the view lists it, or it is the parent of the
     /// verified prepare above. Returns `None` if neither is known.
     fn matches_view_log(&self, header: &PrepareHeader) -> Option<bool> {
-        match self.view_header(header.op()) {
-            Some(listed) => Some(is_same(header, listed)),
+        match self.view_log_header(header.op()) {
+            Some(listed) => Some(has_same_identity(header, listed)),
             None => {
-                let child = self.certain_above(header.op())?;
-                Some(chains(child, header.frame.checksum()))
+                let child = self.verified_header_above(header.op())?;
+                Some(has_parent(child, header.frame.checksum()))
             }
         }
     }
 
     fn damaged_between(&self, from: Op, to: Op) -> Vec<Op> {
-        let top = self.log.top().unwrap_or_default().min(to);
+        let top = self.log.highest_entry().unwrap_or_default().min(to);
         (from.0..=top.0)
             .map(Op)
             .filter(|op| self.log.is_damaged(*op))
@@ -227,8 +231,8 @@ impl Replica {
         self.identify_applied_from_view();
         self.mark_suspect_above(commit_known);
         let lowest_wrong = self.verify_entries();
-        let above = self.op_target().next();
-        if self.log.reaches(above) && !mutated!(LeftoversStay) {
+        let above = self.target_head().next();
+        if self.log.has_entry_from(above) && !mutated!(LeftoversStay) {
             self.truncate_from(above, cx);
         }
         if let Some(from) = lowest_wrong {
@@ -238,7 +242,7 @@ impl Replica {
 
     /// Marks every entry above `commit_known` as suspect, since the new view may have replaced it.
     fn mark_suspect_above(&mut self, commit_known: Op) {
-        let top = self.log.top().unwrap_or_default();
+        let top = self.log.highest_entry().unwrap_or_default();
         let mut op = self.commit_min().max(commit_known).next();
         while op <= top {
             if let Some(stored) = self.log.entry_mut(op) {
@@ -254,7 +258,11 @@ impl Replica {
     /// to. Marks the contradicted entries as suspect, and returns the lowest of their ops.
     fn verify_entries(&mut self) -> Option<Op> {
         let mut lowest_wrong = None;
-        let mut op = self.log.top().unwrap_or_default().min(self.op_target());
+        let mut op = self
+            .log
+            .highest_entry()
+            .unwrap_or_default()
+            .min(self.target_head());
         while op > self.commit_min() {
             let stored = self.log.entry(op).map(PrepareEntry::header);
             // The entry above was checked before this one, so its trust is final.
@@ -283,7 +291,7 @@ impl Replica {
         if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
             return;
         }
-        if let Some(listed) = self.view_header(self.commit_min()).copied() {
+        if let Some(listed) = self.view_log_header(self.commit_min()).copied() {
             self.commit.install(Applied {
                 op: self.commit_min(),
                 identity: Some(listed.frame.checksum()),
@@ -294,7 +302,7 @@ impl Replica {
 
     fn report_applied_disagreement(&self) {
         let (Some(listed), Some(applied)) = (
-            self.view_header(self.commit_min()),
+            self.view_log_header(self.commit_min()),
             self.commit.applied().identity,
         ) else {
             return;
@@ -318,7 +326,7 @@ impl Replica {
             let (Some(child), Some(stored)) = (self.log.entry(above), self.log.entry(below)) else {
                 break;
             };
-            let is_parent = chains(child.header(), stored.checksum());
+            let is_parent = has_parent(child.header(), stored.checksum());
             if stored.trust == Trust::Verified {
                 break;
             }
@@ -329,7 +337,7 @@ impl Replica {
             self.log.set_trust(below, Trust::Verified);
             above = below;
         }
-        if self.adoption.lacks_anchor() {
+        if self.adoption.lacks_commit_header() {
             self.verify_descendants(op);
         }
     }
@@ -345,8 +353,8 @@ impl Replica {
             else {
                 break;
             };
-            let is_child = chains(stored.header(), parent.checksum());
-            if stored.trust != Trust::Offered || !is_child {
+            let is_child = has_parent(stored.header(), parent.checksum());
+            if stored.trust != Trust::FromPeer || !is_child {
                 break;
             }
             self.log.set_trust(above, Trust::Verified);
@@ -369,7 +377,7 @@ impl Replica {
             let Some(above) = self.log.entry(at.next()) else {
                 break;
             };
-            if commit >= op || !chains(above.header(), stored.checksum()) {
+            if commit >= op || !has_parent(above.header(), stored.checksum()) {
                 break;
             }
             at = at.next();
@@ -382,7 +390,7 @@ impl Replica {
             ) else {
                 return;
             };
-            if !chains(stored.header(), below.checksum()) {
+            if !has_parent(stored.header(), below.checksum()) {
                 return;
             }
             at = Op(at.0 - 1);
@@ -395,7 +403,7 @@ impl Replica {
 
     /// Returns the identity of the op directly below `op`, if that is the applied op or a verified
     /// entry.
-    pub(super) fn certain_below(&self, op: Op) -> Option<Checksum> {
+    pub(super) fn verified_identity_below(&self, op: Op) -> Option<Checksum> {
         let below = op.previous()?;
         if below == self.commit_min() {
             return self.commit.applied().identity;
@@ -406,15 +414,17 @@ impl Replica {
 
     /// Returns the identity of the prepare of `op`, if the view lists it or it is applied or
     /// verified.
-    pub(super) fn certain_identity(&self, op: Op) -> Option<Checksum> {
-        let listed = self.view_header(op).map(|listed| listed.frame.checksum());
-        listed.or_else(|| self.certain_below(op.next()))
+    pub(super) fn verified_identity(&self, op: Op) -> Option<Checksum> {
+        let listed = self
+            .view_log_header(op)
+            .map(|listed| listed.frame.checksum());
+        listed.or_else(|| self.verified_identity_below(op.next()))
     }
 
     /// Returns the header directly above `op`, if the view lists it or it is verified.
-    pub(super) fn certain_above(&self, op: Op) -> Option<&PrepareHeader> {
+    pub(super) fn verified_header_above(&self, op: Op) -> Option<&PrepareHeader> {
         let above = op.next();
-        if let Some(listed) = self.view_header(above) {
+        if let Some(listed) = self.view_log_header(above) {
             return Some(listed);
         }
         let stored = self.log.entry(above)?;
@@ -424,7 +434,7 @@ impl Replica {
 
 /// Whether two headers belong to the same prepare. A zero identity means that no checksum was
 /// computed, and matches any.
-pub(super) fn is_same(one: &PrepareHeader, other: &PrepareHeader) -> bool {
+pub(super) fn has_same_identity(one: &PrepareHeader, other: &PrepareHeader) -> bool {
     let (one, other) = (one.frame.checksum(), other.frame.checksum());
     one == other || one.is_zero() || other.is_zero()
 }

@@ -9,10 +9,10 @@
 
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
-use super::reconcile::is_same;
+use super::reconcile::has_same_identity;
 use super::{Context, Replica};
 use crate::io::{Ingest, IngestRefusal, NeedKind, Output, RepairNeed};
-use crate::log::{PrepareEntry, Trust, chains};
+use crate::log::{PrepareEntry, Trust, has_parent};
 use crate::mutation::mutated;
 use crate::plane::{Plane, Source};
 use crate::role::Role;
@@ -30,7 +30,7 @@ impl Replica {
         match &self.role {
             Role::Primary(_) | Role::Backup { .. } => self.need_of_follower(),
             Role::ViewChange(election) => {
-                self.need_of_elect(election.elect.as_ref()?, election.votes())
+                self.need_of_elect(election.primary_elect.as_ref()?, election.votes())
             }
             Role::Recovering { .. } => None,
         }
@@ -67,7 +67,7 @@ impl Replica {
     /// proof.
     fn is_received(&self, op: Op) -> bool {
         let stored = self.log.entry(op);
-        stored.is_some_and(|stored| matches!(stored.trust, Trust::Verified | Trust::Offered))
+        stored.is_some_and(|stored| matches!(stored.trust, Trust::Verified | Trust::FromPeer))
     }
 
     /// Returns the ops of a range that a peer must send next.
@@ -93,13 +93,13 @@ impl Replica {
             hole = hole.next();
         }
         // An op outside the repair window could not be stored yet.
-        if hole <= to && self.is_within_window(hole) {
+        if hole <= to && self.is_within_repair_window(hole) {
             return Some((hole, to));
         }
         let mut op = first;
         while op <= to {
-            let fits = self.log.entry(op).is_some() || self.is_within_window(op);
-            if fits && !self.is_received(op) && self.certain_above(op).is_some() {
+            let fits = self.log.entry(op).is_some() || self.is_within_repair_window(op);
+            if fits && !self.is_received(op) && self.verified_header_above(op).is_some() {
                 return Some((op, op));
             }
             op = op.next();
@@ -125,7 +125,7 @@ impl Replica {
     /// replaced prepare there, so they come last, and only if the merged log lists none. Within
     /// each class, higher log views come first.
     fn elect_sources(&self, op: Op, votes: &[Vote]) -> Vec<ReplicaId> {
-        let listed = self.view_header(op);
+        let listed = self.view_log_header(op);
         let others = votes
             .iter()
             .filter(|vote| vote.replica != self.config.replica);
@@ -135,7 +135,7 @@ impl Replica {
                 let stored = entry.and_then(|entry| entry.header.as_ref());
                 let is_listed = stored
                     .zip(listed)
-                    .is_some_and(|(stored, listed)| is_same(stored, listed));
+                    .is_some_and(|(stored, listed)| has_same_identity(stored, listed));
                 let rank = match (is_listed, vote.commit >= op, stored.is_some()) {
                     (true, ..) => 0,
                     (false, true, _) => 1,
@@ -153,10 +153,10 @@ impl Replica {
     /// prepare above shows it.
     #[must_use]
     pub fn expected_identity(&self, op: Op) -> Option<Checksum> {
-        if let Some(listed) = self.view_header(op) {
+        if let Some(listed) = self.view_log_header(op) {
             return Some(listed.frame.checksum());
         }
-        self.certain_above(op).map(PrepareHeader::parent)
+        self.verified_header_above(op).map(PrepareHeader::parent)
     }
 
     /// Verifies a prepare from a peer's journal and adds it to the log. The caller must have
@@ -202,7 +202,7 @@ impl Replica {
         if prepare::verify_ingest(header, prepare.body()).is_err() {
             return Err(IngestRefusal::Corrupt);
         }
-        let is_working = self.is_normal() || self.role.elect().is_some();
+        let is_working = self.is_normal() || self.role.primary_elect().is_some();
         if !is_working || self.halted.is_some() {
             return Err(IngestRefusal::Status);
         }
@@ -213,11 +213,11 @@ impl Replica {
         if op <= self.commit_min() {
             return Err(IngestRefusal::Applied);
         }
-        let top = match self.role.elect() {
+        let top = match self.role.primary_elect() {
             Some(elect) => elect.merged().head,
             None => self.commit_max().max(self.op_head),
         };
-        if op > top || !self.is_within_window(op) {
+        if op > top || !self.is_within_repair_window(op) {
             return Err(IngestRefusal::OutOfScope);
         }
         self.decide_trust(header)
@@ -230,13 +230,13 @@ impl Replica {
             return Ok(RepairDecision::Enter(Trust::Verified));
         }
         if self
-            .view_header(op)
-            .is_some_and(|listed| !is_same(listed, header))
+            .view_log_header(op)
+            .is_some_and(|listed| !has_same_identity(listed, header))
         {
             return Err(IngestRefusal::NotNamed);
         }
         let is_here = |stored: &PrepareEntry| {
-            stored.trust == Trust::Verified || is_same(stored.header(), header)
+            stored.trust == Trust::Verified || has_same_identity(stored.header(), header)
         };
         if self.log.entry(op).is_some_and(is_here) {
             return Ok(RepairDecision::AlreadyInLog);
@@ -258,15 +258,15 @@ impl Replica {
             // Neither prepare is proven, so the local one stays until the hash chain decides.
             return Err(IngestRefusal::Unchained);
         }
-        Ok(RepairDecision::Enter(Trust::Offered))
+        Ok(RepairDecision::Enter(Trust::FromPeer))
     }
 
     fn contradicts_neighbours(&self, header: &PrepareHeader) -> bool {
         let identity = header.frame.checksum();
-        let above = self.certain_above(header.op());
-        let below = self.certain_below(header.op());
-        above.is_some_and(|above| !chains(above, identity))
-            || below.is_some_and(|below| !chains(header, below))
+        let above = self.verified_header_above(header.op());
+        let below = self.verified_identity_below(header.op());
+        above.is_some_and(|above| !has_parent(above, identity))
+            || below.is_some_and(|below| !has_parent(header, below))
     }
 
     /// Whether a prepare that contradicts no neighbour is proven to belong to this view's log.
@@ -274,12 +274,12 @@ impl Replica {
         let op = header.op();
         let is_committed = op <= self.commit_max();
         let is_of_view = self.is_normal() && header.frame.view() == self.view();
-        self.view_header(op).is_some()
-            || self.certain_above(op).is_some()
+        self.view_log_header(op).is_some()
+            || self.verified_header_above(op).is_some()
             // A primary assigns each op only once in its view, and retransmits only its own log.
             || (is_committed && is_of_view)
-            || (is_committed && self.adoption.lacks_anchor() && self.certain_below(op).is_some())
-            || (is_committed && self.adoption.lacks_anchor() && op == self.commit_min().next())
+            || (is_committed && self.adoption.lacks_commit_header() && self.verified_identity_below(op).is_some())
+            || (is_committed && self.adoption.lacks_commit_header() && op == self.commit_min().next())
     }
 
     fn enter_repaired<P: Plane>(
@@ -296,8 +296,12 @@ impl Replica {
             return Ingest::Ignored(IngestRefusal::Plane(reason));
         }
         let fills_damage = self.log.is_damaged(op);
-        self.journal(prepare, trust, false, cx);
-        match self.role.election_mut().and_then(|it| it.elect.as_mut()) {
+        self.add_to_log(prepare, trust, false, cx);
+        match self
+            .role
+            .election_mut()
+            .and_then(|it| it.primary_elect.as_mut())
+        {
             Some(elect) => elect.record_fetched(Fetched { op, fills_damage }),
             None => self.extend_head(),
         }
@@ -324,7 +328,7 @@ impl Replica {
             self.log.set_trust(op, Trust::Verified);
             self.verify_ancestors(op);
         } else {
-            self.log.set_trust(op, Trust::Offered);
+            self.log.set_trust(op, Trust::FromPeer);
             self.verify_by_commit_field(op);
         }
     }

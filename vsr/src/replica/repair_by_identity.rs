@@ -18,7 +18,7 @@ impl Replica {
     pub(super) fn ask_by_identity(&mut self, out: &mut Vec<Output>) {
         let Some(elect) = self
             .role
-            .elect()
+            .primary_elect()
             .filter(|_| !mutated!(DoubtedRecordUnserved))
         else {
             return;
@@ -42,9 +42,9 @@ impl Replica {
         if let Some(elect) = self
             .role
             .election_mut()
-            .and_then(|election| election.elect.as_mut())
+            .and_then(|election| election.primary_elect.as_mut())
         {
-            elect.asked = Some(identity);
+            elect.requested_identity = Some(identity);
         }
     }
 
@@ -53,8 +53,8 @@ impl Replica {
     #[must_use]
     pub fn has_asked_for(&self, prepare: &PrepareHeader) -> bool {
         self.role
-            .elect()
-            .is_some_and(|elect| elect.asked == Some(prepare.frame.checksum()))
+            .primary_elect()
+            .is_some_and(|elect| elect.requested_identity == Some(prepare.frame.checksum()))
     }
 
     /// Returns the `RepairPrepare` for a request whose nonce is the identity of a prepare in the

@@ -41,16 +41,16 @@ impl Replica {
         }
         let amnesia = self.role.amnesia();
         if self.answers_earlier_incarnation(header)
-            || amnesia.is_some_and(|it| it.may_predate(header, self.config.incarnation))
+            || amnesia.is_some_and(|it| it.may_predate_loss(header, self.config.incarnation))
             || self.may_predate_crash(header)
         {
             return Err(Ignored::OtherIncarnation);
         }
         if self.is_installing_in_memory() && (view > self.views.log_view() || !self.is_normal()) {
-            self.views.observe(view);
+            self.views.record_later_view(view);
             return Err(Ignored::Transferring);
         }
-        let overrules = self.is_overruled_by(header);
+        let overrules = self.is_commit_point_overruled_by(header);
         // After an operator's forced lead, the new log may lack committed ops.
         if !overrules {
             self.accept_loss_for(header);
@@ -81,7 +81,7 @@ impl Replica {
         let entries = suffix.iter().flat_map(Suffix::iter);
         let headers = entries.map(|entry| entry.header.copied()).collect();
         let adoption = Adoption::new(header.op(), header.commit(), headers);
-        if self.lacks_applied(&adoption, header.op()) {
+        if self.new_log_lacks_applied_op(&adoption, header.op()) {
             if !overrules {
                 return Err(Ignored::BelowCommit);
             }
@@ -136,7 +136,7 @@ impl Replica {
         self.adoption = adoption;
         self.op_head = header.op();
         if self.op_head.0 != 0 {
-            self.recovery_barrier = self.recovery_barrier.min(self.op_head);
+            self.recovered_head = self.recovered_head.min(self.op_head);
         }
         self.reconcile(commit_known, cx);
         // The primary's commit point may be lower than this replica's. It then needs
@@ -146,9 +146,9 @@ impl Replica {
         self.acknowledged
             .start_above(low, &self.log, self.commit_min());
         self.stop_view_change_timers();
-        self.timers.stop(TimerName::Prepare);
-        self.timers.stop(TimerName::Commit);
-        self.timers.start(TimerName::Heartbeat);
+        self.timers.stop(TimerName::RetransmitPrepares);
+        self.timers.stop(TimerName::SendHeartbeat);
+        self.timers.start(TimerName::HeartbeatTimeout);
         cx.out.push(Output::Role(RoleChange::Backup { view }));
         if self.transfer_stage == TransferStage::AwaitingTarget {
             let from = header.frame.replica();

@@ -9,7 +9,7 @@
 use biplane_wire::{DoViewChangeHeader, Op, ReplicaId, StartViewChangeHeader, Suffix, Typed, View};
 
 use super::{Context, Handled, Replica};
-use crate::constants::VIEW_LAST;
+use crate::constants::VIEW_MAX;
 use crate::io::{Output, RoleChange};
 use crate::mutation::mutated;
 use crate::parts::adoption::Adoption;
@@ -42,14 +42,14 @@ impl Replica {
 
     /// Returns the first view above `view` whose primary is `replica`.
     pub(super) fn next_view_of(&self, replica: ReplicaId, view: View) -> Option<View> {
-        let mut views = (view.0 + 1..=VIEW_LAST.0).map(View);
+        let mut views = (view.0 + 1..=VIEW_MAX.0).map(View);
         views.find(|it| it.primary(self.config.replica_count) == replica)
     }
 
     /// Leaves the current view and starts a view change to `view`. An amnesic replica must not
     /// vote, so it probes for the outcome instead.
     pub(super) fn enter_view_change<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
-        if view > VIEW_LAST {
+        if view > VIEW_MAX {
             self.stay_in_last_view();
             return;
         }
@@ -61,14 +61,14 @@ impl Replica {
         self.leave_role(cx);
         self.role = Role::ViewChange(election);
         self.views.raise(view);
-        self.timers.stop(TimerName::Heartbeat);
-        self.timers.stop(TimerName::Commit);
-        self.timers.stop(TimerName::Prepare);
+        self.timers.stop(TimerName::HeartbeatTimeout);
+        self.timers.stop(TimerName::SendHeartbeat);
+        self.timers.stop(TimerName::RetransmitPrepares);
         self.timers.stop(TimerName::DoViewChange);
         self.timers.start(TimerName::StartViewChange);
-        self.timers.start(TimerName::ViewChangeStatus);
+        self.timers.start(TimerName::ViewChangeTimeout);
         self.timers.start(TimerName::Probe);
-        self.skip_gone_primary();
+        self.skip_down_primary();
         cx.out.push(Output::Role(RoleChange::ViewChange { view }));
         super::transition!(
             self,
@@ -82,21 +82,21 @@ impl Replica {
     /// Restarts the timers when the view numbers are exhausted, which a peer can cause by sending a
     /// huge view. No further election is possible, so the replica stays as it is.
     fn stay_in_last_view(&mut self) {
-        self.timers.reset(TimerName::Heartbeat);
+        self.timers.reset(TimerName::HeartbeatTimeout);
         self.timers.reset(TimerName::Probe);
-        self.timers.reset(TimerName::ViewChangeStatus);
+        self.timers.reset(TimerName::ViewChangeTimeout);
     }
 
     /// Creates the state for the next view change, and counts the current one if it has failed.
     fn next_election(&self) -> Election {
         let now = self.timers.now();
         // A primary-elect that is fetching committed ops or installing state is slow, not stuck.
-        let elect = self.role.elect();
+        let elect = self.role.primary_elect();
         let makes_progress = self.transfer_stage == TransferStage::Installing
             || elect.is_some_and(|it| it.has_fetched_committed(self.commit_max()));
         match self.role.election().filter(|_| !makes_progress) {
             Some(election) if election.had_quorum_and_time(&self.config, self.quorums, now) => {
-                election.after_failure(&self.config, self.is_primary_by_index(), now)
+                election.after_failure(&self.config, self.is_primary_by_view_number(), now)
             }
             _ => Election::new(now),
         }
@@ -104,21 +104,25 @@ impl Replica {
 
     /// Cleans up the current role before it is replaced.
     pub(super) fn leave_role<P>(&mut self, cx: &mut Context<'_, P>) {
-        let comparing_ticks = self.comparing_ticks();
+        let ranking_ticks = self.ranking_ticks();
         if self.is_normal()
             && let Some(in_memory) = &mut self.in_memory
         {
-            in_memory.end_normal(self.timers.now(), comparing_ticks);
+            in_memory.end_normal(self.timers.now(), ranking_ticks);
         }
         if let Some(primary) = self.role.primary_mut() {
             primary.release_clients(cx.out);
         }
-        self.abandon_elect();
+        self.abandon_merged_log();
     }
 
     /// Discards the log that a primary-elect had decided on.
-    pub(super) fn abandon_elect(&mut self) {
-        if let Some(elect) = self.role.election_mut().and_then(|it| it.elect.take()) {
+    pub(super) fn abandon_merged_log(&mut self) {
+        if let Some(elect) = self
+            .role
+            .election_mut()
+            .and_then(|it| it.primary_elect.take())
+        {
             elect.abandon(&mut self.log, self.commit.max());
         }
     }
@@ -148,7 +152,7 @@ impl Replica {
         self.on_peer_in_view(header.frame.replica(), cx);
         if votes_now {
             self.timers.start(TimerName::DoViewChange);
-            if self.is_primary_by_index() {
+            if self.is_primary_by_view_number() {
                 self.record_own_vote();
                 self.merge_votes(cx);
             }
@@ -179,7 +183,7 @@ impl Replica {
         if let Some(election) = self.role.election_mut() {
             election.record_do_view_change(header.frame.replica());
         }
-        if !self.is_primary_by_index() {
+        if !self.is_primary_by_view_number() {
             return Err(Ignored::NotPrimary);
         }
         if self.role.status() != Status::ViewChange {
@@ -192,7 +196,7 @@ impl Replica {
         }
         self.record_own_vote();
         let election = self.role.election_mut().ok_or(Ignored::Status)?;
-        if !election.count(Vote::of_frame(header, &suffix)) {
+        if !election.store_vote(Vote::of_frame(header, &suffix)) {
             return Err(Ignored::Counted);
         }
         self.merge_votes(cx);
@@ -204,28 +208,33 @@ impl Replica {
         let is_missing = self.role.election().is_some_and(|it| !it.has_vote_of(own));
         let vote = is_missing.then(|| self.own_vote());
         if let Some((election, vote)) = self.role.election_mut().zip(vote) {
-            election.count(vote);
+            election.store_vote(vote);
         }
     }
 
     /// Merges the `DoViewChange` messages once there is a quorum, and again with each further one
     /// until the merge decides. The status, head and log view change only when the view starts.
     fn merge_votes<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        let Some(election) = self.role.election().filter(|it| it.elect.is_none()) else {
+        let Some(election) = self.role.election().filter(|it| it.primary_elect.is_none()) else {
             return;
         };
         let votes = election.votes();
         if votes.len() < usize::from(self.quorums.view_change) {
             return;
         }
-        let has_waited = election.has_waited && self.in_memory.is_none();
-        let is_awaited = |peer| !election.has_vote_of(peer) && self.views.awaits(peer, has_waited);
+        let has_waited = election.probe_interval_passed && self.in_memory.is_none();
+        let is_awaited = |peer| {
+            !election.has_vote_of(peer) && self.views.first_election_awaits(peer, has_waited)
+        };
         if self.peers.connected().iter().any(is_awaited) {
             return;
         }
         // In the first election after a start, replicas with old copies of their data may nack ops
         // that the newest replica has committed but not yet recorded as committed.
-        let (count, is_first) = (self.config.replica_count, self.views.hears_all_first());
+        let (count, is_first) = (
+            self.config.replica_count,
+            self.views.first_election_waits_for_all(),
+        );
         let merged = match merge_with(votes, count, self.commit_min(), is_first) {
             Merge::Decided(merged) => merged,
             Merge::Await { op } => {
@@ -251,7 +260,7 @@ impl Replica {
         self.set_elect(PrimaryElect::new(merged, self.commit_min()));
         self.reconcile(commit_known, cx);
         if mutated!(LogViewAtMerge) {
-            self.views.claim_log();
+            self.views.raise_log_view_to_view();
         }
     }
 
@@ -260,27 +269,27 @@ impl Replica {
         self.op_head = head;
         self.adoption.release();
         self.set_elect(PrimaryElect::with_own_log(head, self.commit_max()));
-        if self.log.reaches(head.next()) {
+        if self.log.has_entry_from(head.next()) {
             self.truncate_from(head.next(), cx);
         }
     }
 
     fn set_elect(&mut self, elect: PrimaryElect) {
         assert!(
-            self.is_primary_by_index(),
+            self.is_primary_by_view_number(),
             "only its primary decides a view"
         );
         let election = self
             .role
             .election_mut()
             .expect("a log is decided in a view change");
-        election.elect = Some(Box::new(elect));
+        election.primary_elect = Some(Box::new(elect));
     }
 
     /// Handles a view that has not started within a probe interval: stops waiting for slow voters.
     /// If the log is in memory, it falls back to electing the replica with the highest position.
     pub(super) fn on_slow_election<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        if self.in_memory.is_none() && self.views.hears_all_first() {
+        if self.in_memory.is_none() && self.views.first_election_waits_for_all() {
             return self.merge_votes(cx);
         }
         let election = self.role.election();
@@ -321,11 +330,12 @@ impl Replica {
             return;
         };
         let has_state =
-            self.transfer_stage != TransferStage::Installing && !self.controls.is_partial;
+            self.transfer_stage != TransferStage::Installing && !self.controls.has_partial_state;
         let commit_min = self.commit.applied().op;
-        let is_ready =
-            |elect: &mut Box<PrimaryElect>| has_state && elect.is_covered_by(&self.log, commit_min);
-        if let Some(elect) = election.elect.take_if(is_ready) {
+        let is_ready = |elect: &mut Box<PrimaryElect>| {
+            has_state && elect.is_complete_in(&self.log, commit_min)
+        };
+        if let Some(elect) = election.primary_elect.take_if(is_ready) {
             self.start_view(elect.merged(), cx);
         }
     }
@@ -334,16 +344,16 @@ impl Replica {
         self.end_forced_lead();
         self.op_head = merged.head;
         self.views.start(self.view(), merged.head);
-        self.views.forget_observed();
+        self.views.forget_later_views();
         self.begin_normal();
         for header in &merged.headers {
             self.last_timestamp = self.last_timestamp.max(header.timestamp());
         }
         self.adoption = Adoption::default();
-        self.recovery_barrier = self.recovery_barrier.min(self.op_head);
+        self.recovered_head = self.recovered_head.min(self.op_head);
         self.abandon_transfer(cx);
         self.stop_view_change_timers();
-        self.timers.start(TimerName::Commit);
+        self.timers.start(TimerName::SendHeartbeat);
         self.become_primary();
         self.prepare_loss_marker(cx);
         cx.out
@@ -376,7 +386,7 @@ impl Replica {
             primary.pipeline.push(InFlight::new(header, None));
         }
         if !primary.pipeline.is_empty() {
-            self.timers.start(TimerName::Prepare);
+            self.timers.start(TimerName::RetransmitPrepares);
         }
         self.role = Role::Primary(primary);
     }
@@ -384,7 +394,7 @@ impl Replica {
     pub(super) fn stop_view_change_timers(&mut self) {
         self.timers.stop(TimerName::StartViewChange);
         self.timers.stop(TimerName::DoViewChange);
-        self.timers.stop(TimerName::ViewChangeStatus);
+        self.timers.stop(TimerName::ViewChangeTimeout);
         self.timers.stop(TimerName::Probe);
     }
 
@@ -408,16 +418,16 @@ impl Replica {
         // The probe timer's handler may have won the election in this same tick.
         self.try_start_view(cx);
         let Some(election) = self.role.election() else {
-            return self.timers.stop(TimerName::ViewChangeStatus);
+            return self.timers.stop(TimerName::ViewChangeTimeout);
         };
         // Without a quorum the next view would fail too, and a replica that raised its view alone
         // would depose a working primary whenever it reconnects. A primary-elect does not probe, so
         // one that has seen a later view moves to the next view, in which it can probe.
         let has_quorum = election.has_quorum(self.quorums);
-        if has_quorum || self.is_primary_by_index() && self.views.is_behind() {
+        if has_quorum || self.is_primary_by_view_number() && self.views.has_seen_later_view() {
             self.enter_view_change(self.view().next(), cx);
         } else {
-            self.timers.start(TimerName::ViewChangeStatus);
+            self.timers.start(TimerName::ViewChangeTimeout);
         }
     }
 }

@@ -90,7 +90,7 @@ enum AmnesiaStage {
     GroupEmpty(JoinMode),
     /// The replica follows, or probes for, a primary of the view `min_view` or above.
     Following {
-        floor: View,
+        min_view: View,
         /// The last view it adopted.
         adopted: Option<Adopted>,
     },
@@ -123,7 +123,7 @@ pub(crate) struct Amnesia {
     /// Whether the replica was opened without a log and without state.
     is_empty: bool,
     /// Whether the caller's marker is durable. The replica must not write anything before that.
-    is_marked: bool,
+    is_marker_durable: bool,
     /// The peers that need no further check for a log. An older peer that knows of no commit is
     /// added only when it answers `RangeEvicted`, because its answer to the query does not show
     /// whether it has a log.
@@ -147,7 +147,7 @@ impl Amnesia {
             query: PeerQuery::new(random),
             first_boot,
             is_empty,
-            is_marked: false,
+            is_marker_durable: false,
             without_log: ReplicaSet::EMPTY,
             recalled_blank: ReplicaSet::EMPTY,
             trusted: ReplicaSet::all(u32::BITS as u8),
@@ -171,7 +171,7 @@ impl Amnesia {
     }
 
     pub(crate) fn on_marker_durable(&mut self) {
-        self.is_marked = true;
+        self.is_marker_durable = true;
     }
 
     pub(crate) fn may_be_first_boot(&self) -> bool {
@@ -277,7 +277,7 @@ impl Amnesia {
         now: u64,
     ) -> Option<View> {
         let is_blank = self.is_blank();
-        let may_decide = self.is_marked && self.may_conclude;
+        let may_decide = self.is_marker_durable && self.may_conclude;
         let (true, AmnesiaStage::Querying { blank_since }) = (may_decide, &mut self.stage) else {
             return None;
         };
@@ -290,7 +290,7 @@ impl Amnesia {
         if !is_complete && !has_waited && self.query.count_with_durable_views() < quorum {
             return None;
         }
-        let floor = view.max(self.query.view_max());
+        let min_view = view.max(self.query.view_max());
         // If the group is known to have existed, only a nack quorum of replicas that kept their
         // files can confirm that it is empty.
         let is_confirmed = self.may_be_first_boot()
@@ -303,17 +303,17 @@ impl Amnesia {
         // A restored group commits nothing before its first election, so the backup is still
         // current.
         let is_unchanged = self.first_boot == FirstBoot::Restored
-            && floor == View(0)
+            && min_view == View(0)
             && self.query.answers().all(|peer| !peer.is_normal);
         self.stage = if has_waited || (is_group_empty || is_unchanged) && is_complete {
             AmnesiaStage::GroupEmpty(self.choose_join_mode(
-                floor,
+                min_view,
                 config.replica,
                 config.replica_count,
             ))
         } else {
             AmnesiaStage::Following {
-                floor,
+                min_view,
                 adopted: None,
             }
         };
@@ -325,16 +325,16 @@ impl Amnesia {
                 "forming a new cluster from a majority of empty nodes; the others did not answer"
             );
         }
-        Some(floor)
+        Some(min_view)
     }
 
     /// Whether a `StartView` may be older than the data loss, and so must not be adopted.
     /// `incarnation` identifies this boot.
-    pub(crate) fn may_predate(&self, header: &StartViewHeader, incarnation: u128) -> bool {
+    pub(crate) fn may_predate_loss(&self, header: &StartViewHeader, incarnation: u128) -> bool {
         match self.stage {
             AmnesiaStage::Querying { .. } | AmnesiaStage::GroupEmpty(_) => true,
-            AmnesiaStage::Following { floor, .. } => {
-                header.frame.view() <= floor && header.incarnation() != incarnation
+            AmnesiaStage::Following { min_view, .. } => {
+                header.frame.view() <= min_view && header.incarnation() != incarnation
             }
         }
     }

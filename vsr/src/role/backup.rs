@@ -10,7 +10,7 @@ use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backup {
-    pub(crate) early: EarlyPrepares,
+    pub(crate) early_prepares: EarlyPrepares,
     /// The `PrepareOk` frames that were sent, oldest first. Each is reused once all other
     /// references to it are dropped.
     sent: VecDeque<Message>,

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn they_wait_in_order_and_the_first_of_an_op_stays() {
+    fn prepares_are_buffered_in_order_and_the_first_of_an_op_stays() {
         let limits = limits(9, 1 << 20);
         let mut early = early(&[7, 5, 9], &limits);
         early.keep(message(5, 1), VIEW, &limits);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn another_view_takes_nothing_over() {
+    fn a_change_of_view_drops_the_buffered_prepares() {
         let limits = limits(9, 1 << 20);
         let mut early = early(&[5, 6], &limits);
         early.keep(message(6, 1), View(4), &limits);

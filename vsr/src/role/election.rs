@@ -28,11 +28,11 @@ pub(crate) struct Election {
     due: MessagesDue,
     failed: FailedViews,
     /// Whether a probe interval has passed in this view.
-    pub(crate) has_waited: bool,
+    pub(crate) probe_interval_passed: bool,
     /// The peers' positions, once this replica has asked for them.
     pub(crate) census: Option<Box<Census>>,
     /// On the primary-elect: the log of the new view, once it is decided.
-    pub(crate) elect: Option<Box<PrimaryElect>>,
+    pub(crate) primary_elect: Option<Box<PrimaryElect>>,
 }
 
 /// The messages to broadcast once the view is durable.
@@ -172,7 +172,7 @@ impl Election {
     }
 
     /// Stores `vote` if it is the first from its replica. Returns whether it was.
-    pub(crate) fn count(&mut self, vote: Vote) -> bool {
+    pub(crate) fn store_vote(&mut self, vote: Vote) -> bool {
         let is_first = !self.has_vote_of(vote.replica);
         if is_first {
             self.votes.push(vote);
@@ -187,7 +187,7 @@ impl Election {
     /// Marks the `DoViewChange` as due again, except on a primary-elect that has decided: its peers
     /// have no use for it.
     pub(crate) fn repeat_do_view_change(&mut self) {
-        self.due.do_view_change |= self.elect.is_none();
+        self.due.do_view_change |= self.primary_elect.is_none();
     }
 
     pub(crate) fn take_messages_due(&mut self) -> MessagesDue {

@@ -12,13 +12,13 @@ use crate::suffix_merge::MergedLog;
 pub(crate) struct PrimaryElect {
     merged: MergedLog,
     /// Every op up to here is in the log, verified and durable.
-    covered: Op,
+    complete_through: Op,
     /// The ops fetched from peers. Until the view starts, they are not part of the log that this
     /// replica's `DoViewChange` describes.
     fetched: Vec<Fetched>,
     /// The identity of the prepare that it last requested from all peers, because ordinary repair
     /// did not supply it.
-    pub(crate) asked: Option<Checksum>,
+    pub(crate) requested_identity: Option<Checksum>,
 }
 
 /// An op that a primary-elect fetched from a peer.
@@ -32,12 +32,12 @@ pub(crate) struct Fetched {
 impl PrimaryElect {
     /// Creates the state from the result of a merge. The replica already has the ops up to
     /// `complete_through`.
-    pub(crate) fn new(merged: MergedLog, covered: Op) -> Self {
+    pub(crate) fn new(merged: MergedLog, complete_through: Op) -> Self {
         Self {
-            covered: covered.min(merged.head),
+            complete_through: complete_through.min(merged.head),
             merged,
             fetched: Vec::new(),
-            asked: None,
+            requested_identity: None,
         }
     }
 
@@ -59,13 +59,17 @@ impl PrimaryElect {
 
     /// Returns the lowest op that may still be missing.
     pub(crate) fn first_unchecked(&self, commit_min: Op) -> Op {
-        self.covered.max(commit_min).next()
+        self.complete_through.max(commit_min).next()
     }
 
     /// Whether `log` has every op of the merged log above `commit_min`, verified and durable.
-    pub(crate) fn is_covered_by(&mut self, log: &Log, commit_min: Op) -> bool {
+    pub(crate) fn is_complete_in(&mut self, log: &Log, commit_min: Op) -> bool {
         mutated!(ElectWithoutBodies)
-            || log.extend_intact(&mut self.covered, commit_min, self.merged.head)
+            || log.advance_over_verified_durable(
+                &mut self.complete_through,
+                commit_min,
+                self.merged.head,
+            )
     }
 
     pub(crate) fn record_fetched(&mut self, fetched: Fetched) {

@@ -27,7 +27,7 @@ use crate::status::Begins;
 pub(crate) struct Probe {
     attempts: u8,
     /// The peers from which no probe has arrived.
-    silent: ReplicaSet,
+    not_seen_probing: ReplicaSet,
     /// The highest view of this replica and of the peers' probes.
     view: View,
     /// Whether the primary of that view probes.
@@ -39,7 +39,7 @@ impl Probe {
     pub(crate) fn new(config: &Config, view: View) -> Self {
         Self {
             attempts: 0,
-            silent: ReplicaSet::all(config.replica_count).without(config.replica),
+            not_seen_probing: ReplicaSet::all(config.replica_count).without(config.replica),
             view,
             includes_primary: view.primary(config.replica_count) == config.replica,
             has_heard_primary: false,
@@ -73,7 +73,11 @@ impl Probe {
 
     /// Returns what the next expiry of the probe timer would start: the first probe
     /// (`Begins::Question`) or an election. An amnesic replica never stops probing.
-    pub(crate) fn begins(mut self, config: &Config, is_amnesic: bool) -> Option<Begins> {
+    pub(crate) fn next_expiry_begins(
+        mut self,
+        config: &Config,
+        is_amnesic: bool,
+    ) -> Option<Begins> {
         if self.count_attempt(config) || is_amnesic {
             (self.attempts == 1).then_some(Begins::Question)
         } else {
@@ -83,7 +87,7 @@ impl Probe {
 
     /// Records that the peer `from` probes in `view`.
     pub(crate) fn record_probe(&mut self, config: &Config, from: ReplicaId, view: View) {
-        self.silent.remove(from);
+        self.not_seen_probing.remove(from);
         let primary = view.primary(config.replica_count);
         if view > self.view {
             self.view = view;
@@ -97,17 +101,18 @@ impl Probe {
     /// Returns the highest view once it is known to have no primary. This replica must have sent
     /// its own probe first, or its peers could not reach the same conclusion.
     pub(crate) fn view_without_primary(&self) -> Option<View> {
-        let has_no_primary = self.attempts > 0 && self.includes_primary && self.silent.is_empty();
+        let has_no_primary =
+            self.attempts > 0 && self.includes_primary && self.not_seen_probing.is_empty();
         has_no_primary.then_some(self.view)
     }
 
     /// Whether to join the view change that `from` starts, because all peers have probed.
-    pub(crate) fn joins(&mut self, from: ReplicaId, hears_all_first: bool) -> bool {
+    pub(crate) fn joins(&mut self, from: ReplicaId, first_election_waits_for_all: bool) -> bool {
         // The last node to start may have missed the probes, and the primary-elect waits for its
         // `DoViewChange` only one probe interval.
-        if hears_all_first {
-            self.silent.remove(from);
+        if first_election_waits_for_all {
+            self.not_seen_probing.remove(from);
         }
-        self.silent.is_empty() && (self.attempts > 0 || hears_all_first)
+        self.not_seen_probing.is_empty() && (self.attempts > 0 || first_election_waits_for_all)
     }
 }

@@ -105,8 +105,10 @@ impl ClientTable {
             out.extend_from_slice(&session.user_id.to_le_bytes());
             out.extend_from_slice(&session.watermark.0.to_le_bytes());
             out.extend_from_slice(&session.watermark_checksum.0.to_le_bytes());
-            out.push(u8::try_from(session.ring.len()).expect("a ring has at most 5 replies"));
-            for reply in &session.ring {
+            out.push(
+                u8::try_from(session.cached_replies.len()).expect("a ring has at most 5 replies"),
+            );
+            for reply in &session.cached_replies {
                 put_reply(&mut out, Some(reply));
             }
         }
@@ -160,7 +162,7 @@ impl ClientTable {
                     client: session.client,
                 });
             }
-            table.place(slot, session);
+            table.insert_at_slot(slot, session);
         }
         if with_fences {
             let count = reader.count("fences")?;
@@ -227,11 +229,11 @@ impl ClientTable {
                 user_id: saved.user_id,
                 watermark: saved.watermark,
                 watermark_checksum: saved.watermark_checksum,
-                ring: vec![saved.reply],
+                cached_replies: vec![saved.reply],
                 latest_commit: 0,
             };
             session.refresh_latest_commit();
-            table.place(saved.slot, session);
+            table.insert_at_slot(saved.slot, session);
         }
         let fences: Vec<Fence> = fences.into_iter().collect();
         let mut replies = fences.iter().filter_map(|fence| fence.reply.as_ref());
@@ -311,7 +313,7 @@ impl Reader<'_> {
             user_id,
             watermark,
             watermark_checksum,
-            ring,
+            cached_replies: ring,
             latest_commit: 0,
         };
         session.refresh_latest_commit();

@@ -47,7 +47,7 @@ impl ClientTable {
             session.epoch = epoch;
             session.user_id = prepare.user_id();
             session
-                .ring
+                .cached_replies
                 .retain(|old| reply_header(old).request() != RequestNumber(0));
             session.push_reply(reply);
             return Registered {
@@ -68,16 +68,16 @@ impl ClientTable {
             None => Default::default(),
         };
         // `RING_MAX` is the number of replies that a session caches.
-        let mut ring: Vec<Message> = Vec::with_capacity(super::RING_MAX);
-        ring.extend(remembered);
-        ring.push(reply);
+        let mut replies: Vec<Message> = Vec::with_capacity(super::RING_MAX);
+        replies.extend(remembered);
+        replies.push(reply);
         let mut session = Session {
             client,
             epoch,
             user_id: prepare.user_id(),
             watermark,
             watermark_checksum,
-            ring,
+            cached_replies: replies,
             latest_commit: 0,
         };
         session.refresh_latest_commit();
@@ -101,7 +101,7 @@ impl ClientTable {
         }
         let is_again = |old: &Message| reply_header(old).request() == request;
         if request == session.watermark {
-            match session.ring.iter_mut().find(|old| is_again(old)) {
+            match session.cached_replies.iter_mut().find(|old| is_again(old)) {
                 Some(old) => *old = reply.clone(),
                 None => session.push_reply(reply.clone()),
             }
@@ -175,11 +175,11 @@ impl ClientTable {
         }
         let slot = self.free_from;
         assert!(slot < self.slots.len(), "a full table evicts first");
-        self.place(slot, session);
+        self.insert_at_slot(slot, session);
         self.free_from += 1;
     }
 
-    pub(super) fn place(&mut self, slot: usize, session: Session) {
+    pub(super) fn insert_at_slot(&mut self, slot: usize, session: Session) {
         assert!(self.slots[slot].is_none(), "the slot is free");
         let previous = self.index.insert(session.client, slot);
         assert!(previous.is_none(), "a client has one session");

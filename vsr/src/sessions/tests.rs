@@ -100,16 +100,16 @@ fn check_goes_through_the_table_in_order() {
     let reused = Check::Drop(DropReason::NumberReused);
     assert_eq!(table.check(ALICE, 5, RequestNumber(7), conflicting), reused);
     assert_eq!(table.check(ALICE, 5, RequestNumber(2), conflicting), reused);
-    let unstamped = table.check(ALICE, 5, RequestNumber(2), Checksum::ZERO);
+    let without_checksum = table.check(ALICE, 5, RequestNumber(2), Checksum::ZERO);
     assert!(
-        matches!(unstamped, Check::Replay(_)),
+        matches!(without_checksum, Check::Replay(_)),
         "an unstamped one conflicts with nothing"
     );
     assert_eq!(check(&table, ALICE, 5, 5), Check::AlreadyApplied);
 }
 
 #[test]
-fn ring_keeps_the_last_five_replies() {
+fn session_caches_the_last_five_replies() {
     let mut table = ClientTable::new(2);
     register(&mut table, 1, ALICE, 1);
     for number in 1..=6 {
@@ -243,7 +243,7 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Test vectors 17.11 of the specification.
 #[test]
-fn empty_tables_are_those_of_the_vectors() {
+fn empty_tables_match_the_test_vectors() {
     let table = ClientTable::new(8);
     assert_eq!(
         hex(&table.encode()),
@@ -270,7 +270,7 @@ fn empty_tables_are_those_of_the_vectors() {
 
 /// The test vector of chapter 04 section 8.5 of the specification: one session and one fence.
 #[test]
-fn table_with_a_session_and_a_fence_is_that_of_the_vector() {
+fn table_with_a_session_and_a_fence_matches_the_test_vector() {
     let client = ClientId(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
     let mut header = ReplyHeader::new(Command::Reply);
     let cluster = 0x1122_3344_5566_7788_9900_aabb_ccdd_eeff;
@@ -323,7 +323,7 @@ fn sample() -> ClientTable {
 }
 
 #[test]
-fn transfer_keeps_rings_and_fences() {
+fn transfer_keeps_cached_replies_and_fences() {
     let table = sample();
     let copy = ClientTable::decode(&table.encode(), 4).expect("our own");
     copy.check_invariants();
@@ -376,7 +376,7 @@ fn snapshot_keeps_slots_and_the_newest_reply() {
 }
 
 /// Replaces bytes and recomputes the trailing checksum.
-fn resealed(mut bytes: Vec<u8>, at: usize, value: &[u8]) -> Vec<u8> {
+fn patched_with_checksum(mut bytes: Vec<u8>, at: usize, value: &[u8]) -> Vec<u8> {
     bytes[at..at + value.len()].copy_from_slice(value);
     let split = bytes.len() - 8;
     let trailer = xxh3(&bytes[..split]).to_le_bytes();
@@ -392,7 +392,7 @@ fn broken_tables_are_refused_with_a_reason() {
     let bytes = table.encode();
     let entry = (bytes.len() - 8 - 4 - 8) / 2;
     let decode = |bytes: &[u8]| ClientTable::decode(bytes, 4).map(|_| ());
-    let at = |offset, value: &[u8]| decode(&resealed(bytes.clone(), offset, value));
+    let at = |offset, value: &[u8]| decode(&patched_with_checksum(bytes.clone(), offset, value));
     assert_eq!(at(0, b"ICT9"), Err(TableDecodeError::Magic));
     let many = Err(TableDecodeError::TooMany {
         what: "entries",
@@ -418,7 +418,7 @@ fn broken_tables_are_refused_with_a_reason() {
     assert_eq!(at(8 + entry, &ALICE.0.to_le_bytes()), duplicate);
     let mut longer = bytes.clone();
     longer.insert(bytes.len() - 8, 0);
-    let longer = resealed(longer, 0, b"ICT3");
+    let longer = patched_with_checksum(longer, 0, b"ICT3");
     assert_eq!(decode(&longer), Err(TableDecodeError::Trailing { left: 1 }));
     for cut in 0..bytes.len() {
         assert!(decode(&bytes[..cut]).is_err(), "cut at {cut}");

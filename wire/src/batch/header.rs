@@ -173,8 +173,8 @@ impl ChecksumHash {
     #[inline]
     fn feed(&mut self, bytes: &[u8]) {
         match self.gathered.get_mut(self.used..self.used + bytes.len()) {
-            Some(room) => {
-                room.copy_from_slice(bytes);
+            Some(unfilled) => {
+                unfilled.copy_from_slice(bytes);
                 self.used += bytes.len();
             }
             None => self.spill(bytes),

@@ -95,16 +95,16 @@ impl Summary<'_> {
             Err(refusal) => return Verdict::Refused(refusal),
         };
         match command {
-            Command::Request => self.request_verdict(),
-            Command::Prepare | Command::RepairPrepare => self.prepare_verdict(),
-            Command::DoViewChange | Command::StartView => self.suffix_verdict(),
-            Command::StateTransferTarget => self.target_verdict(),
+            Command::Request => self.check_request(),
+            Command::Prepare | Command::RepairPrepare => self.check_prepare(),
+            Command::DoViewChange | Command::StartView => self.check_suffix(),
+            Command::StateTransferTarget => self.check_target(),
             _ if sealed => Verdict::Sound(CheckedPart::Seal, None),
             _ => Verdict::Unsealed,
         }
     }
 
-    fn request_verdict(&self) -> Verdict {
+    fn check_request(&self) -> Verdict {
         let stamp = self.over::<RequestHeader>().request_checksum();
         if stamp.is_zero() {
             Verdict::Unsealed
@@ -115,7 +115,7 @@ impl Summary<'_> {
         }
     }
 
-    fn prepare_verdict(&self) -> Verdict {
+    fn check_prepare(&self) -> Verdict {
         let header = self.over::<PrepareHeader>();
         if !header.identity_is_valid() {
             return Verdict::Broken(CheckedPart::Identity);
@@ -139,7 +139,7 @@ impl Summary<'_> {
         }
     }
 
-    fn suffix_verdict(&self) -> Verdict {
+    fn check_suffix(&self) -> Verdict {
         let stored = self.over::<GenericHeader>().frame.checksum_body();
         match check_suffix_body_seal(stored, self.body) {
             Ok(()) if self.body.is_empty() => Verdict::Sound(CheckedPart::Seal, None),
@@ -148,7 +148,7 @@ impl Summary<'_> {
         }
     }
 
-    fn target_verdict(&self) -> Verdict {
+    fn check_target(&self) -> Verdict {
         if !self.over::<StateTransferTargetHeader>().available() {
             return Verdict::Sound(CheckedPart::Seal, None);
         }

@@ -9,7 +9,7 @@ use super::super::prng::Prng;
 
 /// Where a grant holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum GrantScope {
     /// Everywhere.
     Global,
     /// In one stream.
@@ -19,7 +19,7 @@ pub enum Place {
 }
 
 /// Grants by place and name.
-pub type Grants = BTreeSet<(Place, &'static str)>;
+pub type Grants = BTreeSet<(GrantScope, &'static str)>;
 
 /// Names of the booleans of a block, in the order of their bytes.
 const GLOBAL: [&str; 10] = [
@@ -87,7 +87,10 @@ pub const SEND: Rule = "G.send_messages G.manage_streams G.manage_topics S.send_
 
 /// All global grants: what root has.
 pub fn everything() -> Grants {
-    GLOBAL.iter().map(|name| (Place::Global, *name)).collect()
+    GLOBAL
+        .iter()
+        .map(|name| (GrantScope::Global, *name))
+        .collect()
 }
 
 /// Whether one of the grants of `rule` is among `grants`.
@@ -95,9 +98,9 @@ pub fn satisfies(grants: &Grants, rule: Rule, stream: u32, topic: u32) -> bool {
     rule.split_whitespace().any(|wanted| {
         let (level, name) = wanted.split_once('.').expect("level and name");
         let place = match level {
-            "G" => Place::Global,
-            "S" => Place::Stream(stream),
-            _ => Place::Topic(stream, topic),
+            "G" => GrantScope::Global,
+            "S" => GrantScope::Stream(stream),
+            _ => GrantScope::Topic(stream, topic),
         };
         grants.contains(&(place, name))
     })
@@ -114,7 +117,7 @@ fn flag(prng: &mut Prng, rarity: u64) -> u8 {
 fn put_flags(
     prng: &mut Prng,
     names: &[&'static str],
-    place: Place,
+    place: GrantScope,
     rarity: u64,
     out: &mut Vec<u8>,
     grants: &mut Grants,
@@ -132,20 +135,20 @@ fn put_flags(
 /// last entry stands.
 pub fn random_block(prng: &mut Prng) -> (Vec<u8>, Grants) {
     let (mut out, mut grants) = (Vec::new(), Grants::new());
-    put_flags(prng, &GLOBAL, Place::Global, 9, &mut out, &mut grants);
+    put_flags(prng, &GLOBAL, GrantScope::Global, 9, &mut out, &mut grants);
     for _ in 0..prng.below(4) {
         let stream = prng.small(4);
         grants.retain(|(place, _)| match place {
-            Place::Global => true,
-            Place::Stream(id) | Place::Topic(id, _) => *id != stream,
+            GrantScope::Global => true,
+            GrantScope::Stream(id) | GrantScope::Topic(id, _) => *id != stream,
         });
         out.push(1);
         out.extend_from_slice(&stream.to_le_bytes());
-        let place = Place::Stream(stream);
+        let place = GrantScope::Stream(stream);
         put_flags(prng, &STREAM, place, 7, &mut out, &mut grants);
         for _ in 0..prng.below(4) {
             let topic = prng.small(4);
-            let place = Place::Topic(stream, topic);
+            let place = GrantScope::Topic(stream, topic);
             grants.retain(|(other, _)| *other != place);
             out.push(1);
             out.extend_from_slice(&topic.to_le_bytes());

@@ -9,7 +9,7 @@ use biplane_wire::PrepareHeader;
 
 use super::{Clients, applied_key, lacks_file};
 use crate::format::consumer_offsets::ConsumerKey;
-use crate::format::own_request::{self, OWN_TOKEN};
+use crate::format::own_request::{self, SERVER_REQUEST_TOKEN};
 use crate::format::status;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -51,7 +51,7 @@ impl Clients {
             } else {
                 // An own request, with `OWN_TOKEN`, has no client and gets no reply.
                 let request = own_request::frame(part.id(), 1, key, Some(offset));
-                part.propose(OWN_TOKEN, request, cx)?;
+                part.propose(SERVER_REQUEST_TOKEN, request, cx)?;
                 self.auto_commits.insert(key, None);
             }
         }

@@ -7,48 +7,48 @@ use crate::log::testing::{apply_next, batch_request, partition};
 use crate::node::disk::write_backlog::DiskPace;
 
 /// Returns admission inputs that let any write pass, or refuse all if `accepts` is false.
-fn gate(accepts: bool) -> Gate {
-    Gate {
+fn inputs(accepts: bool) -> AdmissionInputs {
+    AdmissionInputs {
         refusal: (!accepts).then_some(status::NOT_ACCEPTED),
         space: None,
         store: StoreDecision::Write,
         created_after: None,
-        is_unadmitted: false,
+        was_never_admitted: false,
     }
 }
 
 #[test]
 fn without_peers_an_answer_waits_for_the_flush() {
     let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
-    clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+    clients.submit((5, batch_request(1)), inputs(true), &mut part, &mut cx);
     let (header, applied) = apply_next(&mut part, &mut cx);
     clients.on_applied(&header, &applied, &part, &mut cx);
-    clients.confirmations.on_flushed(0, &mut cx);
-    assert!(clients.confirmations.awaits_flush() && cx.out.is_empty());
-    clients.confirmations.on_flushed(1, &mut cx);
+    clients.pending_replies.on_flushed(0, &mut cx);
+    assert!(clients.pending_replies.awaits_flush() && cx.out.is_empty());
+    clients.pending_replies.on_flushed(1, &mut cx);
     assert!(matches!(cx.out[..], [Output::Reply { token: 5, .. }]));
 }
 
 #[test]
-fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
+fn a_reply_and_the_reply_to_its_retry_wait_for_a_slow_disk() {
     for (is_cut_off, expected) in [(false, 0), (true, status::NOT_COMMITTED)] {
         let (mut part, mut cx) = partition(1);
         let mut clients = Clients::default();
-        clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+        clients.submit((5, batch_request(1)), inputs(true), &mut part, &mut cx);
         let (header, applied) = apply_next(&mut part, &mut cx);
         // The write backlog is over its limit.
         cx.disk.pace = DiskPace::Behind;
         clients.on_applied(&header, &applied, &part, &mut cx);
-        clients.confirmations.on_flushed(1, &mut cx);
-        clients.submit((6, batch_request(1)), gate(true), &mut part, &mut cx);
-        clients.follow_disk(&part, &mut cx);
+        clients.pending_replies.on_flushed(1, &mut cx);
+        clients.submit((6, batch_request(1)), inputs(true), &mut part, &mut cx);
+        clients.release_withheld_replies(&part, &mut cx);
         assert!(cx.out.is_empty());
         if is_cut_off {
             cx.is_cut_off = true
         } else {
             cx.disk.pace = DiskPace::KeepsUp
         }
-        clients.follow_disk(&part, &mut cx);
+        clients.release_withheld_replies(&part, &mut cx);
         let answers = cx.out.iter().map(|output| match output {
             Output::Reply { token, status, .. } => Some((*token, *status)),
             _ => None,
@@ -64,11 +64,11 @@ fn an_answer_and_its_repeat_wait_for_a_disk_that_is_behind() {
 fn the_retry_of_a_send_that_found_the_disk_full_waits_for_its_flush() {
     let (mut part, mut cx) = partition(1);
     let mut clients = Clients::default();
-    clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+    clients.submit((5, batch_request(1)), inputs(true), &mut part, &mut cx);
     let (header, applied) = apply_next(&mut part, &mut cx);
     clients.on_applied(&header, &applied, &part, &mut cx);
     clients.on_flush_without_space(&part, &mut cx);
-    clients.submit((6, batch_request(1)), gate(true), &mut part, &mut cx);
+    clients.submit((6, batch_request(1)), inputs(true), &mut part, &mut cx);
     assert!(matches!(
         cx.out[..],
         [Output::Reply {
@@ -77,7 +77,7 @@ fn the_retry_of_a_send_that_found_the_disk_full_waits_for_its_flush() {
             ..
         }]
     ));
-    clients.confirmations.on_flushed(1, &mut cx);
+    clients.pending_replies.on_flushed(1, &mut cx);
     assert!(matches!(
         cx.out[..],
         [
@@ -94,7 +94,7 @@ fn the_retry_of_a_send_that_found_the_disk_full_waits_for_its_flush() {
 #[test]
 fn a_close_confirms_nothing_that_is_not_written() {
     let ((mut part, mut cx), mut clients) = (partition(1), Clients::default());
-    clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+    clients.submit((5, batch_request(1)), inputs(true), &mut part, &mut cx);
     let (header, applied) = apply_next(&mut part, &mut cx);
     clients.on_applied(&header, &applied, &part, &mut cx);
     clients.close(Vec::new(), &part, &mut cx);
@@ -123,7 +123,7 @@ impl Cipher for Broken {
 }
 
 #[test]
-fn nothing_is_prepared_with_a_doubtful_key_or_a_failing_cipher() {
+fn nothing_is_prepared_with_an_untrusted_key_or_a_failing_cipher() {
     for (is_trusted, code) in [
         (false, status::NOT_ACCEPTED),
         (true, status::CANNOT_ENCRYPT),
@@ -131,17 +131,17 @@ fn nothing_is_prepared_with_a_doubtful_key_or_a_failing_cipher() {
         let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
         let broken = std::sync::Arc::new(Broken { is_trusted });
         cx.options.cipher = Some(cipher::SharedCipher::new(broken));
-        clients.submit((5, batch_request(1)), gate(true), &mut part, &mut cx);
+        clients.submit((5, batch_request(1)), inputs(true), &mut part, &mut cx);
         assert!(matches!(cx.out[..], [Output::Reply { status, .. }] if status == code));
         assert_eq!(part.replica.op_head(), Op::ZERO);
     }
 }
 
 #[test]
-fn a_close_tells_rejected_requests_from_undecided_ones() {
+fn a_close_distinguishes_rejected_requests_from_undecided_ones() {
     let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
     let submitted = [false, true]
-        .map(|accepts| clients.submit((5, batch_request(1)), gate(accepts), &mut part, &mut cx));
+        .map(|accepts| clients.submit((5, batch_request(1)), inputs(accepts), &mut part, &mut cx));
     assert!(matches!(
         submitted[..],
         [Submitted::Answered, Submitted::Proposed]

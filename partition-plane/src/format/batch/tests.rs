@@ -7,10 +7,10 @@
 use biplane_wire::xxh3;
 
 use super::*;
-use crate::format::testing::{FRAMES, T, producer_batch, segment_of_two, stamped};
+use crate::format::testing::{FRAMES, T, producer_batch, stamped, two_batch_segment};
 
 #[test]
-fn producer_batch_is_the_vector() {
+fn producer_batch_matches_the_test_vector() {
     let batch = producer_batch(&[0, 1], T);
     assert_eq!(batch.len(), 363);
     assert_eq!(xxh3(&batch), 0xddc7_a979_e2e6_f5ac);
@@ -19,7 +19,7 @@ fn producer_batch_is_the_vector() {
 }
 
 #[test]
-fn stamped_batch_is_the_vector() {
+fn stamped_batch_matches_the_test_vector() {
     let batch = stamped(&[0, 1], T, 3, 100, T + 123_456);
     assert_eq!(xxh3(&batch), 0xc50f_fe1a_844e_4bd8);
     let header = verify(&batch).unwrap();
@@ -28,15 +28,15 @@ fn stamped_batch_is_the_vector() {
 }
 
 #[test]
-fn frame_with_user_headers_is_the_vector() {
+fn message_with_user_headers_matches_the_test_vector() {
     let batch = producer_batch(&[3], 1);
     assert_eq!(batch.len(), 311);
     assert_eq!(verify(&batch).unwrap().checksum, 0x833e_d21e_3a18_d5a6);
 }
 
 #[test]
-fn segment_file_is_the_vector() {
-    let bytes = segment_of_two();
+fn segment_file_matches_the_test_vector() {
+    let bytes = two_batch_segment();
     assert_eq!(bytes.len(), 672);
     assert_eq!(xxh3(&bytes), 0xd310_2b6b_5d2b_daac);
     let first = verify_first(&bytes).unwrap();
@@ -48,8 +48,8 @@ fn segment_file_is_the_vector() {
 }
 
 #[test]
-fn slices_are_the_vectors() {
-    let a = &segment_of_two()[..363];
+fn slices_match_the_test_vectors() {
+    let a = &two_batch_segment()[..363];
     let first = slice(a, 0, 1).unwrap();
     let head = BatchHeader::read(&first.header).unwrap();
     assert_eq!(
@@ -103,7 +103,7 @@ fn each_kind_of_damage_has_its_status() {
 }
 
 #[test]
-fn many_frames_hash_the_same_in_runs() {
+fn a_batch_of_many_messages_and_its_slice_verify() {
     let ids: Vec<usize> = (0..300).map(|i| i % 4).collect();
     let batch = producer_batch(&ids, T);
     assert_eq!(verify(&batch).unwrap().count, 300);
@@ -114,7 +114,7 @@ fn many_frames_hash_the_same_in_runs() {
 }
 
 #[test]
-fn stamping_the_captured_frames_again_gives_the_captured_file() {
+fn restamping_the_batches_of_a_golden_segment_reproduces_it() {
     let file =
         include_bytes!("../../../tests/golden/partition-alpha-beta-0-00000000000000000000.log");
     let mut rest = file.as_slice();

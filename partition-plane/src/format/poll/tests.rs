@@ -6,7 +6,7 @@ use biplane_wire::xxh3;
 use super::*;
 use crate::format::batch::{BatchHeader, verify_first};
 use crate::format::poll_reply::concat_parts;
-use crate::format::testing::{T, segment_of_two, stamped};
+use crate::format::testing::{T, stamped, two_batch_segment};
 
 fn poll_of(
     log: &[u8],
@@ -53,7 +53,7 @@ const BATCH_HEADER: usize = 256;
 
 #[test]
 fn poll_table_of_the_two_batch_segment() {
-    let log = segment_of_two();
+    let log = two_batch_segment();
     let poll = |strategy, count, stored| poll_of(&log, strategy, count, 2, stored);
     for (strategy, count, stored, want) in [
         (Strategy::First, 1, None, vec![0]),
@@ -91,7 +91,7 @@ fn poll_table_of_the_two_batch_segment() {
 }
 
 #[test]
-fn slice_of_the_stamped_batch_is_the_vector() {
+fn slice_of_the_stamped_batch_matches_the_test_vector() {
     let log = stamped(&[0, 1], T, 3, 100, T + 123_456);
     let reply = poll_of(&log, Strategy::Offset(101), 10, 101, None);
     let body = concat_parts(&reply.body);
@@ -100,7 +100,7 @@ fn slice_of_the_stamped_batch_is_the_vector() {
 
 #[test]
 fn nothing_above_the_ceiling_is_taken() {
-    let log = segment_of_two();
+    let log = two_batch_segment();
     assert_eq!(
         offsets(&poll_of(&log, Strategy::First, 10, 1, None)),
         [0, 1]
@@ -112,14 +112,14 @@ fn nothing_above_the_ceiling_is_taken() {
 
 #[test]
 fn a_start_below_the_oldest_message_moves_to_it() {
-    let log = segment_of_two()[363..].to_vec();
+    let log = two_batch_segment()[363..].to_vec();
     for strategy in [Strategy::First, Strategy::Offset(0)] {
         assert_eq!(offsets(&poll_of(&log, strategy, 10, 2, None)), [2]);
     }
 }
 
 #[test]
-fn a_hole_between_batches_ends_the_run() {
+fn missing_offsets_between_batches_end_the_selection() {
     let mut log = stamped(&[0, 1], T, 3, 0, T + 1);
     log.extend(stamped(&[0, 1], T, 3, 4, T + 2));
     assert_eq!(

@@ -81,7 +81,7 @@ fn segment_bounds_do_not_depend_on_grouping() {
 }
 
 #[test]
-fn one_index_entry_per_chunk_and_segment() {
+fn one_index_entry_per_flush_and_segment() {
     let mut segments = Segments::fresh(0, 1000);
     let batches = run(&[600, 500, 10]);
     let plan = flush(&mut segments, &batches);

@@ -83,7 +83,7 @@ mod tests {
             assert_eq!(segments.max_timestamp(), anew.max_timestamp());
             for count in 0..=segments.count() {
                 let sizes = segments.iter().take(count).map(|segment| segment.size);
-                assert_eq!(segments.counted_bytes(count), sizes.sum::<u64>());
+                assert_eq!(segments.bytes_toward_limit(count), sizes.sum::<u64>());
             }
             assert!(
                 segments

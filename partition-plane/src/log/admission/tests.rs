@@ -64,7 +64,7 @@ fn metadata_is_cut_off_in_place_and_the_partition_is_written() {
 }
 
 #[test]
-fn a_bare_batch_of_this_partition_is_taken_as_it_is() {
+fn a_batch_without_routing_metadata_is_accepted_only_for_its_partition() {
     let bare = crate::format::testing::stamped(&[0, 1], T, 3, 0, 0);
     let mut frame = request(Operation::SendMessages, 1, &bare);
     convert(&mut frame, PARTITION).unwrap();
@@ -107,7 +107,7 @@ fn each_malformed_send_has_its_status() {
 }
 
 #[test]
-fn checks_come_in_the_order_of_the_chapter() {
+fn checks_run_in_the_order_of_the_specification() {
     let mut state = state(10);
     let key = ConsumerKey::Consumer(1);
     let store = |number, key, offset| {

@@ -178,7 +178,7 @@ impl Receipts {
             row.recent = recent;
         }
         for (user, row) in rows {
-            saved.put(user, row);
+            saved.put_producer(user, row);
         }
         self.sessions = saved.sessions;
         self.producers = saved.producers;
@@ -217,7 +217,7 @@ mod tests {
             recent: vec![batch(0), batch(1)],
             tick: 0,
         };
-        receipts.put(0, row);
+        receipts.put_producer(0, row);
         let file = receipts.save(7).unwrap();
         let restored = |file: &[u8]| {
             let mut receipts = Receipts::new(4);

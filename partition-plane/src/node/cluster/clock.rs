@@ -14,7 +14,7 @@ use biplane_vsr::mutated;
 #[non_exhaustive]
 pub struct MajorityClock {
     bounds: Option<Bounds>,
-    reached: u64,
+    majority_time: u64,
     /// The upper median of the known clocks, which one slow clock cannot lower. It is set only if
     /// there are no bounds.
     median: Option<u64>,
@@ -49,7 +49,12 @@ impl MajorityClock {
     ///
     /// `peers_without_clock` is the number of peers that will never report a clock. For expiry,
     /// each counts as the earliest known clock.
-    pub fn of(nodes: u8, own: u64, peers: impl Iterator<Item = u64>, silent_peers: usize) -> Self {
+    pub fn of(
+        nodes: u8,
+        own: u64,
+        peers: impl Iterator<Item = u64>,
+        peers_without_clock: usize,
+    ) -> Self {
         let majority = usize::from(nodes) / 2 + 1;
         let reached_by = |clocks: &[u64]| Some(clocks[clocks.len().checked_sub(majority)?]);
         let mut clocks: Vec<u64> = peers.collect();
@@ -63,16 +68,16 @@ impl MajorityClock {
         clocks.sort_unstable();
         let median = (has_peer && bounds.is_none()).then(|| clocks[clocks.len() / 2]);
         let earliest = clocks[0];
-        clocks.splice(..0, std::iter::repeat_n(earliest, silent_peers));
+        clocks.splice(..0, std::iter::repeat_n(earliest, peers_without_clock));
         Self {
             bounds,
             median,
-            check: if nodes > 1 && !has_peer && silent_peers == 0 {
+            check: if nodes > 1 && !has_peer && peers_without_clock == 0 {
                 Check::Missing
             } else {
                 Check::Done
             },
-            reached: reached_by(&clocks).unwrap_or(0),
+            majority_time: reached_by(&clocks).unwrap_or(0),
         }
     }
 
@@ -108,7 +113,7 @@ impl MajorityClock {
     }
 
     /// Whether the host has promised the clocks of its peers, and none is known yet.
-    pub(crate) fn is_unchecked(&self) -> bool {
+    pub(crate) fn awaits_peer_clock(&self) -> bool {
         self.check == Check::Awaited
     }
 
@@ -118,8 +123,8 @@ impl MajorityClock {
     }
 
     /// Returns the latest time that a majority has reached, or 0 while too few clocks are known.
-    pub(crate) fn reached(&self) -> u64 {
-        self.reached
+    pub(crate) fn majority_time(&self) -> u64 {
+        self.majority_time
     }
 }
 
@@ -137,7 +142,7 @@ mod tests {
         let of = |peers: &[u64], nodes, own| {
             let peers = peers.iter().map(|seconds| seconds * SECOND);
             let clock = MajorityClock::of(nodes, own * SECOND, peers, 0);
-            [clock.correct(own * SECOND), clock.reached()].map(|micros| micros / SECOND)
+            [clock.correct(own * SECOND), clock.majority_time()].map(|micros| micros / SECOND)
         };
         assert_eq!(of(&[100, 101], 3, 900), [101, 101]);
         assert_eq!(of(&[100, 101], 3, 102), [102, 101]);
@@ -152,7 +157,7 @@ mod tests {
     #[test]
     fn a_peer_without_a_clock_gives_a_fast_clock_no_majority() {
         assert_eq!(
-            MajorityClock::of(3, 900, [100].into_iter(), 1).reached(),
+            MajorityClock::of(3, 900, [100].into_iter(), 1).majority_time(),
             100
         );
     }

@@ -10,7 +10,7 @@ use biplane_wire::GroupId;
 
 use crate::config::log::Log;
 use crate::config::spec::GroupSpec;
-use crate::format::owner::Owner;
+use crate::format::owner::OwnerRecord;
 
 #[derive(Debug, Default)]
 pub(crate) struct FolderOwners {
@@ -52,7 +52,7 @@ impl FolderOwners {
     /// A node that has lost its history id gets a new one while it is still opening folders. The id
     /// is ignored for the partitions that existed before, so that the last folder is treated like
     /// the first.
-    pub(crate) fn expected_owner(&self, spec: &GroupSpec) -> Option<Owner> {
+    pub(crate) fn expected_owner(&self, spec: &GroupSpec) -> Option<OwnerRecord> {
         let mut owner = self.owner(spec)?;
         if self.older_than_id.contains(&(spec.group, owner.revision)) {
             owner.history_id = None;
@@ -62,9 +62,9 @@ impl FolderOwners {
 
     /// Returns what the partition writes into its `owner` file, or `None` if the host gave no
     /// creation time.
-    pub(crate) fn owner(&self, spec: &GroupSpec) -> Option<Owner> {
+    pub(crate) fn owner(&self, spec: &GroupSpec) -> Option<OwnerRecord> {
         let (revision, created_at) = *self.creations.get(&spec.group)?;
-        (revision == spec.created_revision).then_some(Owner {
+        (revision == spec.created_revision).then_some(OwnerRecord {
             revision,
             created_at,
             history_id: self.history_id,

@@ -24,14 +24,14 @@ use biplane_wire::{GroupId, ReplicaFrame, View};
 
 /// The distance in views from which a frame may belong to another incarnation. It is half of the
 /// gap that a new group leaves, because an old group that is cut off keeps raising its view.
-const FAR: u32 = 32;
+const FAR_VIEWS: u32 = 32;
 /// The number of times that the host must confirm that metadata is up to date, to end a wait. Once
 /// is not enough, because the first confirmations may have been in transit for a long time.
 const CONFIRMATIONS: u64 = 3;
 
 /// Tracks the groups that have received a frame from a far higher view.
 #[derive(Debug, Default)]
-pub(crate) struct Incarnations {
+pub(crate) struct IncarnationGuard {
     /// The number of times that the host has confirmed metadata.
     confirmed: u64,
     waits: BTreeMap<GroupId, Wait>,
@@ -47,7 +47,7 @@ struct Wait {
     due: u64,
 }
 
-impl Incarnations {
+impl IncarnationGuard {
     /// Counts a confirmation that this node's metadata includes everything that was committed when
     /// the metadata primary last sent a message.
     pub(crate) fn confirm(&mut self) {
@@ -77,7 +77,7 @@ impl Incarnations {
     /// a wait, those from nearby views are refused twice as long as those from far views, which
     /// leaves time for the latter to be resent.
     pub(crate) fn admits_view_change(&mut self, group: GroupId, own: View, view: View) -> bool {
-        let is_far = view.0 >= own.0.saturating_add(FAR);
+        let is_far = view.0 >= own.0.saturating_add(FAR_VIEWS);
         self.admits_view(group, own, view)
             && (is_far
                 || self
@@ -89,11 +89,11 @@ impl Incarnations {
     /// Whether a group in view `own` may act on a peer's claim that the group has reached `view`.
     fn admits_view(&mut self, group: GroupId, own: View, view: View) -> bool {
         let known = self.waits.get(&group).copied();
-        if view.0 < own.0.saturating_add(FAR) {
+        if view.0 < own.0.saturating_add(FAR_VIEWS) {
             // End the wait only when the group has reached that view. Getting close is not enough,
             // because the other incarnation may raise its view just as quickly.
             let slack = if biplane_vsr::mutated!(WaitEndsNear) {
-                FAR - 1
+                FAR_VIEWS - 1
             } else {
                 0
             };
@@ -102,7 +102,7 @@ impl Incarnations {
             }
             return true;
         }
-        let is_same = |wait: &Wait| view.0.saturating_sub(wait.view.0) < FAR;
+        let is_same = |wait: &Wait| view.0.saturating_sub(wait.view.0) < FAR_VIEWS;
         let begun = Wait {
             view,
             due: self.confirmed + CONFIRMATIONS,
@@ -151,14 +151,14 @@ mod tests {
 
     #[test]
     fn a_waiting_group_accepts_a_far_do_view_change_before_a_near_one() {
-        let mut guard = Incarnations::default();
-        let mut votes = |confirmations| {
+        let mut guard = IncarnationGuard::default();
+        let mut accepted = |confirmations| {
             (0..confirmations).for_each(|_| guard.confirm());
             [68, 5].map(|view| guard.admits_view_change(GROUP, View(4), View(view)))
         };
-        assert_eq!(votes(0), [false, false]);
-        assert_eq!(votes(CONFIRMATIONS), [true, false]);
-        assert_eq!(votes(CONFIRMATIONS), [true, true]);
+        assert_eq!(accepted(0), [false, false]);
+        assert_eq!(accepted(CONFIRMATIONS), [true, false]);
+        assert_eq!(accepted(CONFIRMATIONS), [true, true]);
     }
 
     fn start_view(view: u32) -> ReplicaFrame {
@@ -177,22 +177,22 @@ mod tests {
 
     #[test]
     fn near_frames_pass_at_once_and_far_probes_wait() {
-        let mut guard = Incarnations::default();
-        assert!(guard.admits(GROUP, (View(0), View(5)), &start_view(5 + FAR - 1)));
+        let mut guard = IncarnationGuard::default();
+        assert!(guard.admits(GROUP, (View(0), View(5)), &start_view(5 + FAR_VIEWS - 1)));
         assert!(guard.admits(GROUP, (View(0), View(5)), &start_view(0)));
-        assert!(guard.admits(GROUP, (View(0), View(5)), &probe(5 + FAR - 1)));
-        assert!(!guard.admits(GROUP, (View(0), View(5)), &probe(5 + 10 * FAR)));
+        assert!(guard.admits(GROUP, (View(0), View(5)), &probe(5 + FAR_VIEWS - 1)));
+        assert!(!guard.admits(GROUP, (View(0), View(5)), &probe(5 + 10 * FAR_VIEWS)));
         for _ in 0..CONFIRMATIONS {
             guard.confirm();
         }
-        assert!(guard.admits(GROUP, (View(0), View(5)), &probe(5 + 10 * FAR)));
+        assert!(guard.admits(GROUP, (View(0), View(5)), &probe(5 + 10 * FAR_VIEWS)));
     }
 
     #[test]
     fn frames_from_far_wait_until_metadata_was_confirmed_since() {
-        let mut guard = Incarnations::default();
+        let mut guard = IncarnationGuard::default();
         (0..10).for_each(|_| guard.confirm());
-        let far = start_view(5 + FAR);
+        let far = start_view(5 + FAR_VIEWS);
         for _ in 0..CONFIRMATIONS {
             assert!(
                 !guard.admits(GROUP, (View(0), View(5)), &far),
@@ -208,21 +208,29 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_followed_or_ended_starts_over() {
-        let mut guard = Incarnations::default();
-        assert!(!guard.admits(GROUP, (View(0), View(0)), &start_view(FAR)));
+    fn a_group_that_caught_up_or_was_closed_waits_again() {
+        let mut guard = IncarnationGuard::default();
+        assert!(!guard.admits(GROUP, (View(0), View(0)), &start_view(FAR_VIEWS)));
         (0..CONFIRMATIONS).for_each(|_| guard.confirm());
-        assert!(guard.admits(GROUP, (View(0), View(0)), &start_view(FAR)));
-        assert!(guard.admits(GROUP, (View(0), View(FAR)), &start_view(FAR)));
-        assert!(!guard.admits(GROUP, (View(0), View(FAR)), &start_view(2 * FAR)));
+        assert!(guard.admits(GROUP, (View(0), View(0)), &start_view(FAR_VIEWS)));
+        assert!(guard.admits(GROUP, (View(0), View(FAR_VIEWS)), &start_view(FAR_VIEWS)));
+        assert!(!guard.admits(
+            GROUP,
+            (View(0), View(FAR_VIEWS)),
+            &start_view(2 * FAR_VIEWS)
+        ));
         (0..CONFIRMATIONS).for_each(|_| guard.confirm());
         guard.forget(GROUP);
-        assert!(!guard.admits(GROUP, (View(0), View(FAR)), &start_view(2 * FAR)));
+        assert!(!guard.admits(
+            GROUP,
+            (View(0), View(FAR_VIEWS)),
+            &start_view(2 * FAR_VIEWS)
+        ));
     }
 
     #[test]
     fn frames_from_near_do_not_interrupt_the_wait_and_another_incarnation_begins_one() {
-        let mut guard = Incarnations::default();
+        let mut guard = IncarnationGuard::default();
         let group = (View(0), View(5));
         for _ in 0..CONFIRMATIONS {
             assert!(!guard.admits(GROUP, group, &start_view(100)));
@@ -230,19 +238,19 @@ mod tests {
             guard.confirm();
         }
         assert!(guard.admits(GROUP, group, &start_view(100)));
-        assert!(guard.admits(GROUP, group, &start_view(100 + FAR - 1)));
-        assert!(!guard.admits(GROUP, group, &start_view(100 + FAR)));
+        assert!(guard.admits(GROUP, group, &start_view(100 + FAR_VIEWS - 1)));
+        assert!(!guard.admits(GROUP, group, &start_view(100 + FAR_VIEWS)));
     }
 
     #[test]
-    fn an_incarnation_that_climbs_along_the_border_is_followed_in_the_end() {
-        let mut guard = Incarnations::default();
+    fn a_view_that_stays_just_far_ahead_is_accepted_in_the_end() {
+        let mut guard = IncarnationGuard::default();
         let last = CONFIRMATIONS as u32;
         for own in 0..=last {
             let group = (View(0), View(own));
-            assert!(guard.admits(GROUP, group, &probe(own + FAR - 1)));
-            let is_followed = guard.admits(GROUP, group, &start_view(own + FAR));
-            assert_eq!(is_followed, own == last, "in view {own}");
+            assert!(guard.admits(GROUP, group, &probe(own + FAR_VIEWS - 1)));
+            let is_accepted = guard.admits(GROUP, group, &start_view(own + FAR_VIEWS));
+            assert_eq!(is_accepted, own == last, "in view {own}");
             guard.confirm();
         }
     }
@@ -258,12 +266,12 @@ mod tests {
 
     #[test]
     fn what_was_prepared_before_the_group_existed_is_refused_for_good() {
-        let mut guard = Incarnations::default();
+        let mut guard = IncarnationGuard::default();
         let group = (View(64), View(66));
         assert!(guard.admits(GROUP, group, &repaired(64)));
         assert!(!guard.admits(GROUP, group, &repaired(63)));
         (0..2 * CONFIRMATIONS).for_each(|_| guard.confirm());
         assert!(!guard.admits(GROUP, group, &repaired(63)));
-        assert!(!guard.admits(GROUP, group, &repaired(66 + FAR)));
+        assert!(!guard.admits(GROUP, group, &repaired(66 + FAR_VIEWS)));
     }
 }

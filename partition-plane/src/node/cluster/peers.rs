@@ -11,7 +11,7 @@ use biplane_wire::ReplicaId;
 pub(crate) struct Peers {
     /// The peers that begin a state transfer as soon as repair reports an evicted op
     /// (`RangeEvicted`), and serve several segments at once.
-    pub(crate) eager: ReplicaSet,
+    pub(crate) quick_to_transfer: ReplicaSet,
     /// The disconnected peers that may have a link to another node.
     pub(crate) linked_elsewhere: ReplicaSet,
     /// The nodes whose primaries are known to be alive, so that their idle groups need few
@@ -20,42 +20,42 @@ pub(crate) struct Peers {
     /// The measured delays of the links, which lengthen timers.
     pub(crate) delays: Delays,
     /// The smallest pipeline depth of any node in the cluster.
-    pub(crate) depth_max: u16,
+    pub(crate) pipeline_depth_max: u16,
     /// Whether all replicas understand the marker of an offset jump.
-    pub(crate) know_jumps: bool,
+    pub(crate) all_support_jumps: bool,
     /// Whether all replicas compare segments by sums of batch checksums, so that none needs a hash
     /// of the files.
-    pub(crate) know_sums: bool,
-    absent: ReplicaSet,
-    current: ReplicaSet,
+    pub(crate) all_support_sums: bool,
+    disconnected: ReplicaSet,
+    current_release: ReplicaSet,
     older: ReplicaSet,
 }
 
 impl Peers {
     pub(in crate::node) fn new() -> Self {
         Self {
-            eager: ReplicaSet::EMPTY,
+            quick_to_transfer: ReplicaSet::EMPTY,
             linked_elsewhere: ReplicaSet::EMPTY,
             coalescing_heartbeats: ReplicaSet::EMPTY,
             delays: Delays::default(),
-            depth_max: u16::MAX,
-            know_jumps: false,
-            know_sums: false,
-            absent: ReplicaSet::EMPTY,
-            current: ReplicaSet::EMPTY,
+            pipeline_depth_max: u16::MAX,
+            all_support_jumps: false,
+            all_support_sums: false,
+            disconnected: ReplicaSet::EMPTY,
+            current_release: ReplicaSet::EMPTY,
             older: ReplicaSet::EMPTY,
         }
     }
 
     /// Returns the peers that are not connected.
-    pub(crate) fn absent(&self) -> ReplicaSet {
-        self.absent
+    pub(crate) fn disconnected(&self) -> ReplicaSet {
+        self.disconnected
     }
 
     /// Returns the peers that have shown, on their current link, that they run a current release:
     /// one that keeps checkpoints of its partitions.
-    pub(crate) fn current(&self) -> ReplicaSet {
-        self.current
+    pub(crate) fn current_release(&self) -> ReplicaSet {
+        self.current_release
     }
 
     /// Returns the peers that have shown, on their current link, that their release keeps no
@@ -65,11 +65,11 @@ impl Peers {
     }
 
     pub(crate) fn has_shown_release(&self, peer: ReplicaId) -> bool {
-        self.current.union(self.older).contains(peer)
+        self.current_release.union(self.older).contains(peer)
     }
 
-    pub(crate) fn mark_current(&mut self, peer: ReplicaId) {
-        self.current.insert(peer);
+    pub(crate) fn mark_current_release(&mut self, peer: ReplicaId) {
+        self.current_release.insert(peer);
     }
 
     pub(crate) fn mark_older(&mut self, peer: ReplicaId) {
@@ -78,12 +78,12 @@ impl Peers {
 
     pub(crate) fn on_link_change(&mut self, peer: ReplicaId, is_connected: bool) {
         if is_connected {
-            self.absent.remove(peer);
+            self.disconnected.remove(peer);
         } else {
-            self.absent.insert(peer);
+            self.disconnected.insert(peer);
         }
         // The peer may come back with another release.
-        self.current.remove(peer);
+        self.current_release.remove(peer);
         self.older.remove(peer);
     }
 }

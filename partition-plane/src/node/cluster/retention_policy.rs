@@ -9,10 +9,10 @@ use biplane_wire::GroupId;
 pub(crate) struct RetentionPolicy {
     /// Whether a drop marker in the log removes segments. Otherwise each replica decides for
     /// itself.
-    pub(crate) is_logged: bool,
+    pub(crate) uses_drop_markers: bool,
     clock_micros: Option<u64>,
     /// The groups whose segments roll before they are full, so that messages expire on time.
-    prompt: BTreeSet<GroupId>,
+    early_rolling: BTreeSet<GroupId>,
 }
 
 impl RetentionPolicy {
@@ -28,15 +28,15 @@ impl RetentionPolicy {
     }
 
     /// Whether a group rolls segments before they are full, which needs a marker in the log.
-    pub(in crate::node) fn is_prompt(&self, group: GroupId) -> bool {
-        self.is_logged && self.prompt.contains(&group)
+    pub(in crate::node) fn rolls_early(&self, group: GroupId) -> bool {
+        self.uses_drop_markers && self.early_rolling.contains(&group)
     }
 
-    pub(crate) fn set_prompt(&mut self, group: GroupId, is_prompt: bool) {
-        if is_prompt {
-            self.prompt.insert(group)
+    pub(crate) fn set_rolls_early(&mut self, group: GroupId, rolls_early: bool) {
+        if rolls_early {
+            self.early_rolling.insert(group)
         } else {
-            self.prompt.remove(&group)
+            self.early_rolling.remove(&group)
         };
     }
 }

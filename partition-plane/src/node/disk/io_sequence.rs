@@ -8,7 +8,7 @@ use biplane_journal::retry::Steps;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 
 use super::queues::Queues;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::{owner, purge_record};
 use crate::node::context::Context;
 use crate::node::io::Output;
@@ -96,7 +96,7 @@ impl IoSequence {
         {
             // A rename can need space, but a deletion must work on a full disk. So remove the
             // folder in place.
-            let in_place = Reason::Deleted.remove_tree(rename.path().clone());
+            let in_place = RemovalReason::Deleted.remove_tree(rename.path().clone());
             self.steps.succeed();
             self.steps.precede(in_place);
             self.tick(cx);

@@ -65,20 +65,20 @@ struct Rate {
     bytes: u64,
     ticks: u64,
     /// The busy ticks since the last completed sync.
-    open_ticks: u64,
+    ticks_since_sync: u64,
 }
 
 impl Rate {
     fn on_tick(&mut self, before: &Arrears, now: &Arrears) {
         let synced = now.synced_bytes.saturating_sub(before.synced_bytes);
         if before.syncing_bytes.max(synced) < MEASURED_BYTES_MIN {
-            self.open_ticks = 0;
+            self.ticks_since_sync = 0;
             return;
         }
-        self.open_ticks += 1;
+        self.ticks_since_sync += 1;
         if synced > 0 {
             self.bytes += synced;
-            self.ticks += std::mem::take(&mut self.open_ticks);
+            self.ticks += std::mem::take(&mut self.ticks_since_sync);
         }
         if self.ticks > RATE_TICKS {
             self.bytes /= 2;
@@ -88,11 +88,11 @@ impl Rate {
 
     fn bytes_per_tick(&self, now: &Arrears) -> u64 {
         if self.bytes < MEASURED_BYTES_MIN {
-            if self.open_ticks > 0 {
+            if self.ticks_since_sync > 0 {
                 // There is no measurement yet, but a faster disk would already have finished the
                 // syncs in flight.
 
-                let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.open_ticks);
+                let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.ticks_since_sync);
                 most.min(ASSUMED_RATE)
             } else {
                 ASSUMED_RATE
@@ -119,25 +119,25 @@ impl ProducerThrottle {
         self.rate.on_tick(before, now);
         let rate = self.rate.bytes_per_tick(now);
         let target_ticks = (sync_bound / 4 + now.groups / GROUPS_PER_TICK).min(sync_bound / 5 * 3);
-        let free = (rate.saturating_mul(target_ticks) / 2).max(UNTHROTTLED_BYTES_MIN);
+        let unthrottled = (rate.saturating_mul(target_ticks) / 2).max(UNTHROTTLED_BYTES_MIN);
         let backlog = now.backlog();
-        let refill = refill(rate, backlog, 2 * free);
-        self.balance = match free.checked_sub(backlog) {
-            Some(headroom) => headroom.cast_signed().saturating_add_unsigned(refill),
+        let added_bytes = added_bytes(rate, backlog, 2 * unthrottled);
+        self.balance = match unthrottled.checked_sub(backlog) {
+            Some(headroom) => headroom.cast_signed().saturating_add_unsigned(added_bytes),
             None => {
                 let taken = now.accepted_bytes().saturating_sub(before.accepted_bytes());
                 let left = self.balance.saturating_sub_unsigned(taken);
                 // Limit the deficit: a backup must apply what the other nodes commit, whatever it
                 // has granted.
-                let least = -(backlog - free).cast_signed();
-                let most = (refill * BURST_TICKS).cast_signed();
-                left.saturating_add_unsigned(refill).clamp(least, most)
+                let least = -(backlog - unthrottled).cast_signed();
+                let most = (added_bytes * BURST_TICKS).cast_signed();
+                left.saturating_add_unsigned(added_bytes).clamp(least, most)
             }
         };
         let round_bytes = SYNC_BYTES_MIN + now.groups * SYNC_BYTES_PER_GROUP;
         self.grant = DiskGrant {
             bytes: self.balance.try_into().unwrap_or(0),
-            sync_from: free.min(round_bytes).min(SYNC_BYTES_MAX),
+            sync_from: unthrottled.min(round_bytes).min(SYNC_BYTES_MAX),
         };
     }
 
@@ -148,7 +148,7 @@ impl ProducerThrottle {
 
 /// Returns the bytes that one tick adds: the disk's rate at the target backlog, a quarter of it at
 /// twice the target, and never more than twice the rate.
-fn refill(rate: u64, backlog: u64, target: u64) -> u64 {
+fn added_bytes(rate: u64, backlog: u64, target: u64) -> u64 {
     let percent = (target.saturating_mul(100) / backlog.max(1)).min(200);
     (rate * percent * percent / 10_000).min(2 * rate)
 }
@@ -178,32 +178,32 @@ mod tests {
         let mut throttle = ProducerThrottle::default();
         let mut outcome = Outcome::default();
         let mut before = Arrears::default();
-        let mut arrears = Arrears { groups, ..before };
+        let mut backlog = Arrears { groups, ..before };
         let mut waiting_since = None;
         let mut running: Option<Round> = None;
         let mut granted_at = 0;
         for tick in 0..TICKS {
-            throttle.on_tick(&before, &arrears, SYNC_BOUND);
-            before = arrears;
+            throttle.on_tick(&before, &backlog, SYNC_BOUND);
+            before = backlog;
             let grant = throttle.grant();
             if !grant.is_empty() {
-                arrears.unsynced_bytes += grant.bytes.next_multiple_of(1_000_000);
+                backlog.unsynced_bytes += grant.bytes.next_multiple_of(1_000_000);
                 waiting_since.get_or_insert(tick);
                 granted_at = tick;
             }
             outcome.longest_wait = outcome.longest_wait.max(tick - granted_at);
             if let Some(round) = running.take_if(|round| round.end <= tick) {
-                arrears.unsynced_bytes -= arrears.syncing_bytes;
-                arrears.synced_bytes += std::mem::take(&mut arrears.syncing_bytes);
+                backlog.unsynced_bytes -= backlog.syncing_bytes;
+                backlog.synced_bytes += std::mem::take(&mut backlog.syncing_bytes);
                 outcome.greatest_age = outcome.greatest_age.max(tick - round.since);
             }
-            if running.is_none() && arrears.unsynced_bytes >= grant.sync_from {
-                arrears.syncing_bytes = arrears.unsynced_bytes;
-                let end = tick + delay + arrears.syncing_bytes.div_ceil(bytes_per_tick);
+            if running.is_none() && backlog.unsynced_bytes >= grant.sync_from {
+                backlog.syncing_bytes = backlog.unsynced_bytes;
+                let end = tick + delay + backlog.syncing_bytes.div_ceil(bytes_per_tick);
                 running = waiting_since.take().map(|since| Round { since, end });
             }
         }
-        outcome.share_of_disk = arrears.synced_bytes as f64 / (TICKS * bytes_per_tick) as f64;
+        outcome.share_of_disk = backlog.synced_bytes as f64 / (TICKS * bytes_per_tick) as f64;
         outcome
     }
 
@@ -225,11 +225,11 @@ mod tests {
         throttle.rate.bytes = 1 << 30;
         throttle.rate.ticks = 100;
         let mebibytes = [4, 1_000].map(|groups| {
-            let arrears = Arrears {
+            let backlog = Arrears {
                 groups,
                 ..Arrears::default()
             };
-            throttle.on_tick(&arrears, &arrears, SYNC_BOUND);
+            throttle.on_tick(&backlog, &backlog, SYNC_BOUND);
             throttle.grant().sync_from >> 20
         });
         assert_eq!(mebibytes, [36, 96]);
@@ -237,15 +237,15 @@ mod tests {
 
     #[test]
     fn a_first_sync_that_lasts_lowers_the_assumed_rate() {
-        let arrears = Arrears {
+        let backlog = Arrears {
             unsynced_bytes: 4_000_000,
             syncing_bytes: 4_000_000,
             ..Arrears::default()
         };
         let mut rate = Rate::default();
         let after_ticks = [10, 90].map(|ticks| {
-            (0..ticks).for_each(|_| rate.on_tick(&arrears, &arrears));
-            rate.bytes_per_tick(&arrears)
+            (0..ticks).for_each(|_| rate.on_tick(&backlog, &backlog));
+            rate.bytes_per_tick(&backlog)
         });
         assert_eq!(after_ticks, [ASSUMED_RATE, 40_000]);
     }

@@ -7,7 +7,7 @@
 use biplane_journal::QueueId;
 
 /// The top bits of every queue id of a partition plane.
-const QUEUE_MARK: u64 = 1 << 62;
+const QUEUE_TAG: u64 = 1 << 62;
 /// The distance between the queue ids of two groups. It is odd, so that a host which assigns queues
 /// to threads by id spreads the same kind of work of many groups.
 const QUEUE_STRIDE: u64 = 13;
@@ -36,7 +36,7 @@ impl QueueClass {
     pub fn of(queue: QueueId) -> Self {
         match Queues::owner(queue) {
             Some(Queues::SHARED) => Self::Shared,
-            Some(owner) if owner.spool() <= queue => Self::Background,
+            Some(owner) if owner.background() <= queue => Self::Background,
             _ => Self::Ordinary,
         }
     }
@@ -57,7 +57,7 @@ impl QueueClass {
     /// scrub.
     #[must_use]
     pub fn is_of_readers(queue: QueueId) -> bool {
-        let has_it = |owner: Queues| (0..READ_QUEUES).any(|turn| owner.reads(turn) == queue);
+        let has_it = |owner: Queues| (0..READ_QUEUES).any(|number| owner.reads(number) == queue);
         Queues::owner(queue).is_some_and(has_it)
     }
 }
@@ -78,11 +78,11 @@ impl Queues {
 
     /// Returns the set that `queue` belongs to, or `None` if no partition plane uses it.
     pub(crate) fn owner(queue: QueueId) -> Option<Self> {
-        (queue.0 >> 62 == 1).then_some(Self((queue.0 & !QUEUE_MARK) / QUEUE_STRIDE))
+        (queue.0 >> 62 == 1).then_some(Self((queue.0 & !QUEUE_TAG) / QUEUE_STRIDE))
     }
 
     const fn queue(self, kind: u64) -> QueueId {
-        QueueId(QUEUE_MARK | (self.0 * QUEUE_STRIDE + kind))
+        QueueId(QUEUE_TAG | (self.0 * QUEUE_STRIDE + kind))
     }
 
     pub(crate) const fn superblock(self) -> QueueId {
@@ -109,7 +109,7 @@ impl Queues {
 
     /// Returns the queue for the files that a state transfer stages, and for syncs that no client
     /// waits for. The queues below also belong to the background class.
-    pub(crate) const fn spool(self) -> QueueId {
+    pub(crate) const fn background(self) -> QueueId {
         self.queue(7)
     }
 
@@ -124,8 +124,8 @@ impl Queues {
     }
 
     /// Returns one of several queues for the syncs of small files and folders, which need no order.
-    pub(crate) fn syncs(self, turn: u64) -> QueueId {
-        self.queue(10 + turn % SYNC_QUEUES)
+    pub(crate) fn syncs(self, number: u64) -> QueueId {
+        self.queue(10 + number % SYNC_QUEUES)
     }
 }
 

@@ -94,10 +94,10 @@ impl DiskRule {
 
     /// Returns whether the disk keeps up during the next tick, given the write backlog of all
     /// planes after the last tick.
-    pub fn on_tick(&mut self, arrears: Arrears, is_disk_full: bool) -> DiskPace {
+    pub fn on_tick(&mut self, backlog: Arrears, is_disk_full: bool) -> DiskPace {
         self.throttle
-            .on_tick(&self.backlog, &arrears, self.bounds.of_syncs());
-        self.backlog = arrears;
+            .on_tick(&self.backlog, &backlog, self.bounds.of_syncs());
+        self.backlog = backlog;
         self.ticks_with_space = if is_disk_full {
             0
         } else {
@@ -141,13 +141,16 @@ mod tests {
 
     /// Returns the first ticks at which the disk is behind and stalled, while `grow` sets its
     /// backlog.
-    fn turns(grow: impl Fn(&mut Arrears, u64), full_until: u64) -> [Option<u64>; 2] {
+    fn first_behind_and_stalled(
+        grow: impl Fn(&mut Arrears, u64),
+        full_until: u64,
+    ) -> [Option<u64>; 2] {
         let mut rule = DiskRule::within(BOUNDS);
-        let mut arrears = Arrears::default();
+        let mut backlog = Arrears::default();
         let paces: Vec<DiskPace> = (0..2_000)
             .map(|tick| {
-                grow(&mut arrears, tick);
-                rule.on_tick(arrears, tick < full_until);
+                grow(&mut backlog, tick);
+                rule.on_tick(backlog, tick < full_until);
                 rule.pace()
             })
             .collect();
@@ -158,11 +161,20 @@ mod tests {
 
     #[test]
     fn a_disk_is_behind_at_either_bound_and_stalled_a_heartbeat_timeout_later() {
-        let unwritten = |arrears: &mut Arrears, tick| arrears.unwritten_ticks = tick;
-        let unsynced = |arrears: &mut Arrears, tick| arrears.unsynced_ticks = tick;
-        assert_eq!(turns(unwritten, 0), [Some(19), Some(319)]);
-        assert_eq!(turns(unsynced, 0), [Some(519), Some(819)]);
-        assert_eq!(turns(unwritten, 1_000), [Some(19), Some(1_299)]);
+        let unwritten = |backlog: &mut Arrears, tick| backlog.unwritten_ticks = tick;
+        let unsynced = |backlog: &mut Arrears, tick| backlog.unsynced_ticks = tick;
+        assert_eq!(
+            first_behind_and_stalled(unwritten, 0),
+            [Some(19), Some(319)]
+        );
+        assert_eq!(
+            first_behind_and_stalled(unsynced, 0),
+            [Some(519), Some(819)]
+        );
+        assert_eq!(
+            first_behind_and_stalled(unwritten, 1_000),
+            [Some(19), Some(1_299)]
+        );
     }
 
     #[test]
@@ -170,12 +182,12 @@ mod tests {
         let pace = |rate, unsynced_groups| {
             let mut rule = DiskRule::within(BOUNDS);
             rule.set_sync_rate(rate);
-            let arrears = Arrears {
+            let backlog = Arrears {
                 unsynced_ticks: 1,
                 unsynced_groups,
                 ..Arrears::default()
             };
-            rule.on_tick(arrears, false)
+            rule.on_tick(backlog, false)
         };
         for (rate, most) in [(1, 512), (3_000, 5_200)] {
             assert_eq!(pace(rate, most), DiskPace::KeepsUp);

@@ -16,7 +16,7 @@ pub(crate) struct DiskState {
     /// Whether the disk is too full for messages, so that sends are refused.
     pub(crate) is_full: bool,
     /// Whether only the host's reserve is left, which is too small for all deferred messages.
-    pub(crate) is_exhausted: bool,
+    pub(crate) has_only_reserve: bool,
     /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
     /// refused.
     pub(crate) lacks_inodes: bool,
@@ -53,7 +53,7 @@ impl DiskState {
 
     /// Whether the backlog is so large that groups sync without a pause. Each of the node's
     /// `planes` has an equal share of the threshold.
-    pub(crate) fn is_loaded(&self, planes: usize) -> bool {
+    pub(crate) fn has_large_backlog(&self, planes: usize) -> bool {
         self.backlog.totals().backlog() >= self.grant.sync_from / planes as u64
     }
 

@@ -180,11 +180,11 @@ mod tests {
         }
         let after_sync = groups.each_mut().map(|group| {
             plane_backlog.update(group, GroupBacklog::default());
-            let arrears = plane_backlog.snapshot(20);
+            let backlog = plane_backlog.snapshot(20);
             [
-                arrears.unsynced_ticks,
-                arrears.unsynced_bytes,
-                arrears.synced_bytes,
+                backlog.unsynced_ticks,
+                backlog.unsynced_bytes,
+                backlog.synced_bytes,
             ]
         });
         assert_eq!(after_sync, [[15, 20, 10], [12, 10, 20], [0, 0, 30]]);

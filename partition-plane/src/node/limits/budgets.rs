@@ -16,7 +16,7 @@ const REPAIRS_LIVE_MAX: u32 = 64;
 const REPAIRS_STARTED_MAX: u32 = 16;
 /// The time for which each step of a segment split keeps other groups from beginning one. Only one
 /// runs at a time, because each copy may need the space of a whole segment.
-const SPLIT_TURN_TICKS: u64 = ticks_from_secs(5);
+const SPLIT_LOCK_TICKS: u64 = ticks_from_secs(5);
 /// The most prepare logs of a node that may begin a compaction in one period, and the length of
 /// that period.
 const COMPACTIONS_MAX: usize = 8;
@@ -25,12 +25,12 @@ pub(crate) const COMPACTION_PERIOD_TICKS: u64 = ticks_from_millis(500);
 /// The bytes that a plane has fetched in state transfers and not written yet. The groups report
 /// them again in each tick, so a closed group cannot leak any.
 #[derive(Default)]
-pub(crate) struct Unwritten {
+pub(crate) struct UnwrittenTransferBytes {
     last_tick: usize,
     this_tick: usize,
 }
 
-impl Unwritten {
+impl UnwrittenTransferBytes {
     pub(crate) fn add(&mut self, bytes: usize) {
         self.this_tick += bytes;
     }
@@ -45,8 +45,8 @@ pub(crate) struct Budgets {
     /// Limits the sessions of journal repair.
     pub(crate) repairs: repair::Budget,
     /// Limits the groups that fetch state from a peer.
-    pub(crate) pulls: PullBudget,
-    pub(crate) unwritten: Unwritten,
+    pub(crate) transfer_pulls: PullBudget,
+    pub(crate) unwritten_transfers: UnwrittenTransferBytes,
     pub(crate) elections: ElectionLimit,
     planes: usize,
     /// The tick until which some group has the exclusive right to split a segment.
@@ -58,12 +58,12 @@ pub(crate) struct Budgets {
 impl Budgets {
     /// Returns the budgets of one of a node's `planes`. The `limits` must be divided already.
     pub(in crate::node) fn new(planes: usize, limits: &Limits) -> Self {
-        let part = |whole: u32| whole.div_ceil(u32::try_from(planes).unwrap_or(u32::MAX));
+        let share = |whole: u32| whole.div_ceil(u32::try_from(planes).unwrap_or(u32::MAX));
         let pulled = u32::try_from(limits.transfers_pulled_max).unwrap_or(u32::MAX);
         Self {
-            repairs: repair::Budget::new(part(REPAIRS_LIVE_MAX), part(REPAIRS_STARTED_MAX)),
-            pulls: PullBudget::new(pulled),
-            unwritten: Unwritten::default(),
+            repairs: repair::Budget::new(share(REPAIRS_LIVE_MAX), share(REPAIRS_STARTED_MAX)),
+            transfer_pulls: PullBudget::new(pulled),
+            unwritten_transfers: UnwrittenTransferBytes::default(),
             elections: ElectionLimit::of(planes),
             planes,
             split_until: 0,
@@ -78,19 +78,20 @@ impl Budgets {
 
     pub(crate) fn begin_tick(&mut self) {
         self.repairs.begin_tick();
-        self.pulls.begin_tick();
-        self.unwritten.last_tick = std::mem::take(&mut self.unwritten.this_tick);
+        self.transfer_pulls.begin_tick();
+        self.unwritten_transfers.last_tick =
+            std::mem::take(&mut self.unwritten_transfers.this_tick);
     }
 
     /// Counts a prepare log that wants to begin a compaction, and returns whether it may.
     pub(crate) fn try_begin_compaction(&mut self, now: u64) -> bool {
-        let turn = now / COMPACTION_PERIOD_TICKS;
-        let begun = if self.compactions.0 == turn {
+        let period = now / COMPACTION_PERIOD_TICKS;
+        let begun = if self.compactions.0 == period {
             self.compactions.1
         } else {
             0
         };
-        self.compactions = (turn, begun + 1);
+        self.compactions = (period, begun + 1);
         begun < COMPACTIONS_MAX.div_ceil(self.planes)
     }
 
@@ -98,11 +99,11 @@ impl Budgets {
         now >= self.split_until
     }
 
-    pub(crate) fn extend_split(&mut self, now: u64) {
-        self.split_until = now + SPLIT_TURN_TICKS;
+    pub(crate) fn extend_split_lock(&mut self, now: u64) {
+        self.split_until = now + SPLIT_LOCK_TICKS;
     }
 
-    pub(crate) fn end_split(&mut self) {
+    pub(crate) fn release_split_lock(&mut self) {
         self.split_until = 0;
     }
 }

@@ -17,7 +17,7 @@ const FULL_COHORTS: usize = 16;
 const COHORTS: u64 = 2 * FULL_COHORTS as u64;
 /// The bytes that a group may defer on average. That makes 64 MiB for a node, which a stop has to
 /// write.
-pub(crate) const MEAN_BYTES_MAX: usize = 16 << 10;
+pub(crate) const MEAN_DEFERRED_BYTES_MAX: usize = 16 << 10;
 /// The additional disk space of a flush: a new block each for the segment, the index and a consumer
 /// offset.
 const BLOCKS_BYTES: usize = 3 * 4096;
@@ -26,7 +26,7 @@ const BLOCKS_BYTES: usize = 3 * 4096;
 #[derive(Debug)]
 pub(crate) struct DeferralBudget {
     /// The longest deferral.
-    hold_ticks: u64,
+    deferral_ticks_max: u64,
     planes: usize,
     count_max: usize,
     /// The current limit on groups. It is below `count_max` on a disk whose syncs are slow.
@@ -46,11 +46,12 @@ impl DeferralBudget {
     pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
         Self {
-            hold_ticks: options.hold_ticks,
+            deferral_ticks_max: options.hold_ticks,
             planes,
             count_max,
             limit: count_max,
-            free_bytes_min: (4 * planes * count_max * (MEAN_BYTES_MAX + BLOCKS_BYTES)) as u64,
+            free_bytes_min: (4 * planes * count_max * (MEAN_DEFERRED_BYTES_MAX + BLOCKS_BYTES))
+                as u64,
             has_space: true,
             cohorts: BTreeMap::new(),
             count: 0,
@@ -71,8 +72,8 @@ impl DeferralBudget {
 
     /// Sets the limit on groups for the whole node. Groups above the limit stay until they are due,
     /// because a slow disk could not write them much sooner.
-    pub(crate) fn set_limit(&mut self, holders: usize) {
-        self.limit = (holders / self.planes).clamp(1, self.count_max);
+    pub(crate) fn set_limit(&mut self, groups_max: usize) {
+        self.limit = (groups_max / self.planes).clamp(1, self.count_max);
     }
 
     pub(crate) fn all(&self) -> Vec<GroupId> {
@@ -81,7 +82,7 @@ impl DeferralBudget {
 
     /// Whether the budget and the disk allow `bytes` more to be deferred.
     pub(crate) fn fits(&self, bytes: usize) -> bool {
-        self.has_space && self.bytes + bytes <= self.limit * MEAN_BYTES_MAX
+        self.has_space && self.bytes + bytes <= self.limit * MEAN_DEFERRED_BYTES_MAX
     }
 
     /// Adds a group to a cohort, if the limit allows that. Returns the tick at which it must flush.
@@ -89,11 +90,11 @@ impl DeferralBudget {
         if self.count >= self.limit {
             return None;
         }
-        let spacing = (self.hold_ticks / COHORTS).max(1);
-        let turns = now / spacing + 1..=now.saturating_add(self.hold_ticks) / spacing;
+        let spacing = (self.deferral_ticks_max / COHORTS).max(1);
+        let slots = now / spacing + 1..=now.saturating_add(self.deferral_ticks_max) / spacing;
         let size_max = self.count_max.div_ceil(FULL_COHORTS);
         let has_capacity = |due: &u64| self.cohorts.get(due).map_or(0, BTreeSet::len) < size_max;
-        let due = turns.rev().map(|turn| turn * spacing).find(has_capacity)?;
+        let due = slots.rev().map(|slot| slot * spacing).find(has_capacity)?;
         self.cohorts.entry(due).or_default().insert(group);
         self.count += 1;
         Some(due)

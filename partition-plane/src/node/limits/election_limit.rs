@@ -69,16 +69,16 @@ impl ElectionLimit {
         &mut self,
         group: GroupId,
         begins: Begins,
-        is_complete: bool,
+        has_all_peers: bool,
         now: u64,
     ) -> bool {
-        let bypasses_window = begins == Begins::Question && !is_complete;
-        let may = if bypasses_window {
+        let bypasses_window = begins == Begins::Question && !has_all_peers;
+        let may_begin = if bypasses_window {
             (self.probes as usize) < (PROBES_PER_TICK as usize).div_ceil(self.planes)
         } else {
             self.under_way.len() < self.window
         };
-        if !may {
+        if !may_begin {
             self.queue.insert(group);
             return false;
         }
@@ -125,8 +125,8 @@ impl ElectionLimit {
             return Vec::new();
         }
         let capacity = self.window.saturating_sub(self.under_way.len());
-        let many = capacity.max(PROBES_PER_TICK as usize);
-        let next: Vec<GroupId> = self.queue.iter().copied().take(many).collect();
+        let count = capacity.max(PROBES_PER_TICK as usize);
+        let next: Vec<GroupId> = self.queue.iter().copied().take(count).collect();
         for group in &next {
             self.queue.remove(group);
         }
@@ -167,13 +167,13 @@ mod tests {
     fn tick(
         limit: &mut ElectionLimit,
         begins: Begins,
-        is_complete: bool,
+        has_all_peers: bool,
         now: u64,
     ) -> Vec<GroupId> {
         let next = limit.next_queued(now);
         let admitted = next.into_iter();
         admitted
-            .filter(|group| limit.admit(*group, begins, is_complete, now))
+            .filter(|group| limit.admit(*group, begins, has_all_peers, now))
             .collect()
     }
 
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_end_does_not_keep_others_waiting() {
+    fn an_election_that_cannot_end_does_not_keep_others_waiting() {
         let mut limit = ElectionLimit::of(1);
         for id in 0..1000 {
             limit.admit(group(id), Begins::Election, true, 1);

@@ -12,14 +12,14 @@ const WARNING_TICKS: u64 = ticks_from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct OutOfRangePolls {
     pub(crate) count: u64,
-    quiet_until: u64,
+    next_warning_at: u64,
 }
 
 impl OutOfRangePolls {
     pub(crate) fn record(&mut self, group: GroupId, offset: u64, end: u64, now: u64) {
         self.count += 1;
-        if now >= self.quiet_until {
-            self.quiet_until = now + WARNING_TICKS;
+        if now >= self.next_warning_at {
+            self.next_warning_at = now + WARNING_TICKS;
             tracing::warn!(
                 %group, offset, end,
                 "a consumer polls beyond the end of a partition, and will miss the messages below \

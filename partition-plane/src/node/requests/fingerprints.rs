@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::format::fingerprint::Digest;
+use crate::format::fingerprint::ContentDigest;
 
 /// The number of requests that a node remembers across all partitions. Each uses 16 bytes.
 pub const REMEMBERED_MAX: usize = 65_536;
@@ -31,26 +31,26 @@ impl RequestKey {
 /// the content.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
-    latest: VecDeque<(RequestKey, Option<Digest>)>,
+    latest: VecDeque<(RequestKey, Option<ContentDigest>)>,
     /// The number of scopes that were handed out.
-    histories: u64,
+    scopes: u64,
     /// Whether each prepare carries the fingerprint of its request. Otherwise replicas compute the
     /// hash themselves.
-    pub(crate) are_logged: bool,
+    pub(crate) are_in_prepares: bool,
     /// The tick before which no further warning about a reused request number is logged.
-    pub(crate) quiet_until: u64,
+    pub(crate) next_warning_at: u64,
 }
 
 impl Fingerprints {
     /// Returns a new scope for an unbroken run of applied ops, which differs from every group id.
     /// Requests that a group applied before it was deleted or replaced by a state transfer must not
     /// confirm a retry.
-    pub(crate) fn begin_history(&mut self) -> u64 {
-        self.histories += 1;
-        !self.histories
+    pub(crate) fn new_scope(&mut self) -> u64 {
+        self.scopes += 1;
+        !self.scopes
     }
 
-    pub(crate) fn record(&mut self, key: RequestKey, content: Option<Digest>) {
+    pub(crate) fn record(&mut self, key: RequestKey, content: Option<ContentDigest>) {
         if self.latest.len() == REMEMBERED_MAX {
             self.latest.pop_front();
         }
@@ -58,7 +58,7 @@ impl Fingerprints {
     }
 
     /// Returns all content hashes that were recorded for a key, newest first.
-    pub(crate) fn contents(&self, key: RequestKey) -> impl Iterator<Item = Option<Digest>> {
+    pub(crate) fn contents(&self, key: RequestKey) -> impl Iterator<Item = Option<ContentDigest>> {
         let latest = self.latest.iter().rev();
         latest.filter_map(move |(recorded, content)| (*recorded == key).then_some(*content))
     }

@@ -8,7 +8,7 @@ use biplane_wire::GroupId;
 
 use super::row_file::SharedFile;
 use super::rows::{DormantViews, RegistryRow};
-use super::tail_log::Tail;
+use super::tail_log::TailLog;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::paths::Paths;
 use crate::node::io::Outputs;
@@ -22,7 +22,7 @@ pub(crate) struct SharedFiles {
     pub(crate) registry: SharedFile<RegistryRow>,
     /// The latest views and commit points of the partitions that have files.
     pub(crate) views: SharedFile<Views>,
-    pub(crate) tail: Tail,
+    pub(crate) tail_log: TailLog,
 }
 
 impl SharedFiles {
@@ -31,26 +31,26 @@ impl SharedFiles {
             dormant: SharedFile::new(identity),
             registry: SharedFile::new(identity),
             views: SharedFile::new(identity),
-            tail: Tail::default(),
+            tail_log: TailLog::default(),
         }
     }
 
     /// Reads all the files. Blocks on the disk.
-    pub(crate) fn read(identity: NodeIdentity, view: &dyn DiskView) -> Self {
+    pub(crate) fn read(identity: NodeIdentity, disk: &dyn DiskView) -> Self {
         Self {
-            dormant: SharedFile::read(identity, view),
-            registry: SharedFile::read(identity, view),
-            views: SharedFile::read(identity, view),
-            tail: Tail::read(view),
+            dormant: SharedFile::read(identity, disk),
+            registry: SharedFile::read(identity, disk),
+            views: SharedFile::read(identity, disk),
+            tail_log: TailLog::read(disk),
         }
     }
 
     /// Takes over what [`Self::read`] has found.
-    pub(crate) fn adopt(&mut self, read: Self) {
-        self.dormant.adopt(read.dormant);
-        self.registry.adopt(read.registry);
-        self.views.adopt(read.views);
-        self.tail = read.tail;
+    pub(crate) fn take_over(&mut self, read: Self) {
+        self.dormant.take_over(read.dormant);
+        self.registry.take_over(read.registry);
+        self.views.take_over(read.views);
+        self.tail_log = read.tail_log;
     }
 
     pub(crate) fn is_loaded(&self) -> bool {
@@ -71,11 +71,11 @@ impl SharedFiles {
     /// so such a folder is the remains of an interrupted removal or creation.
     pub(crate) fn mark_leftovers_stale(&self, spec: &GroupSpec, found: &mut Recovered) {
         let (group, revision) = (spec.group, spec.created_revision);
-        if let (Some(fate), Some(key)) = (found.disposal_if_foreign, group.unpack())
+        if let (Some(disposal), Some(key)) = (found.disposal_if_foreign, group.unpack())
             && self.registry.surely_lacks(group, revision)
             && self.dormant.row(group, revision).is_none()
         {
-            *found = Recovered::stale(&Paths::new(key), fate);
+            *found = Recovered::stale(&Paths::new(key), disposal);
         }
     }
 
@@ -85,22 +85,24 @@ impl SharedFiles {
         self.registry.remove(group, revision);
         self.views.remove(group, revision);
         self.dormant.remove(group, revision);
-        self.tail.inherited.mark_gone((group, revision));
+        self.tail_log
+            .recovered_records
+            .mark_deleted((group, revision));
     }
 
     /// Ends a step: applies the changes that groups have requested, and starts to write them.
     #[inline]
-    pub(crate) fn submit_staged(&mut self, now: u64, out: &mut Outputs) {
-        self.registry.submit_staged(now, out);
-        self.views.submit_staged(now, out);
-        self.dormant.submit_staged(now, out);
+    pub(crate) fn submit_requested(&mut self, now: u64, out: &mut Outputs) {
+        self.registry.submit_requested(now, out);
+        self.views.submit_requested(now, out);
+        self.dormant.submit_requested(now, out);
     }
 
     /// Starts the next write of each row file, or retries a failed one.
-    pub(crate) fn pump(&mut self, now: u64, out: &mut Outputs) {
-        self.dormant.pump(now, out);
-        self.registry.pump(now, out);
-        self.views.pump(now, out);
+    pub(crate) fn advance_writes(&mut self, now: u64, out: &mut Outputs) {
+        self.dormant.advance_writes(now, out);
+        self.registry.advance_writes(now, out);
+        self.views.advance_writes(now, out);
     }
 
     /// Makes this plane write the row files for all planes of the node. It begins at

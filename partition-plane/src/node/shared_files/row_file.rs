@@ -97,7 +97,7 @@ pub(crate) struct SharedFile<R> {
     /// All rows, including the changes that are not durable yet.
     rows: BTreeMap<GroupId, R>,
     /// The changes requested in the current step. A step sees the rows as they were when it began.
-    staged: Vec<Change<R>>,
+    requested: Vec<Change<R>>,
     waiting: Vec<Change<R>>,
     writing: Vec<Change<R>>,
     /// The disk operations of the write in flight.
@@ -117,7 +117,7 @@ impl<R: Row> SharedFile<R> {
             was_found: false,
             damage: None,
             rows: BTreeMap::new(),
-            staged: Vec::new(),
+            requested: Vec::new(),
             waiting: Vec::new(),
             writing: Vec::new(),
             steps: Steps::default(),
@@ -127,9 +127,9 @@ impl<R: Row> SharedFile<R> {
     }
 
     /// Reads the file. Blocks on the disk.
-    pub(crate) fn read(identity: NodeIdentity, view: &dyn DiskView) -> Self {
+    pub(crate) fn read(identity: NodeIdentity, disk: &dyn DiskView) -> Self {
         let mut file = Self::new(identity);
-        let read = match read_file(view, &path(R::NAME), BYTES_MAX) {
+        let read = match read_file(disk, &path(R::NAME), BYTES_MAX) {
             Ok(None) => return file,
             Ok(Some(bytes)) => {
                 format::decode(bytes.as_bytes(), identity).map_err(|error| error.to_string())
@@ -144,7 +144,7 @@ impl<R: Row> SharedFile<R> {
     }
 
     /// Takes over what [`Self::read`] found.
-    pub(crate) fn adopt(&mut self, mut read: Self) {
+    pub(crate) fn take_over(&mut self, mut read: Self) {
         (self.is_loaded, self.was_found) = (true, read.was_found);
         self.rows.append(&mut read.rows);
         self.damage = read.damage;
@@ -173,7 +173,7 @@ impl<R: Row> SharedFile<R> {
     }
 
     pub(crate) fn put(&mut self, group: GroupId, row: R) {
-        self.staged.push(Change::put(group, row));
+        self.requested.push(Change::put(group, row));
     }
 
     pub(crate) fn remove(&mut self, group: GroupId, revision: u64) {
@@ -184,7 +184,7 @@ impl<R: Row> SharedFile<R> {
 
     /// Requests a removal that causes a write even if the group has no row.
     pub(crate) fn force_remove(&mut self, group: GroupId, revision: u64) {
-        self.staged.push(Change::removal(group, revision));
+        self.requested.push(Change::removal(group, revision));
     }
 
     /// Changes all rows in memory. The next write replaces the file, which makes the change
@@ -202,20 +202,20 @@ impl<R: Row> SharedFile<R> {
     /// Ends a step: applies its changes to the rows, and starts a write. While the file is damaged,
     /// the changes are dropped.
     #[inline]
-    pub(crate) fn submit_staged(&mut self, now: u64, out: &mut Outputs) {
-        if self.staged.is_empty() {
+    pub(crate) fn submit_requested(&mut self, now: u64, out: &mut Outputs) {
+        if self.requested.is_empty() {
             return;
         }
-        for change in self.staged.drain(..).filter(|_| self.damage.is_none()) {
+        for change in self.requested.drain(..).filter(|_| self.damage.is_none()) {
             change.apply(&mut self.rows);
             self.waiting.push(change);
         }
-        self.pump(now, out);
+        self.advance_writes(now, out);
     }
 
     /// Starts the next write if none is in flight, with all changes that have accumulated. Also
     /// retries a failed write.
-    pub(crate) fn pump(&mut self, now: u64, out: &mut Outputs) {
+    pub(crate) fn advance_writes(&mut self, now: u64, out: &mut Outputs) {
         if !self.role.may_write() {
             return;
         }
@@ -231,17 +231,17 @@ impl<R: Row> SharedFile<R> {
 
     /// Prepares an append of the waiting changes, or a replacement of the file.
     fn begin_batch(&mut self) {
-        let many = self.waiting.len().min(format::CHANGES_MAX);
-        self.writing = self.waiting.drain(..many).collect();
+        let count = self.waiting.len().min(format::CHANGES_MAX);
+        self.writing = self.waiting.drain(..count).collect();
         let changes_max = self.rows.len() * 2 + SURPLUS;
         if let Some((len, batch, changes)) = &mut self.file
-            && *changes + many <= changes_max
+            && *changes + count <= changes_max
         {
             let bytes = format::encode(self.identity, *batch, &self.writing);
             let offset = *len;
             *len += bytes.len() as u64;
             *batch += 1;
-            *changes += many;
+            *changes += count;
             let write = paths::write(path(R::NAME), offset, vec![Chunk::from(bytes)], true);
             self.steps.extend([write]);
             return;

@@ -115,17 +115,17 @@ pub(crate) struct RegistryRow {
     pub(crate) is_amnesic: bool,
     /// On a single node, the end of the reserved offsets: none from here on has been assigned. A
     /// cluster reserves no offsets, and stores [`Self::folder_replacements`] here.
-    pub(crate) reserved: u64,
+    pub(crate) reserved_until: u64,
     /// The id of the page cache that received the writes under this reservation, or 0 if the
     /// reservation is not a lease. A *lease* is a reservation of the configured `offset_lease`,
     /// which the node skips if it may have lost writes.
-    cache: u32,
+    page_cache: u32,
 }
 
 impl RegistryRow {
     /// Returns the row of a replica that is not amnesic. `next_offset` is given only on a single
     /// node.
-    pub(crate) fn member(
+    pub(crate) fn for_member(
         spec: &GroupSpec,
         next_offset: Option<u64>,
         options: &RecoveryOptions,
@@ -133,22 +133,22 @@ impl RegistryRow {
         Self {
             revision: spec.created_revision,
             is_amnesic: false,
-            reserved: next_offset.map_or(0, |next| next.saturating_add(lease(options))),
-            cache: next_offset.map_or(0, |_| cache_of(options)),
+            reserved_until: next_offset.map_or(0, |next| next.saturating_add(lease(options))),
+            page_cache: next_offset.map_or(0, |_| page_cache_of(options)),
         }
     }
 
     /// Returns how often this node of a cluster has replaced a missing folder. The folder stores
     /// that number too, so that an earlier folder which reappears is not mistaken for it.
-    pub(crate) fn refills(self) -> u64 {
-        self.reserved
+    pub(crate) fn folder_replacements(self) -> u64 {
+        self.reserved_until
     }
 
     /// Returns the row of a replica in a cluster whose folder is about to be replaced.
     pub(crate) fn replacing_folder(self) -> Self {
         Self {
             is_amnesic: true,
-            reserved: self.refills() + 1,
+            reserved_until: self.folder_replacements() + 1,
             ..self
         }
     }
@@ -159,20 +159,20 @@ impl RegistryRow {
         let Some(next) = next_offset else {
             return false;
         };
-        let left = self.reserved.saturating_sub(next);
+        let left = self.reserved_until.saturating_sub(next);
         !(lease(options).div_ceil(2)..=lease(options)).contains(&left)
-            || self.cache != cache_of(options)
+            || self.page_cache != page_cache_of(options)
     }
 
     /// Returns the end of the reservation, if it is a lease.
-    pub(crate) fn leased(&self) -> Option<u64> {
-        (self.cache != 0).then_some(self.reserved)
+    pub(crate) fn lease_end(&self) -> Option<u64> {
+        (self.page_cache != 0).then_some(self.reserved_until)
     }
 
     /// Whether unsynced writes under this lease may have been lost with the page cache.
     pub(crate) fn may_have_lost_writes(&self, options: &RecoveryOptions) -> bool {
-        let is_same_cache = options.page_cache_id != 0 && self.cache == cache_of(options);
-        self.cache != 0 && !is_same_cache && !options.stopped_cleanly
+        let is_same_cache = options.page_cache_id != 0 && self.page_cache == page_cache_of(options);
+        self.page_cache != 0 && !is_same_cache && !options.stopped_cleanly
     }
 }
 
@@ -183,7 +183,7 @@ fn lease(options: &RecoveryOptions) -> u64 {
     }
 }
 
-fn cache_of(options: &RecoveryOptions) -> u32 {
+fn page_cache_of(options: &RecoveryOptions) -> u32 {
     match options.offset_lease {
         0 => 0,
         _ => (options.page_cache_id as u32).max(1),
@@ -200,15 +200,17 @@ impl Row for RegistryRow {
     }
 
     fn encode(&self) -> u128 {
-        u128::from(self.reserved) | u128::from(self.is_amnesic) << 64 | u128::from(self.cache) << 72
+        u128::from(self.reserved_until)
+            | u128::from(self.is_amnesic) << 64
+            | u128::from(self.page_cache) << 72
     }
 
     fn decode(revision: u64, value: u128) -> Option<Self> {
         Some(Self {
             revision,
             is_amnesic: (value >> 64) as u8 != 0,
-            cache: (value >> 72) as u32,
-            reserved: value as u64,
+            page_cache: (value >> 72) as u32,
+            reserved_until: value as u64,
         })
     }
 }

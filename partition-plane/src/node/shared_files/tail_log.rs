@@ -26,7 +26,7 @@ use biplane_journal::{DiskCompletion, DiskView, QueueId};
 use biplane_wire::{GroupId, Message};
 
 pub(crate) use self::file::TailContext;
-use self::inherited::Inherited;
+use self::inherited::RecoveredRecords;
 pub(crate) use self::relay::{Intake, Relayed};
 use self::relay::{Status, TailBatch};
 use self::writer::Writer;
@@ -40,7 +40,7 @@ use crate::recovery::{self, Recovered};
 
 /// Collects the requests of a plane's groups for the tail log, and knows the log's last status.
 #[derive(Debug, Default)]
-pub(crate) struct Tail {
+pub(crate) struct TailLog {
     /// The index of this plane among those of its node.
     plane: usize,
     /// The serial number of the last record. It starts at the highest one found on disk.
@@ -52,30 +52,30 @@ pub(crate) struct Tail {
     /// The messages that the host has yet to relay to other planes. `None` if there are no others.
     relayed: Option<Vec<Relayed>>,
     /// The records that earlier processes have left, until their partitions open.
-    pub(crate) inherited: Inherited,
+    pub(crate) recovered_records: RecoveredRecords,
 }
 
-impl Tail {
+impl TailLog {
     /// Reads the files of the log. Blocks on the disk.
-    pub(super) fn read(view: &dyn DiskView) -> Self {
-        let found = recovery::tail_log::read(view);
-        let inherited = Inherited::of(&found);
+    pub(super) fn read(disk: &dyn DiskView) -> Self {
+        let found = recovery::tail_log::read(disk);
+        let recovered_records = RecoveredRecords::of(&found);
         Self {
-            serial: inherited.highest_serial(),
+            serial: recovered_records.highest_serial(),
             writer: found.ok().map(Writer::new),
-            inherited,
+            recovered_records,
             ..Self::default()
         }
     }
 
     /// Reports the damaged and the quarantined files that were found at the start.
     pub(crate) fn report(&self, findings: &mut Findings) {
-        for (path, reason) in self.inherited.damage() {
+        for (path, reason) in self.recovered_records.damage() {
             tracing::error!(%reason, "the tail log is damaged; peers that have its ops send them");
             findings.scrub.found += 1;
             findings.record_loss(Loss::of_shared_file(path));
         }
-        let quarantined = self.inherited.quarantined().iter();
+        let quarantined = self.recovered_records.quarantined().iter();
         quarantined.for_each(recovery::tail_log::log_quarantined);
     }
 
@@ -90,7 +90,9 @@ impl Tail {
         options: &RecoveryOptions,
         findings: &mut Findings,
     ) -> Vec<Record> {
-        let records = self.inherited.get((spec.group, spec.created_revision));
+        let records = self
+            .recovered_records
+            .get((spec.group, spec.created_revision));
         if records.is_empty() {
             // A clean stop clears this flag in all folders of its node, so this folder must be a
             // copy.
@@ -110,8 +112,8 @@ impl Tail {
             }
             return Vec::new();
         }
-        let chain = found.continue_with(records);
-        let is_damaged = !self.inherited.damage().is_empty();
+        let chain = found.records_to_replay(records);
+        let is_damaged = !self.recovered_records.damage().is_empty();
         let stranded = recovery::tail_log::stranded(spec, found, (records, &chain), is_damaged);
         if !stranded.is_empty() {
             tracing::warn!(
@@ -131,7 +133,7 @@ impl Tail {
             plane,
             serial: self.serial,
             relayed: Some(Vec::new()),
-            inherited: self.inherited.split_off(is_own),
+            recovered_records: self.recovered_records.split_off(is_own),
             ..Self::default()
         }
     }

@@ -61,7 +61,7 @@ fn deprecated_wrappers_keep_their_effects() {
     assert_eq!(plane.cx.options.scrub_interval_ticks, 77);
     // Partitions created up to this revision may have run here before a loss of data.
     plane.set_refilled_revision(9);
-    assert_eq!(plane.amnesia.refilled_revision, 9);
+    assert_eq!(plane.loss_detector.may_have_run_through, 9);
     // Retention uses drop markers. "Prompt" retention seals segments before they are full.
     plane.set_logs_retention(true);
     for is_on in [true, false] {
@@ -74,7 +74,7 @@ fn deprecated_wrappers_keep_their_effects() {
         plane.set_cut_off(is_on, out);
         assert_eq!(plane.cx.is_cut_off, is_on);
         plane.set_logs_jumps(is_on);
-        assert_eq!(plane.cx.peers.know_jumps, is_on);
+        assert_eq!(plane.cx.peers.all_support_jumps, is_on);
         plane.set_disk_full(is_on, out);
         assert_eq!(plane.cx.disk.is_full, is_on);
         plane.set_lacks_inodes(is_on);
@@ -102,7 +102,7 @@ fn deprecated_wrappers_keep_their_effects() {
     plane.heed_delays(&delays);
     assert_eq!(plane.cx.peers.delays, delays);
     plane.limit_pipelines(4);
-    assert_eq!(plane.cx.peers.depth_max, 4);
+    assert_eq!(plane.cx.peers.pipeline_depth_max, 4);
 
     // `Leave(None)` hands all primaries to any peer. The handovers and the scrub show their private
     // fields only through `Debug`.

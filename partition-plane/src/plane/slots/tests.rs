@@ -15,27 +15,29 @@ fn only_a_removal_is_done_when_its_folder_is_missing() {
     ] {
         let (part, mut cx) = partition(3);
         let steps = vec![paths::sync_dir(part.paths.parent())];
-        let mut script = if is_removal {
+        let mut sequence = if is_removal {
             IoSequence::start_removal(part.queues, steps, &mut cx)
         } else {
             IoSequence::start(part.queues, steps, &mut cx)
         };
         let done = complete(&mut cx, Some(error)).remove(0);
-        assert_eq!(script.complete(&done, "a test", &mut cx), expected);
-        assert_eq!(script.is_failing(), expected == Progress::Running);
+        assert_eq!(sequence.complete(&done, "a test", &mut cx), expected);
+        assert_eq!(sequence.is_failing(), expected == Progress::Running);
     }
 }
 
 #[test]
 fn a_folder_that_cannot_be_renamed_on_a_full_disk_is_removed_in_place() {
     let (part, mut cx) = partition(3);
-    let steps = Reason::Deleted.remove_folder(&part.paths, 1).to_vec();
-    let mut script = IoSequence::start(part.queues, steps, &mut cx);
+    let steps = RemovalReason::Deleted
+        .remove_folder(&part.paths, 1)
+        .to_vec();
+    let mut sequence = IoSequence::start(part.queues, steps, &mut cx);
     let done = complete(&mut cx, Some(DiskErrorKind::NoSpace)).remove(0);
-    script.complete(&done, "a test", &mut cx);
+    sequence.complete(&done, "a test", &mut cx);
     let [Output::Disk(request)] = &cx.out[..] else {
         panic!("one request follows");
     };
     assert!(matches!(&request.op, DiskOp::RemoveTree { path } if path == part.paths.dir()));
-    assert!(!script.is_failing());
+    assert!(!sequence.is_failing());
 }

@@ -33,7 +33,7 @@ pub(super) enum Condition {
 
 /// What a sync round waits for.
 #[derive(Debug, Default)]
-enum Step {
+enum SyncStage {
     #[default]
     Idle,
     /// The appends in flight, which must complete before the sync.
@@ -57,7 +57,7 @@ pub(super) struct File {
     condition: Condition,
     len: u64,
     is_unsynced: bool,
-    step: Step,
+    stage: SyncStage,
     /// The tokens of the requests in flight.
     requests: Vec<u64>,
     /// The tokens of the appends in flight, each with the tick at which it began.
@@ -122,7 +122,7 @@ impl File {
         let Some((last, _)) = self.appends.back() else {
             return self.sync_written(None, part, cx);
         };
-        self.step = Step::Appending;
+        self.stage = SyncStage::Appending;
         vec![*last]
     }
 
@@ -133,7 +133,12 @@ impl File {
             removal::discard(draft_path(part)),
             paths::write(draft_path(part), 0, vec![Chunk::from(base.clone())], true),
         ];
-        self.submit(Step::Drafting(base), part.queues.spool(), writes, cx)
+        self.submit(
+            SyncStage::Drafting(base),
+            part.queues.background(),
+            writes,
+            cx,
+        )
     }
 
     /// Begins to replace a broken file. Flushes wait meanwhile, because they would have no entry.
@@ -155,7 +160,7 @@ impl File {
         self.condition = Condition::Replacing;
         self.len = entries.len() as u64;
         let replace = paths::replace(part.paths.checkpoints(), entries);
-        self.submit(Step::Syncing, part.queues.files(), [replace], cx)
+        self.submit(SyncStage::Syncing, part.queues.files(), [replace], cx)
     }
 
     /// Starts the next step of a sync. `beyond` returns the entries that lead from the base of a
@@ -166,18 +171,20 @@ impl File {
         part: &Partition,
         cx: &mut Context,
     ) -> Vec<u64> {
-        let step = std::mem::take(&mut self.step);
+        let stage = std::mem::take(&mut self.stage);
         match self.condition {
             Condition::Broken | Condition::Absent => return Vec::new(),
             Condition::Intact | Condition::Replacing => self.condition = Condition::Intact,
         }
-        match step {
-            Step::Idle | Step::Syncing => Vec::new(),
-            Step::Appending => self.sync_written(None, part, cx),
-            Step::Drafting(base) => self.complete_draft(base.len() as u64, beyond(&base), part, cx),
-            Step::DroppingDraft => self.sync(part, cx),
-            Step::Completing(len) => self.rename_draft(len, part, cx),
-            Step::Renaming(len) => {
+        match stage {
+            SyncStage::Idle | SyncStage::Syncing => Vec::new(),
+            SyncStage::Appending => self.sync_written(None, part, cx),
+            SyncStage::Drafting(base) => {
+                self.complete_draft(base.len() as u64, beyond(&base), part, cx)
+            }
+            SyncStage::DroppingDraft => self.sync(part, cx),
+            SyncStage::Completing(len) => self.rename_draft(len, part, cx),
+            SyncStage::Renaming(len) => {
                 self.len = len;
                 self.sync_written(Some(part.paths.sync_dir()), part, cx)
             }
@@ -198,16 +205,16 @@ impl File {
         }
         self.condition = Condition::Replacing;
         self.is_unsynced = true;
-        let step = Step::Completing(offset + Chunk::total(&entries));
+        let stage = SyncStage::Completing(offset + Chunk::total(&entries));
         let write = paths::write(draft_path(part), offset, entries, false);
-        self.submit(step, part.queues.files(), [write], cx)
+        self.submit(stage, part.queues.files(), [write], cx)
     }
 
     fn rename_draft(&mut self, len: u64, part: &Partition, cx: &mut Context) -> Vec<u64> {
         // Block appends: if the rename failed, one would land in the middle of the old file.
         self.condition = Condition::Replacing;
-        let rename = removal::put_in_place(draft_path(part), part.paths.checkpoints());
-        self.submit(Step::Renaming(len), part.queues.files(), [rename], cx)
+        let rename = removal::rename_temporary(draft_path(part), part.paths.checkpoints());
+        self.submit(SyncStage::Renaming(len), part.queues.files(), [rename], cx)
     }
 
     fn sync_written(
@@ -222,19 +229,19 @@ impl File {
         // The sync runs in another queue, and may overtake the appends in flight.
         self.is_unsynced = !self.appends.is_empty();
         let syncs = sync_of_entries.into_iter().chain(sync_of_name);
-        self.submit(Step::Syncing, part.queues.spool(), syncs, cx)
+        self.submit(SyncStage::Syncing, part.queues.background(), syncs, cx)
     }
 
     fn submit(
         &mut self,
-        step: Step,
+        stage: SyncStage,
         queue: QueueId,
         ops: impl IntoIterator<Item = DiskOp>,
         cx: &mut Context,
     ) -> Vec<u64> {
         let tokens: Vec<u64> = ops.into_iter().map(|op| cx.submit(queue, op)).collect();
         self.requests.extend(&tokens);
-        self.step = step;
+        self.stage = stage;
         tokens
     }
 
@@ -249,10 +256,12 @@ impl File {
             return;
         };
         tracing::debug!(group = %part.id(), %error, "a checkpoint was not written");
-        match self.step {
+        match self.stage {
             // Only the draft has failed. The old file stays in use until the next round.
-            Step::Drafting(_) | Step::Completing(_) | Step::DroppingDraft if !is_append => {
-                self.step = Step::DroppingDraft;
+            SyncStage::Drafting(_) | SyncStage::Completing(_) | SyncStage::DroppingDraft
+                if !is_append =>
+            {
+                self.stage = SyncStage::DroppingDraft;
             }
             _ => self.condition = Condition::Broken,
         }

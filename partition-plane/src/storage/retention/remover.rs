@@ -55,7 +55,7 @@ impl Remover {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        if !part.state.is_in_memory() {
+        if !part.state.has_memory_log() {
             return remove_at_once(removals, successor, part, cx);
         }
         match &mut self.0 {
@@ -110,7 +110,7 @@ impl Job {
         {
             cx.submit(part.queues.removal(), part.paths.sync_dir());
         }
-        let path = part.paths.end();
+        let path = part.paths.end_file();
         self.stage = Stage::Syncing(sequence);
         self.token = cx.submit(part.queues.removal(), DiskOp::Sync { path });
     }
@@ -135,7 +135,7 @@ impl Job {
 }
 
 fn write_end(part: &mut Partition, cx: &mut Context) -> u64 {
-    let write = part.write_end(false, cx);
+    let write = part.write_end_file(false, cx);
     cx.submit(part.queues.files(), write)
 }
 
@@ -147,7 +147,7 @@ fn remove_at_once(
     part: &mut Partition,
     cx: &mut Context,
 ) {
-    let mut steps = vec![part.write_end(true, cx), part.write_end(true, cx)];
+    let mut steps = vec![part.write_end_file(true, cx), part.write_end_file(true, cx)];
     if let Some(start) = successor {
         steps.extend(part.paths.create_segment(start));
     }

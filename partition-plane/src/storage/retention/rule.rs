@@ -20,7 +20,7 @@ enum Size {
 
 /// The inputs of one retention pass over a partition.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Pass {
+pub(crate) struct RetentionPass {
     pub(super) now_micros: u64,
     /// The number of oldest segments that have expired, regardless of their timestamps.
     pub(super) expired_count: usize,
@@ -30,21 +30,21 @@ pub(crate) struct Pass {
     includes_active: bool,
 }
 
-impl Pass {
+impl RetentionPass {
     pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
         let options = &part.spec.options;
         // Such a group seals segments before they are full, so even its active one may expire.
-        let is_prompt = cx.rolls_early(part.id());
+        let rolls_early = cx.rolls_early(part.id());
         Self {
             now_micros: cx.retention.clock_or(cx.wall_micros),
             expired_count: 0,
             expiry: expiry(options),
-            size: if is_prompt {
+            size: if rolls_early {
                 share(options).map(Size::Keep)
             } else {
                 sealed_bytes_max(options, &cx.limits).map(Size::SealedMax)
             },
-            includes_active: is_prompt && ends_active_segment(part),
+            includes_active: rolls_early && ends_active_segment(part),
         }
     }
 
@@ -54,8 +54,8 @@ impl Pass {
         let active = segments.active();
         let candidates = segments.count() - usize::from(!self.includes_active);
         // Gap batches do not count towards the size limit.
-        let weight = |segment| segments.gap_runs.counted_bytes(segment);
-        let mut bytes = segments.counted_bytes(segments.count());
+        let weight = |segment| segments.gap_runs.bytes_toward_limit(segment);
+        let mut bytes = segments.bytes_toward_limit(segments.count());
         let mut below = 0;
         for (index, segment) in segments.iter().take(candidates).enumerate() {
             let is_surplus = match self.size {
@@ -76,7 +76,7 @@ impl Pass {
     /// a segment due.
     pub(super) fn depends_on_unwritten(&self, part: &Partition) -> bool {
         // The unwritten batches are committed, and still wait in memory for their flush.
-        let Some(oldest) = part.unwritten().next() else {
+        let Some(oldest) = part.unwritten_batches().next() else {
             return false;
         };
         // A message with a future timestamp begins to age only in a segment, so it needs a flush
@@ -85,8 +85,9 @@ impl Pass {
         let segments = &part.segments;
         let is_surplus = match self.size {
             Some(Size::Keep(least)) if segments.count() > 1 => {
-                let unwritten: u64 = part.unwritten().map(|batch| batch.meta().len).sum();
-                segments.counted_bytes(segments.count()) - segments.counted_bytes(1) + unwritten
+                let unwritten: u64 = part.unwritten_batches().map(|batch| batch.meta().len).sum();
+                segments.bytes_toward_limit(segments.count()) - segments.bytes_toward_limit(1)
+                    + unwritten
                     >= least
             }
             _ => false,
@@ -97,7 +98,9 @@ impl Pass {
     /// Returns [`unwritten_end`], if all the unwritten batches of the active segment have expired.
     pub(super) fn expired_end(&self, part: &Partition) -> Option<u64> {
         let end = unwritten_end(part)?;
-        let last = part.unwritten().find(|batch| batch.next_offset == end)?;
+        let last = part
+            .unwritten_batches()
+            .find(|batch| batch.next_offset == end)?;
         (last.timestamp.saturating_add(self.expiry?) <= self.now_micros).then_some(end)
     }
 
@@ -113,7 +116,7 @@ impl Pass {
 pub(super) fn ends_active_segment(part: &Partition) -> bool {
     part.segments.active().size > 0
         && part
-            .unwritten()
+            .unwritten_batches()
             .next()
             .is_none_or(|batch| batch.begins_segment)
 }
@@ -124,7 +127,9 @@ pub(super) fn ends_active_segment(part: &Partition) -> bool {
 /// They cannot be written to a full disk. If they are due too, the segment is removed first, and
 /// they get a segment of their own until the next removal.
 pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
-    let batches = part.unwritten().take_while(|batch| !batch.begins_segment);
+    let batches = part
+        .unwritten_batches()
+        .take_while(|batch| !batch.begins_segment);
     let bytes: u64 = batches.clone().map(|batch| batch.meta().len).sum();
     let size = part.segments.active().size;
     let fits = size > 0 && size + bytes < part.spec.options.segment_size;
@@ -200,7 +205,7 @@ mod tests {
         segments
     }
 
-    const IDLE: Pass = Pass {
+    const IDLE: RetentionPass = RetentionPass {
         now_micros: 0,
         expired_count: 0,
         expiry: None,
@@ -209,12 +214,12 @@ mod tests {
     };
 
     #[test]
-    fn age_takes_leading_segments_and_the_active_one_only_if_asked() {
-        let due = |now_micros, expiry, takes_active| {
-            Pass {
+    fn expiry_selects_the_oldest_segments_and_the_active_one_only_if_asked() {
+        let due = |now_micros, expiry, includes_active| {
+            RetentionPass {
                 now_micros,
                 expiry,
-                includes_active: takes_active,
+                includes_active,
                 ..IDLE
             }
             .due_below(&segments())
@@ -226,9 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn size_takes_segments_until_the_bound_holds_and_never_the_active_one() {
+    fn the_size_limit_selects_segments_until_it_is_met_and_never_the_active_one() {
         let due = |size| {
-            Pass {
+            RetentionPass {
                 size: Some(size),
                 includes_active: true,
                 ..IDLE

@@ -10,7 +10,7 @@ use crate::format::batch::{self, BATCH_HEADER, BatchError, BatchHeader};
 use crate::format::gap;
 use crate::format::gap_runs::{self, GapRun};
 use crate::format::paths::{self, Paths, STAGING};
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::{INDEX_ENTRY_BYTES, Segment};
 use crate::log::partition::Partition;
 
@@ -91,10 +91,10 @@ impl Split {
 
     pub(super) fn is_possible(&self, part: &Partition) -> bool {
         // A roll directly after the gap batches has created the segment that the tail would become.
-        let is_overtaken = self.has_tail && part.segments.get(self.tail.start).is_some();
+        let tail_exists = self.has_tail && part.segments.get(self.tail.start).is_some();
         self.epoch == part.manifest.epoch
             && part.segments.get(self.start).is_some()
-            && !is_overtaken
+            && !tail_exists
             && !part.faults.affects(self.start)
             && !part.manifest.needs_rewrite
     }
@@ -135,7 +135,7 @@ impl Split {
         let next_len = BatchHeader::read(&bytes[good..]).map_or(0, |header| header.length);
         let advances = good > 0 || next_len > self.needed;
         if error != BatchError::Incomplete || !advances || next_len > self.bytes_left(part) {
-            part.faults.unchecked.insert(self.start);
+            part.faults.to_verify.insert(self.start);
             return ReadOutcome::Bad;
         }
         self.needed = next_len;
@@ -170,7 +170,7 @@ impl Split {
 
     /// Returns the start of the empty segment that stands for the gap. `None` if the head is empty,
     /// so that the old segment becomes that empty one.
-    fn marker(&self) -> Option<u64> {
+    fn empty_segment_start(&self) -> Option<u64> {
         Some(self.gap_run.offsets.start).filter(|start| *start > self.start)
     }
 
@@ -178,10 +178,10 @@ impl Split {
     /// old segment.
     fn new_starts(&self) -> impl Iterator<Item = u64> {
         let tail = self.has_tail.then_some(self.tail.start);
-        tail.into_iter().chain(self.marker())
+        tail.into_iter().chain(self.empty_segment_start())
     }
 
-    pub(super) fn discards(&self, paths: &Paths) -> Vec<DiskOp> {
+    pub(super) fn discard_staged(&self, paths: &Paths) -> Vec<DiskOp> {
         let files = self.new_starts().flat_map(|start| staged(paths, start));
         files.map(removal::discard).collect()
     }
@@ -205,7 +205,7 @@ impl Split {
             // Rename the log first: a restart rebuilds a missing index, but would leave an index
             // without a log.
             for (from, to) in staged(paths, start).into_iter().zip(paths.segment(start)) {
-                steps.extend([removal::put_in_place(from, to), paths.sync_dir()]);
+                steps.extend([removal::rename_temporary(from, to), paths.sync_dir()]);
             }
         }
         steps
@@ -224,13 +224,13 @@ impl Split {
         head.index_size = 0;
         // The verification rebuilds the head's index and its sum of checksums.
         part.faults
-            .unchecked
+            .to_verify
             .extend((head.size > 0).then_some(head.start));
         let runs = segments.gap_runs.of(&old).to_vec();
         segments.gap_runs.set(&old, &[]);
         segments.gap_runs.set(&head, &runs);
         *segments.get_mut(self.start).expect("it was just found") = head;
-        if let Some(start) = self.marker() {
+        if let Some(start) = self.empty_segment_start() {
             segments.insert(Segment {
                 sealed: true,
                 ..Segment::empty(start)
@@ -265,7 +265,7 @@ impl Split {
         vec![
             removal::trim(index, 0),
             // `Reason::Shed` records that the truncated bytes are gap batches, or were copied.
-            Reason::Shed.truncate(log, self.gap_run.bytes.start),
+            RemovalReason::Shed.truncate(log, self.gap_run.bytes.start),
         ]
     }
 }

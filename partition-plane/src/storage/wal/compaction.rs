@@ -41,7 +41,7 @@ impl CheckpointTarget {
     pub(super) fn newest(part: &Partition) -> Option<Self> {
         let resident = &part.state.resident;
         // `resident_on_disk` counts the ops in memory whose messages are in the segments.
-        let (op, offset) = match part.resident_on_disk().checked_sub(1) {
+        let (op, offset) = match part.flushed_resident_count().checked_sub(1) {
             Some(newest) => (resident[newest].op, resident[newest].base_offset),
             // The newest written op was evicted from memory.
             None => (resident.front()?.op.previous()?, 0),
@@ -132,7 +132,7 @@ impl Compaction {
         // The first check only starts the timer. A log is idle if it applied nothing between two
         // checks.
         let is_idle = earlier? == applied;
-        let bytes_min = if cx.peers.absent().is_empty() {
+        let bytes_min = if cx.peers.disconnected().is_empty() {
             if is_idle { idle_bytes } else { BUSY_BYTES }
         } else {
             PEER_ABSENT_BYTES
@@ -157,21 +157,21 @@ impl Compaction {
     pub(super) fn finish(
         &mut self,
         reason: CompactionReason,
-        mark: CheckpointTarget,
+        target: CheckpointTarget,
         wal: &Wal,
         part: &Partition,
     ) -> u64 {
         self.is_memory_wanted = false;
         match reason {
             CompactionReason::Removal => {
-                self.oldest = mark;
+                self.oldest = target;
                 1
             }
             CompactionReason::Size => {
-                self.shrunk_at = mark.op;
+                self.shrunk_at = target.op;
                 // Appends wait while the live records are copied, so a busy log must have few of
                 // them.
-                let live_share = if mark.op == part.replica.op_head() {
+                let live_share = if target.op == part.replica.op_head() {
                     2
                 } else {
                     9
@@ -179,7 +179,7 @@ impl Compaction {
                 wal.file_len() - wal.file_len() / live_share
             }
             // A drain frees only the prepares. The memory of the records needs a rewrite.
-            CompactionReason::Memory if record_memory(wal, mark.op) > memory(wal, part) / 2 => {
+            CompactionReason::Memory if record_memory(wal, target.op) > memory(wal, part) / 2 => {
                 wal.file_len() / 2
             }
             CompactionReason::Memory => u64::MAX,
@@ -211,9 +211,9 @@ fn is_possible(part: &Partition, cx: &Context) -> bool {
     !cx.disk.is_full
         // The replica awaits no state transfer, has applied the ops up to its last purge or
         // install, and has removed the segments that its drop markers name.
-        && !part.needs_state()
-        && part.replica.commit_min() >= part.state.void_through
-        && rule::count_below(&part.segments, part.state.drops.applied) == 0
+        && !part.needs_state_transfer()
+        && part.replica.commit_min() >= part.state.no_effect_through
+        && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0
 }
 
 /// Returns the tick of the next check. All logs of a node check at the same ticks, so that their

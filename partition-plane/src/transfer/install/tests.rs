@@ -18,16 +18,16 @@ use crate::storage::wal::PrepareLog;
 const NEXT: u64 = 9;
 const SEGMENT: &str = "00000000000000000000.log";
 
-struct Rig {
+struct Fixture {
     install: Install,
     part: Partition,
     storage: Storage,
     cx: Context,
     /// The verb and the file name of every disk request so far.
-    asked: Vec<(DiskVerb, String)>,
+    requests: Vec<(DiskVerb, String)>,
 }
 
-impl Rig {
+impl Fixture {
     fn new(persisted: bool) -> Self {
         let (mut part, cx) = partition(3);
         let batch = BatchMeta {
@@ -86,7 +86,7 @@ impl Rig {
                 Default::default(),
                 &cx,
             ),
-            asked: Vec::new(),
+            requests: Vec::new(),
             part,
             cx,
         }
@@ -100,12 +100,13 @@ impl Rig {
                 return self;
             }
             storage.superblock.tick(cx);
-            let first = self.asked.len();
-            self.asked.extend(cx.out.iter().filter_map(|it| match it {
-                Output::Disk(it) => Some((it.op.verb(), it.op.path().name().to_owned())),
-                _ => None,
-            }));
-            assert!(self.asked.len() <= first + 1, "one request at a time");
+            let first = self.requests.len();
+            self.requests
+                .extend(cx.out.iter().filter_map(|it| match it {
+                    Output::Disk(it) => Some((it.op.verb(), it.op.path().name().to_owned())),
+                    _ => None,
+                }));
+            assert!(self.requests.len() <= first + 1, "one request at a time");
             for done in complete(
                 cx,
                 (failing == Some(first)).then_some(DiskErrorKind::Io(None)),
@@ -118,65 +119,68 @@ impl Rig {
             }
             cx.now += 1;
         }
-        panic!("the install ends: {:?}", self.asked);
+        panic!("the install ends: {:?}", self.requests);
     }
 
     fn position(&self, verb: DiskVerb, name: &str) -> Option<usize> {
         let is_it = |it: &(DiskVerb, String)| it.0 == verb && it.1.starts_with(name);
-        self.asked.iter().position(is_it)
+        self.requests.iter().position(is_it)
     }
 }
 
 #[test]
 fn the_frontier_is_durable_before_a_segment_is_removed() {
-    let rig = Rig::new(false).run(None);
-    let frontier = rig.position(DiskVerb::Replace, "superblock").unwrap();
-    assert!(frontier < rig.position(DiskVerb::Remove, SEGMENT).unwrap());
-    assert_eq!(rig.storage.superblock.frontier(), NEXT);
-    assert_eq!(rig.part.segments.next_offset(), NEXT);
-    assert_eq!(rig.part.state.committed_next, NEXT);
+    let fixture = Fixture::new(false).run(None);
+    let frontier = fixture.position(DiskVerb::Replace, "superblock").unwrap();
+    assert!(frontier < fixture.position(DiskVerb::Remove, SEGMENT).unwrap());
+    assert_eq!(fixture.storage.superblock.frontier(), NEXT);
+    assert_eq!(fixture.part.segments.next_offset(), NEXT);
+    assert_eq!(fixture.part.state.committed_next, NEXT);
 }
 
 #[test]
 fn offsets_are_those_of_the_peer_and_end_with_the_messages() {
-    let rig = Rig::new(false).run(None);
-    assert_eq!(rig.part.state.offsets.consumers(), [(2, NEXT - 1)]);
-    assert!(rig.position(DiskVerb::Remove, "1").is_some());
-    assert!(rig.position(DiskVerb::Write, "2").is_some());
+    let fixture = Fixture::new(false).run(None);
+    assert_eq!(fixture.part.state.offsets.consumers(), [(2, NEXT - 1)]);
+    assert!(fixture.position(DiskVerb::Remove, "1").is_some());
+    assert!(fixture.position(DiskVerb::Write, "2").is_some());
 }
 
 /// The file `INSTALL_MARKER` tells a restart that the install has not finished.
 #[test]
 fn a_marker_file_encloses_an_install_and_its_checkpoint() {
     for persisted in [true, false] {
-        let rig = Rig::new(persisted).run(None);
-        assert_eq!(rig.position(DiskVerb::Replace, INSTALL_MARKER), Some(0));
-        let last = rig.asked.len() - 1;
+        let fixture = Fixture::new(persisted).run(None);
         assert_eq!(
-            rig.position(DiskVerb::Remove, INSTALL_MARKER),
+            fixture.position(DiskVerb::Replace, INSTALL_BEGUN_FILE),
+            Some(0)
+        );
+        let last = fixture.requests.len() - 1;
+        assert_eq!(
+            fixture.position(DiskVerb::Remove, INSTALL_BEGUN_FILE),
             Some(last - 1)
         );
-        assert_eq!(rig.asked[last].0, DiskVerb::SyncDir);
-        let checkpoint = rig.position(DiskVerb::Replace, CHECKPOINTS_FILE);
+        assert_eq!(fixture.requests[last].0, DiskVerb::SyncDir);
+        let checkpoint = fixture.position(DiskVerb::Replace, CHECKPOINTS_FILE);
         assert_eq!(checkpoint, (!persisted).then_some(last - 2));
     }
 }
 
 #[test]
 fn a_request_that_fails_is_repeated_before_the_next() {
-    let whole = Rig::new(true).run(None).asked;
+    let whole = Fixture::new(true).run(None).requests;
     for failing in 0..whole.len() {
         let mut wanted = whole.clone();
         wanted.insert(failing, whole[failing].clone());
-        assert_eq!(Rig::new(true).run(Some(failing)).asked, wanted);
+        assert_eq!(Fixture::new(true).run(Some(failing)).requests, wanted);
     }
 }
 
 #[test]
 fn segments_of_a_diverged_replica_are_quarantined() {
-    let mut rig = Rig::new(false);
-    rig.part.state.message_status.on_detached(true);
-    let rig = rig.run(None);
-    let moved = rig.position(DiskVerb::Rename, SEGMENT).unwrap();
-    assert!(moved < rig.position(DiskVerb::Remove, SEGMENT).unwrap());
+    let mut fixture = Fixture::new(false);
+    fixture.part.state.stored_messages.on_detached(true);
+    let fixture = fixture.run(None);
+    let moved = fixture.position(DiskVerb::Rename, SEGMENT).unwrap();
+    assert!(moved < fixture.position(DiskVerb::Remove, SEGMENT).unwrap());
 }

@@ -173,7 +173,7 @@ fn every_problem_is_found_with_its_line() {
 }
 
 #[test]
-fn keys_nobody_knows() {
+fn unknown_keys() {
     for (text, key) in [
         ("nonsense = 1", "nonsense"),
         ("[nonsense]", "nonsense"),

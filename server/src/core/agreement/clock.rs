@@ -7,7 +7,7 @@
 use biplane_partition_plane::MajorityClock;
 
 use super::peers::Peers;
-use crate::core::monitor::Notice;
+use crate::core::monitor::OperatorWarning;
 use crate::core::utc;
 
 const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
@@ -42,7 +42,9 @@ impl Clock {
     /// a report at once. That happens at most once per report interval, because the reports of a
     /// clock that keeps jumping would fill a narrow link.
     pub(super) fn tick(&mut self, own: u64, peers: &Peers, now: u64) -> bool {
-        let clocks = peers.iter().filter_map(|peer| peer.status().clock(now));
+        let clocks = peers
+            .iter()
+            .filter_map(|peer| peer.known_clock_and_links().clock(now));
         // An older peer deletes messages by its own clock, which this node does not know.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
         // `awaiting_peers`: until the peers' clocks are known, topics with an expiry refuse sends.
@@ -59,7 +61,7 @@ impl Clock {
 
     /// Returns warnings about skewed clocks, and about timestamps that lie in the future. `logged`
     /// is the last timestamp in the metadata log.
-    pub(super) fn warnings(&self, peers: &Peers, logged: u64, now: u64) -> Vec<Notice> {
+    pub(super) fn warnings(&self, peers: &Peers, logged: u64, now: u64) -> Vec<OperatorWarning> {
         let time = self.majority.correct(self.own);
         let skew = |whose: String, clock: u64| {
             let side = if clock > time { "ahead of" } else { "behind" };
@@ -67,12 +69,12 @@ impl Clock {
             let message = format!("the clock of {whose} is {by} s {side} the time in use here");
             let advice = "synchronize the clocks of all nodes";
             (clock.abs_diff(time) > TOLERANCE_MICROS)
-                .then(|| Notice::new("clock_skew", message, advice))
+                .then(|| OperatorWarning::new("clock_skew", message, advice))
         };
         let present = peers.iter().filter(|it| it.condition().is_some());
         let of_peers = present.filter_map(|peer| {
             // A slow link makes a correct clock look late, so allow for the longest round trip.
-            let earliest = peer.status().clock(now)?;
+            let earliest = peer.known_clock_and_links().clock(now)?;
             let latest = earliest.saturating_add(peer.round_trips.longest_micros());
             skew(
                 format!("replica {}", peer.id.0),
@@ -87,7 +89,7 @@ impl Clock {
         if latest > self.majority.stamp(time).saturating_add(TOLERANCE_MICROS) {
             let message = format!("timestamps lie in the future until {}", utc::text(latest));
             let advice = "a clock was ahead; polls by time are affected until then";
-            found.push(Notice::new("log_ahead", message, advice));
+            found.push(OperatorWarning::new("log_ahead", message, advice));
         }
         found
     }

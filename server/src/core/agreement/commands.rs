@@ -26,13 +26,13 @@ pub(super) fn check(
     agreement: &Agreement,
     metadata: &MetadataPlane,
     operator: Account,
-    steering: Steering,
+    command: Steering,
 ) -> Result<Option<&'static str>, ErrorCode> {
-    if matches!(steering, Steering::Freeze | Steering::Thaw) {
+    if matches!(command, Steering::Freeze | Steering::Thaw) {
         may_back_up(metadata, operator)?;
         let level = agreement.level_report(metadata.replica().config());
         let is_rising = level.cluster < level.build && level.obstacles.is_empty();
-        return match obstacle(agreement, metadata, steering) {
+        return match obstacle(agreement, metadata, command) {
             Some(reason) if reason == NO_PRIMARY || is_rising => {
                 Err(ErrorCode::TransientNotAccepted)
             }
@@ -43,17 +43,17 @@ pub(super) fn check(
     if !permissions.is_some_and(|granted| granted.global.manage_servers) {
         return Err(ErrorCode::Unauthorized);
     }
-    Ok(obstacle(agreement, metadata, steering))
+    Ok(obstacle(agreement, metadata, command))
 }
 
 /// Returns the text for the operator if the state of the cluster rules the command out.
 fn obstacle(
     agreement: &Agreement,
     metadata: &MetadataPlane,
-    steering: Steering,
+    command: Steering,
 ) -> Option<&'static str> {
     let (replica, peers) = (metadata.replica(), &agreement.peers);
-    match steering {
+    match command {
         Steering::Drain if replica.config().replica_count == 1 => {
             Some("a single node has no peer to lead in its place")
         }
@@ -86,22 +86,22 @@ fn obstacle(
 pub(super) fn run(
     agreement: &mut Agreement,
     metadata: &mut MetadataPlane,
-    steering: Steering,
+    command: Steering,
     now: Moment,
     out: &mut Vec<io::Output>,
 ) -> bool {
-    if obstacle(agreement, metadata, steering).is_some() {
+    if obstacle(agreement, metadata, command).is_some() {
         return false;
     }
     let may_change_freeze = may_change_freeze(agreement);
     let (view, freezing) = (metadata.view(), &mut agreement.freezing);
-    match steering {
+    match command {
         Steering::Freeze => freezing.freeze(view, now.micros, now.tick),
         Steering::Thaw if may_change_freeze => freezing.thaw(view, now.tick),
         Steering::Thaw => {}
         Steering::Lead(node) if node == metadata.replica().config().replica => {}
         Steering::Lead(node) => metadata.hand_over_to(node, out),
-        _ => agreement.leadership.is_drained = steering == Steering::Drain,
+        _ => agreement.leadership.is_drained = command == Steering::Drain,
     }
     true
 }
@@ -129,8 +129,8 @@ pub(super) fn hand_over_for_root_reset(
 }
 
 /// Whether the command would change nothing on the node `own`.
-pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, steering: Steering) -> bool {
-    match steering {
+pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, command: Steering) -> bool {
+    match command {
         Steering::Freeze => agreement.freezing.is_frozen(),
         Steering::Thaw => !agreement.freezing.is_frozen(),
         Steering::Drain => agreement.is_drained(),
@@ -142,5 +142,5 @@ pub(super) fn is_in_effect(agreement: &Agreement, own: ReplicaId, steering: Stee
 /// Whether a freeze may begin or end. An older build that joins a frozen cluster suspends the
 /// feature, and the freeze must still be possible to undo.
 fn may_change_freeze(agreement: &Agreement) -> bool {
-    agreement.has(Feature::Freezes) || agreement.freezing.is_frozen()
+    agreement.has_feature(Feature::Freezes) || agreement.freezing.is_frozen()
 }

@@ -22,9 +22,9 @@ use super::report::Condition;
 use super::small_file::FileQueue;
 use crate::core::Output;
 
-const PROBE_QUEUE: QueueId = FileQueue::Probe.id();
+const TEST_WRITE_QUEUE: QueueId = FileQueue::DiskTestWrite.id();
 /// The file of the test write. A sync with nothing to write might never reach the device.
-const PROBE_FILE: &str = "disk.probe";
+const TEST_WRITE_FILE: &str = "disk.probe";
 /// The pause before a failed test write is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(100);
 /// A slow test write counts only after its own duration has passed again, up to this limit. When
@@ -41,7 +41,7 @@ struct Queue {
 
 /// The test write by which this node shows a stalled peer that its own disk works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Probe {
+enum TestWrite {
     #[default]
     Idle,
     /// The write has been in flight since this tick.
@@ -55,13 +55,15 @@ enum Probe {
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {
     queues: BTreeMap<QueueId, Queue>,
-    probe: Probe,
+    test_write: TestWrite,
 }
 
 impl DiskHealth {
     /// Records a disk request, if replication waits for its queue or it is the test write.
     pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {
-        if MetadataPlane::is_urgent(queue) || GroupCommit::is_urgent(queue) || queue == PROBE_QUEUE
+        if MetadataPlane::is_urgent(queue)
+            || GroupCommit::is_urgent(queue)
+            || queue == TEST_WRITE_QUEUE
         {
             let queue = self.queues.entry(queue).or_default();
             if queue.outstanding == 0 {
@@ -75,10 +77,10 @@ impl DiskHealth {
         if let Some(queue) = self.queues.get_mut(&done.queue) {
             (queue.outstanding, queue.since) = (queue.outstanding.saturating_sub(1), now);
         }
-        if let (PROBE_QUEUE, Probe::Running(since)) = (done.queue, self.probe) {
-            self.probe = match done.result {
-                Ok(_) => Probe::Done(now + (now - since).min(GRACE_TICKS_MAX)),
-                Err(_) => Probe::Failed(now + RETRY_TICKS),
+        if let (TEST_WRITE_QUEUE, TestWrite::Running(since)) = (done.queue, self.test_write) {
+            self.test_write = match done.result {
+                Ok(_) => TestWrite::Done(now + (now - since).min(GRACE_TICKS_MAX)),
+                Err(_) => TestWrite::Failed(now + RETRY_TICKS),
             };
         }
     }
@@ -110,7 +112,7 @@ impl DiskHealth {
         }
         // A test write first counts when this node's disk keeps up with its own writes too.
         own.has_synced =
-            self.probe(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
+            self.test_write(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
         (own.is_stalled, own.is_silent) = (is_stalled, is_silent);
     }
 
@@ -122,28 +124,28 @@ impl DiskHealth {
 
     /// Runs one test write for each period in which it is wanted. Returns whether it counts as
     /// passed.
-    fn probe(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
-        match self.probe {
-            Probe::Idle if is_wanted => {
-                self.probe = Probe::Running(now);
-                self.on_request(PROBE_QUEUE, now);
+    fn test_write(&mut self, is_wanted: bool, now: u64, out: &mut Vec<Output>) -> bool {
+        match self.test_write {
+            TestWrite::Idle if is_wanted => {
+                self.test_write = TestWrite::Running(now);
+                self.on_request(TEST_WRITE_QUEUE, now);
                 let op = DiskOp::Write {
-                    path: DiskPath::new(PROBE_FILE).expect("a legal name"),
+                    path: DiskPath::new(TEST_WRITE_FILE).expect("a legal name"),
                     offset: 0,
                     data: vec![Chunk::from(now.to_le_bytes().to_vec())],
                     sync: true,
                 };
                 out.push(Output::Disk(DiskRequest {
-                    queue: PROBE_QUEUE,
+                    queue: TEST_WRITE_QUEUE,
                     token: 0,
                     op,
                 }));
             }
-            Probe::Failed(retry_at) if now >= retry_at => self.probe = Probe::Idle,
-            Probe::Done(_) if !is_wanted => self.probe = Probe::Idle,
+            TestWrite::Failed(retry_at) if now >= retry_at => self.test_write = TestWrite::Idle,
+            TestWrite::Done(_) if !is_wanted => self.test_write = TestWrite::Idle,
             _ => {}
         }
-        matches!(self.probe, Probe::Done(from) if now >= from)
+        matches!(self.test_write, TestWrite::Done(from) if now >= from)
     }
 
     pub(super) fn check_invariants(&self, own: Condition) {
@@ -151,10 +153,10 @@ impl DiskHealth {
             own.is_stalled || !own.is_silent,
             "only a stalled node falls silent"
         );
-        let probes = self.queues.get(&PROBE_QUEUE);
+        let test_writes = self.queues.get(&TEST_WRITE_QUEUE);
         assert_eq!(
-            probes.map_or(0, |queue| queue.outstanding),
-            u64::from(matches!(self.probe, Probe::Running(_))),
+            test_writes.map_or(0, |queue| queue.outstanding),
+            u64::from(matches!(self.test_write, TestWrite::Running(_))),
             "a running probe is one write"
         );
     }

@@ -22,8 +22,8 @@ use super::small_file::{FileQueue, SmallFile};
 use crate::core::Output;
 use crate::core::clients::FeatureGate;
 use crate::core::cluster_identity::ClusterIdentity;
-use crate::core::level::{Level, LevelReport, Record};
-use crate::core::monitor::Notice;
+use crate::core::level::{Level, LevelRecord, LevelReport};
+use crate::core::monitor::OperatorWarning;
 
 /// An empty file by which release 0.2.0 stores that level 1 is in use, which includes offset jumps.
 /// This build maintains it, so that a node can be downgraded.
@@ -60,7 +60,7 @@ impl Obstacle {
 
     fn of_cap(level_max: Option<Level>) -> Option<Self> {
         level_max
-            .filter(|level| *level < Level::BUILD)
+            .filter(|level| *level < Level::HIGHEST_KNOWN)
             .map(Self::Capped)
     }
 }
@@ -74,8 +74,8 @@ fn count_heard(peers: &Peers) -> u8 {
 #[derive(Debug)]
 pub(super) struct Features {
     /// The merged record. It may be ahead of the one in `record_file`.
-    record: Record,
-    record_file: SmallFile<Record>,
+    record: LevelRecord,
+    record_file: SmallFile<LevelRecord>,
     jumps_file: SmallFile<bool>,
     /// The decision for each feature, cached because requests ask far more often than it changes.
     gates: [FeatureGate; Feature::ALL.len()],
@@ -85,16 +85,16 @@ impl Features {
     pub(super) fn read(disk: &dyn DiskView) -> Self {
         let jumps_path = DiskPath::new(JUMPS_FILE).expect("letters and a dot");
         let logs_jumps = disk.len(&jumps_path).is_ok_and(|len| len.is_some());
-        let stored = Record::read(disk);
-        let inherited = Record::of_older_build(logs_jumps);
+        let stored = LevelRecord::read(disk);
+        let implied = LevelRecord::of_older_build(logs_jumps);
         Self {
-            record: stored.clone().unwrap_or(inherited),
+            record: stored.clone().unwrap_or(implied),
             record_file: SmallFile::new(
-                Record::path(),
-                FileQueue::Level,
+                LevelRecord::path(),
+                FileQueue::LevelRecord,
                 stored.unwrap_or_default(),
             ),
-            jumps_file: SmallFile::new(jumps_path, FileQueue::Jumps, logs_jumps),
+            jumps_file: SmallFile::new(jumps_path, FileQueue::OffsetJumpsFlag, logs_jumps),
             gates: [FeatureGate::Undecided; Feature::ALL.len()],
         }
     }
@@ -109,7 +109,7 @@ impl Features {
 
     /// Returns whether the process at the other end of the link to `peer` has the feature.
     pub(super) fn of_peer(peer: &Peer, feature: Feature) -> Support {
-        match feature.row().1 {
+        match feature.name_and_requirement().1 {
             Requirement::Level(level) => peer.support(|report| report.build_level() >= level),
             Requirement::Roster(predicate)
             | Requirement::Majority(predicate)
@@ -118,7 +118,7 @@ impl Features {
         }
     }
 
-    pub(super) fn record(&self) -> &Record {
+    pub(super) fn record(&self) -> &LevelRecord {
         &self.record
     }
 
@@ -129,7 +129,7 @@ impl Features {
         durable.max(self.record.level.min(Level::FIRST))
     }
 
-    pub(super) fn record_mut(&mut self) -> &mut Record {
+    pub(super) fn record_mut(&mut self) -> &mut LevelRecord {
         &mut self.record
     }
 
@@ -140,14 +140,17 @@ impl Features {
 
     /// Resets the record, when an empty node leaves the history from which it learned it.
     pub(super) fn forget(&mut self, nodes: u8) {
-        self.record = Record::of_new_folder(nodes);
+        self.record = LevelRecord::of_new_folder(nodes);
     }
 
     /// Merges the peers' records, and raises the level as far as all nodes allow.
     pub(super) fn merge_and_raise(&mut self, peers: &Peers, own: Condition, config: &Config) {
         let before = self.record.level;
         self.merge(peers, own, config);
-        self.record.level = self.record.level.max(self.reachable(peers, own, config));
+        self.record.level = self
+            .record
+            .level
+            .max(self.highest_allowed_level(peers, own, config));
         if self.record.level > before {
             info!(level = %self.record.level, "the cluster's feature level rises");
         }
@@ -165,7 +168,7 @@ impl Features {
         for feature in Feature::ALL {
             self.gates[feature as usize] = self.compute_gate(feature, peers, now);
         }
-        let encode = |record: &Record| Some(record.encode().into_bytes());
+        let encode = |record: &LevelRecord| Some(record.encode().into_bytes());
         let record_write = self.record_file.store(&self.record, encode, now);
         // A single node needs no offset jumps, because it reserves its offsets ahead.
         let logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
@@ -177,7 +180,7 @@ impl Features {
                 .chain(jumps_write)
                 .map(Output::Disk),
         );
-        peers.set_levels(&self.record);
+        peers.set_level_record(&self.record);
         // Release 0.2.0 learns of level 1 from these two flags.
         own.logs_retention = self.has(Feature::RetentionMarkers);
         own.logs_jumps = logs_jumps;
@@ -220,27 +223,29 @@ impl Features {
         let nodes = config.replica_count;
         let reports = peers.iter().filter_map(Peer::same_history_report);
         for report in reports.filter(|report| report.settings.nodes == nodes) {
-            let inherited = Record::of_older_build(report.condition.logs_jumps);
+            let implied = LevelRecord::of_older_build(report.condition.logs_jumps);
             self.record
-                .merge(report.levels.as_ref().unwrap_or(&inherited), nodes);
+                .merge(report.levels.as_ref().unwrap_or(&implied), nodes);
         }
         // Direct observations come last, so that they override what peers have passed on.
         for peer in peers.iter() {
             if let Some(report) = peer.current_report() {
                 self.record.record_build(peer.id, report.build_level());
             } else if peer.is_older() {
-                self.record.merge(&Record::of_older_build(false), nodes);
+                self.record
+                    .merge(&LevelRecord::of_older_build(false), nodes);
                 self.record.record_build(peer.id, Level(0));
             }
         }
-        self.record.record_build(config.replica, Level::BUILD);
+        self.record
+            .record_build(config.replica, Level::HIGHEST_KNOWN);
         if own.has_data {
             self.record.record_joined(config.replica);
         }
     }
 
     /// Returns the highest level that all nodes allow now.
-    fn reachable(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
+    fn highest_allowed_level(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
         // A new folder believes that no other node has ever joined. It must hear a majority to
         // learn whether its cluster is new too.
         let heard = count_heard(peers);
@@ -251,7 +256,7 @@ impl Features {
         let own_cap = Obstacle::of_cap(peers.settings().level_max);
         let obstacles = peers.iter().filter_map(|peer| self.obstacle(peer));
         let allowed = obstacles.chain(own_cap).map(Obstacle::allows).min();
-        let allowed = allowed.unwrap_or(Level::BUILD);
+        let allowed = allowed.unwrap_or(Level::HIGHEST_KNOWN);
         // A complete record shows that only builds that keep it have taken part, and they all know
         // level 1.
         if self.record.is_complete() {
@@ -265,7 +270,7 @@ impl Features {
     /// unless its last report had a cap.
     fn obstacle(&self, peer: &Peer) -> Option<Obstacle> {
         match peer.current_report() {
-            Some(report) if report.build_level() < Level::BUILD => {
+            Some(report) if report.build_level() < Level::HIGHEST_KNOWN => {
                 let build = report.build_level();
                 let level_max = report.settings.level_max.unwrap_or(build);
                 Some(Obstacle::OlderBuild(build.min(level_max)))
@@ -282,7 +287,7 @@ impl Features {
     /// requirement is met, and otherwise undecided.
     fn compute_gate(&self, feature: Feature, peers: &Peers, now: u64) -> FeatureGate {
         let having = |wanted| peers.matching(|peer| Self::of_peer(peer, feature) == wanted);
-        let (lacking, is_decided) = match feature.row().1 {
+        let (lacking, is_decided) = match feature.name_and_requirement().1 {
             Requirement::Level(level) => {
                 let older = self.record.builds().find(|(_, build)| *build < level);
                 (older.map(|(node, _)| node), self.level() >= level)
@@ -313,35 +318,40 @@ impl Features {
         let of_peers = peers.iter().map(|peer| (peer.id, self.obstacle(peer)));
         let mut obstacles: Vec<String> = of_peers
             .chain([own])
-            .filter(|_| self.level() < Level::BUILD)
+            .filter(|_| self.level() < Level::HIGHEST_KNOWN)
             .filter_map(|(node, obstacle)| Some(format!("replica {node} {}", obstacle?.describe())))
             .collect();
         obstacles.sort();
         LevelReport {
             cluster: self.level(),
-            build: Level::BUILD,
+            build: Level::HIGHEST_KNOWN,
             obstacles,
         }
     }
 
     /// Returns warnings about nodes that suspend features, and about a cap that came too late.
-    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let level = self.level();
         let mut warnings = Vec::new();
         if let FeatureGate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
             let message =
                 format!("replica {peer} does not serve client protocol 0.12, so no node does");
-            warnings.push(Notice::new("older_peer", message, "upgrade that node"));
+            warnings.push(OperatorWarning::new(
+                "older_peer",
+                message,
+                "upgrade that node",
+            ));
         }
         for (node, build) in self.record.builds().filter(|(_, build)| *build < level) {
-            let suspended = Feature::ALL
-                .iter()
-                .filter_map(|feature| match feature.row() {
-                    (name, Requirement::Level(needed)) if build < needed && needed <= level => {
-                        Some(name)
-                    }
-                    _ => None,
-                });
+            let suspended =
+                Feature::ALL
+                    .iter()
+                    .filter_map(|feature| match feature.name_and_requirement() {
+                        (name, Requirement::Level(needed)) if build < needed && needed <= level => {
+                            Some(name)
+                        }
+                        _ => None,
+                    });
             let message = format!(
                 "replica {node} runs a build of feature level {build}, below the cluster's \
                  {level}, which suspends {}",
@@ -349,21 +359,25 @@ impl Features {
             );
             let advice = "upgrade that node; an older build is supported only on a folder that \
                           it started empty";
-            warnings.push(Notice::new("below_feature_level", message, advice));
+            warnings.push(OperatorWarning::new("below_feature_level", message, advice));
         }
         if let Some(level_max) = peers.settings().level_max.filter(|max| *max < level) {
             let message = format!(
                 "node.feature_level_max is {level_max}, but the cluster has risen to {level}"
             );
             let advice = "remove the key; a level never falls";
-            warnings.push(Notice::new("feature_level_not_held", message, advice));
+            warnings.push(OperatorWarning::new(
+                "feature_level_not_held",
+                message,
+                advice,
+            ));
         }
         warnings
     }
 
     pub(super) fn check_invariants(&self) {
         for feature in Feature::ALL {
-            if let Requirement::Level(level) = feature.row().1
+            if let Requirement::Level(level) = feature.name_and_requirement().1
                 && self.has(feature)
             {
                 assert!(

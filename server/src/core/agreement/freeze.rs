@@ -19,7 +19,7 @@ use super::peers::{Peers, Support};
 use super::report::{FreezeProgress, FreezeStatus, Report};
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::clients::{Admission, Pending};
-use crate::core::freeze::{FreezeReport, Phase, Record};
+use crate::core::freeze::{FreezeRecord, FreezeReport, Phase};
 use crate::core::monitor::Planes;
 use crate::core::{Output, checked_json};
 
@@ -33,9 +33,9 @@ const PARTITIONS_PER_TICK: u64 = 500;
 #[derive(Debug)]
 pub(in crate::core) struct Freezing {
     /// The latest freeze record that this node knows.
-    record: Record,
+    record: FreezeRecord,
     /// The stored record, or `None` while the file is damaged.
-    file: SmallFile<Option<Record>>,
+    file: SmallFile<Option<FreezeRecord>>,
     /// The tick at which the record last changed.
     changed_at: u64,
     /// How far the planes have come since the record last changed.
@@ -67,10 +67,10 @@ fn peer_statuses(peers: &Peers) -> impl Iterator<Item = (ReplicaId, FreezeStatus
 
 impl Freezing {
     pub(super) fn read(disk: &dyn DiskView) -> Self {
-        let stored = Record::read(disk);
+        let stored = FreezeRecord::read(disk);
         let mut freezing = Self {
-            record: Record::default(),
-            file: SmallFile::new(Record::path(), FileQueue::Freeze, stored),
+            record: FreezeRecord::default(),
+            file: SmallFile::new(FreezeRecord::path(), FileQueue::Freeze, stored),
             changed_at: 0,
             progress: FreezeProgress::default(),
             due: 0,
@@ -78,7 +78,7 @@ impl Freezing {
             admission: Admission::Open,
             unsealed: ReplicaSet::EMPTY,
         };
-        freezing.adopt(Record::or_frozen(stored), 0);
+        freezing.adopt(FreezeRecord::or_frozen(stored), 0);
         freezing
     }
 
@@ -90,7 +90,7 @@ impl Freezing {
     /// Whether an outgoing frame must be dropped, because it is a `PrepareOk` that would help a
     /// peer to confirm a write after this node was sealed.
     #[inline]
-    pub(in crate::core) fn denies(&self, to: ReplicaId, frame: &Message) -> bool {
+    pub(in crate::core) fn withholds_ack(&self, to: ReplicaId, frame: &Message) -> bool {
         self.unsealed.contains(to) && frame.command() == Command::PrepareOk
     }
 
@@ -105,7 +105,7 @@ impl Freezing {
     }
 
     /// Returns the id of the freeze, once it is complete.
-    pub(in crate::core) fn completed(&self) -> Option<String> {
+    pub(in crate::core) fn completed_id(&self) -> Option<String> {
         let is_complete = self.record.phase == Phase::Complete;
         self.record.id().filter(|_| is_complete)
     }
@@ -121,7 +121,7 @@ impl Freezing {
     }
 
     /// Replaces the record, and logs a change of the phase.
-    fn adopt(&mut self, record: Record, now: u64) {
+    fn adopt(&mut self, record: FreezeRecord, now: u64) {
         let before = std::mem::replace(&mut self.record, record);
         if before == record {
             return;
@@ -142,7 +142,7 @@ impl Freezing {
     fn current_admission(&self) -> Admission {
         match self.record.phase {
             Phase::Open if self.is_informed => Admission::Open,
-            Phase::Open => Admission::Uninformed,
+            Phase::Open => Admission::MayHaveMissedFreeze,
             Phase::Closing => Admission::Closed,
             Phase::Sealed | Phase::Complete | Phase::Thawing => Admission::Sealed,
         }
@@ -159,7 +159,7 @@ impl Freezing {
 
     /// Returns the status for the node report, which omits it if there never was a freeze command.
     fn reported(&self) -> Option<FreezeStatus> {
-        (self.record != Record::default()).then(|| self.status())
+        (self.record != FreezeRecord::default()).then(|| self.status())
     }
 
     /// Returns whether `done` has stored the record.
@@ -181,7 +181,7 @@ impl Freezing {
         // Without the feature no freeze can have begun, so there is nothing to learn.
         self.is_informed = self.is_informed || !has_feature || peers.hears_majority(config);
         let reported = peer_statuses(peers).map(|(_, status)| status.record);
-        self.adopt(reported.fold(self.record, Record::merge), now);
+        self.adopt(reported.fold(self.record, FreezeRecord::merge), now);
         if let Some(phase) = self.next_phase(peers, config, now) {
             let mut record = self.record;
             record.phase = phase;
@@ -196,7 +196,8 @@ impl Freezing {
         self.unsealed = peers.matching(|peer| {
             self.record.is_sealed() && peer.support(is_sealed) != Support::Present
         });
-        let encode = |record: &Option<Record>| Some(checked_json::encode(record).into_bytes());
+        let encode =
+            |record: &Option<FreezeRecord>| Some(checked_json::encode(record).into_bytes());
         let write = self.file.store(&Some(self.record), encode, now);
         out.extend(write.map(Output::Disk));
         peers.set_freeze(self.reported());
@@ -241,19 +242,24 @@ impl Freezing {
 
     /// Whether a freeze is under way, and it is time to measure its progress again.
     #[inline]
-    pub(super) fn is_review_due(&self, now: u64) -> bool {
+    pub(super) fn is_measurement_due(&self, now: u64) -> bool {
         self.record.phase <= Phase::Sealed && now >= self.due
     }
 
     /// Measures how far the planes have come. `pending` has the client requests that are not
     /// answered yet. Returns whether the planes have new ops to sync.
-    pub(super) fn review(&mut self, planes: Planes<'_>, pending: &Pending, now: u64) -> bool {
+    pub(super) fn measure_progress(
+        &mut self,
+        planes: Planes<'_>,
+        pending: &Pending,
+        now: u64,
+    ) -> bool {
         self.due = now + 1 + planes.partitions.groups().count() as u64 / PARTITIONS_PER_TICK;
         let before = self.progress;
-        self.progress = if pending.has_admitted() {
+        self.progress = if pending.has_unanswered_request() {
             FreezeProgress::Answering
         } else {
-            progress::review(before, planes)
+            progress::measure(before, planes)
         };
         matches!(self.progress, FreezeProgress::Syncing(_)) && self.progress != before
     }
@@ -274,7 +280,7 @@ impl Freezing {
         all.sort_by_key(|(node, _)| *node);
         let has_stored = |status: &FreezeStatus| status.record == self.record && status.is_stored;
         let stored = all.iter().filter(|(_, status)| has_stored(status)).count();
-        if self.record == Record::default() {
+        if self.record == FreezeRecord::default() {
             return None;
         } else if stored < majority(config) || self.record.phase == Phase::Thawing {
             return Some("a majority of the nodes to store the order".to_owned());
@@ -301,7 +307,7 @@ impl Freezing {
 
     pub(super) fn check_invariants(&self) {
         match self.record.phase {
-            Phase::Open => assert!(!self.admission.is_closed(), "only a freeze closes a node"),
+            Phase::Open => assert!(!self.admission.is_frozen(), "only a freeze closes a node"),
             _ => assert_eq!(
                 self.admission,
                 self.current_admission(),

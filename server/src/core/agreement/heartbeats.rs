@@ -28,9 +28,9 @@ pub(super) struct CoalescedHeartbeats {
     coalescing: ReplicaSet,
     /// The nodes that have stopped coalescing since the last tick, even if they have resumed. They
     /// may have lost their primaries in between, so the partitions must see the gap.
-    lapsed: ReplicaSet,
+    interrupted: ReplicaSet,
     /// The ticks since the last report of the `interrupted` nodes that counted as a heartbeat.
-    lapse_age: u32,
+    ticks_since_interruption: u32,
 }
 
 impl CoalescedHeartbeats {
@@ -88,14 +88,14 @@ impl CoalescedHeartbeats {
         let overdue = peers.linked().minus(peers.with_condition(|_| true));
         let is_late = overdue.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;
-        self.lapsed = self.lapsed.union(before.minus(nodes));
-        self.lapse_age = self.lapse_age.max(age);
+        self.interrupted = self.interrupted.union(before.minus(nodes));
+        self.ticks_since_interruption = self.ticks_since_interruption.max(age);
     }
 
     /// Tells the partition planes which nodes coalesce in this tick (`vouching`), and forgets the
     /// interruptions.
     pub(super) fn fill_conditions(&mut self, conditions: &mut Conditions) {
-        conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.lapsed));
-        conditions.vouching_age = std::mem::take(&mut self.lapse_age);
+        conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.interrupted));
+        conditions.vouching_age = std::mem::take(&mut self.ticks_since_interruption);
     }
 }

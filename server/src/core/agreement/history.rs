@@ -26,17 +26,17 @@ use biplane_partition_plane::{FolderOwner, History, Kinship, REGISTRY_FILE};
 use biplane_vsr::{Quorums, Replica};
 use tracing::info;
 
-use self::claim::{Claim, HISTORY_LEVEL};
+use self::claim::{HISTORY_LEVEL, HistoryClaim};
 use self::partition_folders::PartitionFolders;
 use self::relation::{FolderState, LocalContext, PeerData};
-pub(super) use self::stale_folder::{StaleFolderAction, StaleFolderCheck};
+pub(super) use self::stale_folder::{OldCopyAction, OldCopyCheck};
 use super::features::Features;
 use super::peers::{Peer, Peers, Relation};
 use super::report::{Condition, ConfirmedId, HistoryStatus, Origin, Report};
 use super::small_file::{FileQueue, SmallFile};
 use crate::core::cluster_identity::ClusterIdentity;
-use crate::core::level::Record;
-use crate::core::monitor::Notice;
+use crate::core::level::LevelRecord;
+use crate::core::monitor::OperatorWarning;
 use crate::core::network::Moment;
 use crate::core::{Output, checked_json, shard};
 
@@ -67,7 +67,7 @@ pub(super) struct ClusterHistory {
     is_kept_from_serving: bool,
     join_state: JoinState,
     partition_folders: PartitionFolders,
-    stale_folder: StaleFolderCheck,
+    old_copy_check: OldCopyCheck,
 }
 
 /// Tracks whether this process has started among the nodes of another history.
@@ -88,7 +88,7 @@ impl ClusterHistory {
         let origin: Option<Origin> = checked_json::read(disk, &path(Origin::FILE));
         let stored: Option<ConfirmedId> = checked_json::read(disk, &path(FILE));
         let has_run = exists(&path(REGISTRY_FILE));
-        let has_no_id = stored.is_none() && Record::read(disk).is_none();
+        let has_no_id = stored.is_none() && LevelRecord::read(disk).is_none();
         // A node normally learns a lost id from its peers. A single node recovers it from its
         // partition folders, because under a new id it would treat them as foreign.
         let is_alone = metadata.replica().config().replica_count == 1;
@@ -103,25 +103,25 @@ impl ClusterHistory {
             origin,
             confirmed,
             id_file: SmallFile::new(path(FILE), FileQueue::HistoryId, stored),
-            is_id_lost: has_no_id && (exists(&path(FILE)) || exists(&Record::path())),
+            is_id_lost: has_no_id && (exists(&path(FILE)) || exists(&LevelRecord::path())),
             has_run,
             oldest_stream_at: None,
             is_kept_from_serving: false,
             join_state: JoinState::Joining,
             partition_folders: PartitionFolders::default(),
-            stale_folder: StaleFolderCheck::read(disk),
+            old_copy_check: OldCopyCheck::read(disk),
         }
     }
 
     #[inline]
     pub(super) fn on_disk_request(&mut self, op: &DiskOp) {
-        self.stale_folder.on_request(op);
+        self.old_copy_check.on_request(op);
     }
 
     /// Returns whether `done` has stored the origin or the id.
     #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> bool {
-        self.stale_folder.on_completion(done, now);
+        self.old_copy_check.on_completion(done, now);
         self.origin_file.on_completion(done, now).is_some()
             || self.id_file.on_completion(done, now).is_some()
     }
@@ -132,18 +132,18 @@ impl ClusterHistory {
         history
     }
 
-    pub(super) fn stale_folder(&self) -> &StaleFolderCheck {
-        &self.stale_folder
+    pub(super) fn old_copy_check(&self) -> &OldCopyCheck {
+        &self.old_copy_check
     }
 
     /// Returns the input that gives the shards the history, if its id has changed.
-    pub(super) fn announce(&mut self) -> Option<shard::Input> {
+    pub(super) fn take_history_change(&mut self) -> Option<shard::Input> {
         self.partition_folders.announce(self.history())
     }
 
     /// Returns the input that makes the shards clean up unknown partition folders, once per
     /// process.
-    pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<shard::Input> {
+    pub(super) fn take_folder_cleanup(&mut self, metadata: &MetadataPlane) -> Option<shard::Input> {
         self.partition_folders.sweep(metadata)
     }
 
@@ -190,7 +190,7 @@ impl ClusterHistory {
         // An empty node has left a history, so what it learned there no longer applies.
         if before.is_some() && before != self.history().id {
             features.forget(peers.settings().nodes);
-            self.stale_folder.forget();
+            self.old_copy_check.forget();
         }
     }
 
@@ -212,8 +212,8 @@ impl ClusterHistory {
         }
     }
 
-    fn claim(&self, record: &Record) -> Claim {
-        let mut claim = Claim::new(self.history(), record);
+    fn claim(&self, record: &LevelRecord) -> HistoryClaim {
+        let mut claim = HistoryClaim::new(self.history(), record);
         claim.accepts_any_id |= self.is_id_lost;
         claim
     }
@@ -246,14 +246,14 @@ impl ClusterHistory {
 
     /// Lets a node with data learn a missing id or origin from compatible peers. Such a node never
     /// changes its history.
-    fn fill_in_from_peers(&mut self, peers: &Peers, record: &Record) {
+    fn fill_in_from_peers(&mut self, peers: &Peers, record: &LevelRecord) {
         for report in reports_with_data(peers) {
             let mut own = self.claim(record);
             let lacks_origin = self.is_origin_lost && self.origin.is_none();
             if lacks_origin {
                 own.history.origin = report.history().origin;
             }
-            if Claim::of_report(report).is_some_and(|theirs| own.is_compatible(theirs)) {
+            if HistoryClaim::of_report(report).is_some_and(|theirs| own.is_compatible(theirs)) {
                 self.confirmed = self.confirmed.or(report.confirmed());
                 if lacks_origin {
                     self.origin.clone_from(&report.origin);
@@ -293,7 +293,7 @@ impl ClusterHistory {
         status.confirmed = self.confirmed;
         let record = features.record_mut();
         if let Some(ConfirmedId { id, .. }) = self.confirmed {
-            record.identity = Some(ClusterIdentity::prevailing(id, record.identity));
+            record.identity = Some(ClusterIdentity::of_confirmed(id, record.identity));
         }
         let is_empty = metadata.is_empty();
         // `is_founding` says that the identity may still yield to another one, as at a first boot.
@@ -303,7 +303,7 @@ impl ClusterHistory {
             && self.confirmed.and(*self.id_file.stored()).is_none()
             && !peers
                 .iter()
-                .any(|peer| claim::is_established(peer, is_empty));
+                .any(|peer| claim::shows_cluster_of_older_build(peer, is_empty));
         let encode = |origin: &Option<Origin>| origin.as_ref().map(Origin::encode);
         let origin_write = self.origin_file.store(&self.origin, encode, now.tick);
         let encode = |id: &Option<ConfirmedId>| id.map(|id| checked_json::encode(&id).into_bytes());
@@ -322,12 +322,12 @@ impl ClusterHistory {
         replica: &Replica,
         now: Moment,
         out: &mut Vec<Output>,
-    ) -> Option<StaleFolderAction> {
+    ) -> Option<OldCopyAction> {
         let action = self
-            .stale_folder
+            .old_copy_check
             .update(peers, features.record(), replica, now, out);
-        peers.set_counters(self.stale_folder.reported());
-        own.age = self.stale_folder.age();
+        peers.set_counters(self.old_copy_check.reported());
+        own.age = self.old_copy_check.age();
         action
     }
 
@@ -346,7 +346,7 @@ impl ClusterHistory {
         }
         let config = replica.config();
         let members = (peers.iter())
-            .filter(|peer| peer.is_foreign() && !peer.is_unidentified())
+            .filter(|peer| peer.is_foreign() && !peer.is_history_unknown())
             .filter_map(Peer::any_report)
             .filter(|report| report.condition.is_member && report.origin == self.origin)
             .filter(|report| report.settings.nodes == config.replica_count)
@@ -366,12 +366,12 @@ impl ClusterHistory {
     }
 
     /// Returns why this node is not ready, if foreign peers keep it from serving.
-    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
+    pub(super) fn reason(&self, peers: &Peers) -> Option<OperatorWarning> {
         self.is_kept_from_serving
             .then(|| warning::foreign_peers(peers))?
     }
 
-    pub(super) fn check_invariants(&self, record: &Record, metadata: &MetadataPlane) {
+    pub(super) fn check_invariants(&self, record: &LevelRecord, metadata: &MetadataPlane) {
         let id = self.history().id;
         assert!(
             id.is_none() || id == record.identity.map(ClusterIdentity::number),
@@ -410,7 +410,7 @@ fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> O
 }
 
 /// Returns the warning about foreign peers, if there are any.
-pub(super) fn warning(peers: &Peers) -> Option<Notice> {
+pub(super) fn warning(peers: &Peers) -> Option<OperatorWarning> {
     warning::foreign_peers(peers)
 }
 

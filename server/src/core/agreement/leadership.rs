@@ -21,7 +21,7 @@ use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Quorums, mutated};
 use biplane_wire::{ReplicaId, View};
 
-use self::spread::SpreadHosts;
+use self::spread::SpreadCandidates;
 pub(super) use self::spread::front_warning;
 use super::peers::{Peer, Peers};
 use super::report::Condition;
@@ -79,7 +79,7 @@ pub(super) struct Leadership {
     /// Where the partitions belong, as of the last update.
     lead: Lead,
     /// The peers that may be given partitions of spread topics.
-    spread: SpreadHosts,
+    spread: SpreadCandidates,
 }
 
 impl Leadership {
@@ -100,7 +100,7 @@ impl Leadership {
         own.is_leaving = self.is_leaving;
         own.round = self.round;
         // In a report, a "settled" view is one that has lasted long enough.
-        own.settled_view = self.settled_view(interval, now);
+        own.settled_view = self.stable_view(interval, now);
         own.is_fit =
             self.has_recovered(interval, now) && metadata.unready().is_none() && has_opened;
     }
@@ -112,7 +112,7 @@ impl Leadership {
     /// Tells the partition planes where their groups belong in this tick.
     pub(super) fn fill_conditions(&self, conditions: &mut Conditions) {
         conditions.lead = Some(self.lead);
-        conditions.spread_hosts = self.spread.hosts();
+        conditions.spread_hosts = self.spread.candidates();
     }
 
     /// Whether the node is not leaving, and its last fault is long enough ago.
@@ -124,15 +124,15 @@ impl Leadership {
     }
 
     /// Returns the metadata view, once it has lasted long enough for partitions to follow it.
-    fn settled_view(&self, interval: u64, now: u64) -> Option<u32> {
-        let settled = self
+    fn stable_view(&self, interval: u64, now: u64) -> Option<u32> {
+        let stable = self
             .view
             .filter(|(_, since)| now >= since + STABLE_VIEW_INTERVALS * interval);
-        settled.map(|(view, _)| view.0)
+        stable.map(|(view, _)| view.0)
     }
 
     /// Returns the final choice of a stopping node, once its round has ended.
-    pub(super) fn last_choice(&self) -> Option<Lead> {
+    pub(super) fn final_choice_when_stopping(&self) -> Option<Lead> {
         (self.is_stopping && self.asking_since.is_none()).then_some(Lead::Leave(self.successor))
     }
 
@@ -215,7 +215,7 @@ impl Leadership {
         self.record_causes(causes, metadata, interval, now);
         self.choose_successor(peers, primary, now);
         if self.is_stopping {
-            return self.last_choice().unwrap_or_default();
+            return self.final_choice_when_stopping().unwrap_or_default();
         }
         // A node that may be unable to store a new view must not start an election that needs its
         // `DoViewChange`.
@@ -239,13 +239,13 @@ impl Leadership {
                 successor => Lead::Leave(successor),
             };
         }
-        let settled = self
-            .settled_view(interval, now)
+        let stable = self
+            .stable_view(interval, now)
             .filter(|_| !mutated!(GroupsStayApart));
-        let is_ready = |peer: Condition| peer.is_fit && peer.settled_view == settled;
+        let is_ready = |peer: Condition| peer.is_fit && peer.settled_view == stable;
         let is_preferred =
             primary == config.replica || peers.with_condition(is_ready).contains(primary);
-        if settled.is_some() && is_preferred {
+        if stable.is_some() && is_preferred {
             Lead::Gather(primary)
         } else {
             Lead::Keep

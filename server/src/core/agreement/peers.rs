@@ -17,9 +17,9 @@ use super::report::{
     Condition, FolderAge, FreezeStatus, HistoryStatus, Origin, Report, Settings, Version,
 };
 use crate::core::Output;
-use crate::core::level::{Level, Record};
+use crate::core::level::{Level, LevelRecord};
 use crate::core::network::{Moment, OutboundLinks, RoundTrips};
-use crate::core::progress_counters::Counters;
+use crate::core::progress_counters::ProgressCounters;
 use crate::core::used_keys::UsedKeys;
 
 /// The report intervals for which a report still describes its sender's current condition.
@@ -59,7 +59,7 @@ impl Peers {
                 has_barriers: true,
                 knows_retention_markers: true,
                 knows_jumps: true,
-                knows_level: Level::BUILD,
+                knows_level: Level::HIGHEST_KNOWN,
                 settings,
                 ..Report::default()
             },
@@ -136,7 +136,7 @@ impl Peers {
     }
 
     /// Sets the counters that detect old copies. Only a change of the own one is reported at once.
-    pub(super) fn set_counters(&mut self, counters: Counters) {
+    pub(super) fn set_counters(&mut self, counters: ProgressCounters) {
         if self.own.counters.own != counters.own {
             self.expedite_reports();
         }
@@ -145,7 +145,7 @@ impl Peers {
 
     /// Sets the level record. Only a new level or identity is reported at once, because two nodes
     /// may briefly disagree about a third's build, and would keep answering each other.
-    pub(super) fn set_levels(&mut self, record: &Record) {
+    pub(super) fn set_level_record(&mut self, record: &LevelRecord) {
         if self.own.levels.as_ref() == Some(record) {
             return;
         }
@@ -248,16 +248,16 @@ impl Peers {
     }
 
     /// Sets the state of this node's outgoing link queues, which the report calls `outlets`.
-    pub(super) fn set_outlets(&mut self, outlets: OutboundLinks) {
-        if self.own.outlets.as_ref() != Some(&outlets) {
-            self.own.outlets = Some(outlets);
+    pub(super) fn set_outbound_links(&mut self, outbound_links: OutboundLinks) {
+        if self.own.outlets.as_ref() != Some(&outbound_links) {
+            self.own.outlets = Some(outbound_links);
             self.expedite_reports();
         }
     }
 
     /// Sets the session epochs of the consumer group members that are connected to this node, where
     /// the metadata log does not show that.
-    pub(super) fn set_members(&mut self, epochs: &[u64]) {
+    pub(super) fn set_consumer_members(&mut self, epochs: &[u64]) {
         epochs.clone_into(&mut self.own.members);
     }
 
@@ -280,7 +280,7 @@ impl Peers {
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
             peer.round_trips = RoundTrips::default();
-            peer.record.reset_link();
+            peer.clock_and_links.reset_link();
         }
     }
 
@@ -297,7 +297,7 @@ impl Peers {
             && Mark::Barrier.is_in(chunk.header().nonce())
         {
             if let Some(peer) = self.iter_mut().find(|peer| peer.id == from) {
-                peer.record.hear_barrier(chunk.header().offset());
+                peer.clock_and_links.hear_barrier(chunk.header().offset());
             }
             return true;
         }
@@ -327,7 +327,8 @@ impl Peers {
                 let roster = ReplicaSet::all(config.replica_count).iter();
                 let is_unlinked = |node: &ReplicaId| report.condition.unlinked >> node.0 & 1 == 1;
                 let unlinked = roster.filter(is_unlinked).collect();
-                peer.record.hear_status(report.clock, unlinked, now.tick);
+                peer.clock_and_links
+                    .hear_status(report.clock, unlinked, now.tick);
                 (peer.report, peer.is_fresh) = (Some(report), true);
                 (peer.unreported_since, peer.foreign_report) = (None, None);
                 PeerKind::Reporting
@@ -354,7 +355,8 @@ impl Peers {
     /// because a long frame on its link delays the next report.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
-            peer.is_fresh &= now - peer.record.heard_at() <= FRESH_INTERVALS * self.interval
+            peer.is_fresh &= now - peer.clock_and_links.heard_at()
+                <= FRESH_INTERVALS * self.interval
                 || occupied.contains(peer.id);
         }
     }
@@ -386,10 +388,10 @@ impl Peers {
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
                     // A build that knows no histories would misread a report of another history, so
                     // it gets a version that it drops.
-                    let is_suspect = peer.is_foreign() || peer.is_unidentified();
+                    let is_suspect = peer.is_foreign() || peer.is_history_unknown();
                     let identity = self.own.levels.as_ref().and_then(|record| record.identity);
                     let version = if is_suspect && identity.is_some() {
-                        Version::Guarded
+                        Version::ForPossiblyForeignPeer
                     } else {
                         Version::Plain
                     };

@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
-use crate::core::level::{Level, Record};
+use crate::core::level::{Level, LevelRecord};
 use crate::core::network::{Echo, OutboundLinks, Waits};
-use crate::core::progress_counters::Counters;
+use crate::core::progress_counters::ProgressCounters;
 use crate::core::used_keys::UsedKeys;
 
 /// The size in bytes above which a received report is dropped.
@@ -36,7 +36,7 @@ pub(super) enum Version {
     /// The version for a peer that may be foreign. Builds that know no histories drop it. The
     /// counters in a plain report of another history would make them take their folder for an old
     /// copy.
-    Guarded = 2,
+    ForPossiblyForeignPeer = 2,
 }
 
 /// The settings that a node was started with. All but `level_max` should be equal on all nodes.
@@ -162,7 +162,7 @@ pub(super) struct Report {
     /// The feature level of the sender's build. Read it through [`Report::build_level`].
     pub(super) knows_level: Level,
     /// The sender's level record.
-    pub(super) levels: Option<Record>,
+    pub(super) levels: Option<LevelRecord>,
     /// The restore that the sender's data descends from, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
@@ -176,7 +176,7 @@ pub(super) struct Report {
     pub(super) used_keys: Option<UsedKeys>,
     /// The counters that reveal an old copy of a folder: the sender's own, which only rises, and
     /// the highest that it knows of each node.
-    pub(super) counters: Counters,
+    pub(super) counters: ProgressCounters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
     /// The session epochs of consumer group members that are connected to the sender, where the
@@ -219,8 +219,11 @@ impl Report {
     /// Decodes a report. Returns `None` if it is damaged, too large, or of an unknown version.
     pub(super) fn of_frame(frame: &Typed<StateChunkHeader>) -> Option<Self> {
         let (header, body) = (frame.header(), frame.body());
-        let is_known =
-            [Version::Plain as u32, Version::Guarded as u32].contains(&header.artifact());
+        let is_known = [
+            Version::Plain as u32,
+            Version::ForPossiblyForeignPeer as u32,
+        ]
+        .contains(&header.artifact());
         let is_intact = is_known && body.len() <= BODY_MAX && header.offset() == xxh3(body);
         is_intact.then(|| serde_json::from_slice(body).ok())?
     }

@@ -12,7 +12,7 @@ use biplane_wire::{ErrorCode, ReplicaFrame, ReplicaId};
 use tracing::info;
 
 use super::features::Feature;
-use super::history::{self, StaleFolderAction};
+use super::history::{self, OldCopyAction};
 use super::leadership::{self, LeaveCauses};
 use super::peers::Peer;
 use super::{Agreement, LOG_TARGET, commands};
@@ -55,7 +55,7 @@ impl Core {
             }
             _ if self
                 .agreement
-                .withholds(frame.message().command(), self.tick)
+                .withholds_vote(frame.message().command(), self.tick)
                 && is_metadata() =>
             {
                 return false;
@@ -159,12 +159,12 @@ impl Core {
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
             // `crowding` tracks the evictions from a full client table.
-            warnings.extend(self.clients.crowding.warning(self.tick));
+            warnings.extend(self.clients.eviction.warning(self.tick));
             warnings.extend(self.network.warnings());
             // Spread topics have no effect if clients use one address in front of the cluster.
             warnings.extend(leadership::front_warning(
                 &self.metadata,
-                self.policy.front.as_ref(),
+                self.policy.shared_address.as_ref(),
             ));
             self.monitor.update_warnings(warnings, self.tick);
         }
@@ -193,9 +193,9 @@ impl Core {
         // The steps above may have left outputs in the metadata plane, such as for a handover.
         self.route_metadata(out);
         if !self.stop.is_stopping()
-            && let Some(sweep) = self.agreement.history.sweep(&self.metadata)
+            && let Some(folder_cleanup) = self.agreement.history.take_folder_cleanup(&self.metadata)
         {
-            self.queue_shard(sweep);
+            self.queue_shard(folder_cleanup);
         }
         // Reports go out after all subjects have written their parts.
         self.send_reports(now, out);
@@ -242,14 +242,15 @@ impl Core {
         {
             let micros = it.time(now.micros);
             it.settings
-                .review_keys(&it.peers, planes, Moment { micros, ..now });
+                .scan_for_unneeded_keys(&it.peers, planes, Moment { micros, ..now });
         }
     }
 
     /// Gives the shards a new history id, and halts the node if its folder is foreign or too old.
     fn update_history(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (replica, it) = (self.metadata.replica(), &mut self.agreement);
-        self.work.extend(it.history.announce().map(Work::Shard));
+        self.work
+            .extend(it.history.take_history_change().map(Work::Shard));
         if let Some(conflict) = it.history.conflict(&it.peers, replica, self.tick)
             && !self.stop.is_stopping()
         {
@@ -260,21 +261,21 @@ impl Core {
             .history
             .check_folder_age(peers, own, &it.features, replica, now, out)
         {
-            Some(StaleFolderAction::ReportLoss) => self.monitor.on_old_copy_used(),
-            Some(StaleFolderAction::Restart) if !self.stop.is_stopping() => {
+            Some(OldCopyAction::ReportLoss) => self.monitor.on_old_copy_used(),
+            Some(OldCopyAction::Restart) if !self.stop.is_stopping() => {
                 self.stop.halt(Halt::OldCopy, out)
             }
-            Some(StaleFolderAction::Restart) | None => {}
+            Some(OldCopyAction::Restart) | None => {}
         }
     }
 
     /// Advances a freeze. While the node refuses clients, no read may keep waiting for messages.
     fn update_freeze(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
-        let has_feature = it.has(Feature::Freezes);
+        let has_feature = it.has_feature(Feature::Freezes);
         it.freezing
             .update(&mut it.peers, has_feature, config, self.tick, out);
-        if it.freezing.admission().is_closed() {
+        if it.freezing.admission().is_frozen() {
             self.serve(out, |clients, step| clients.end_all_waiting_reads(step));
         }
     }
@@ -312,7 +313,7 @@ impl Core {
             is_stalled: it.condition.is_stalled,
             has_key_mismatch: it.settings.has_key_mismatch(),
         };
-        let (leadership, has_opened) = (&mut it.leadership, self.monitor.has_opened());
+        let (leadership, has_opened) = (&mut it.leadership, self.monitor.has_opened_groups());
         leadership.update(
             causes,
             has_opened,
@@ -321,7 +322,7 @@ impl Core {
             metadata,
             now,
         );
-        if let Some(lead @ Lead::Leave(successor)) = leadership.last_choice()
+        if let Some(lead @ Lead::Leave(successor)) = leadership.final_choice_when_stopping()
             && self.stop.begin_handover()
         {
             metadata.retire_to(successor, &mut self.metadata_out);
@@ -340,7 +341,7 @@ impl Core {
         let it = &mut self.agreement;
         // Readiness is unknown while its check waits for a lent shard. Only a node with more than
         // `vouches_above` partitions coalesces its heartbeats.
-        let is_ready = (!self.is_check_wanted).then(|| self.monitor.is_ready());
+        let is_ready = (!self.is_health_check_due).then(|| self.monitor.is_ready());
         let (metadata, threshold) = (&self.metadata, self.policy.vouches_above);
         it.condition.vouches = it
             .heartbeats
@@ -350,14 +351,14 @@ impl Core {
     /// Exchanges with the peers which members of consumer groups are connected where. The metadata
     /// log does not show that for a member that has reconnected to another node.
     fn exchange_members(&mut self) {
-        let unplaced = self.clients.groups.unlocated();
+        let unlocated = self.clients.groups.unlocated();
         let peers = &mut self.agreement.peers;
         let interval = self.metadata.replica().config().timers.beat();
         // `named` returns the session epochs of the members that this node reports now.
-        peers.set_members(unplaced.named(interval, self.tick));
+        peers.set_consumer_members(unlocated.epochs_to_report(interval, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
-                unplaced.on_report(peer.id, &report.members, peer.record.heard_at());
+                unlocated.on_report(peer.id, &report.members, peer.clock_and_links.heard_at());
             }
         }
     }
@@ -379,7 +380,8 @@ impl Core {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         // `waits` says how long frames wait in this node's link queues.
         it.condition.waits = self.network.waits(self.tick);
-        it.peers.set_outlets(self.network.outbound_links(self.tick));
+        it.peers
+            .set_outbound_links(self.network.outbound_links(self.tick));
         it.peers.send_due(it.condition, config, now, out);
     }
 
@@ -415,14 +417,14 @@ impl Core {
     /// Checks how far the planes have come under a freeze. The core calls it at the end of a batch
     /// of inputs, when no input is queued for a shard that it has not lent.
     #[inline]
-    pub(in crate::core) fn review_freeze(&mut self, out: &mut Vec<Output>) {
+    pub(in crate::core) fn measure_freeze_progress(&mut self, out: &mut Vec<Output>) {
         let freezing = &mut self.agreement.freezing;
-        if freezing.is_review_due(self.tick)
+        if freezing.is_measurement_due(self.tick)
             && !self.stop.is_offline()
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
-            if freezing.review(planes, &self.pending, self.tick) {
-                self.queue_shard(shard::Input::Sync);
+            if freezing.measure_progress(planes, &self.pending, self.tick) {
+                self.queue_shard(shard::Input::SyncAll);
             }
             self.update_agreement(out);
             self.run(out);
@@ -440,39 +442,43 @@ impl Core {
     pub(crate) fn check_command(
         &self,
         operator: Account,
-        steering: Steering,
+        command: Steering,
     ) -> Result<Option<&'static str>, ErrorCode> {
-        commands::check(&self.agreement, &self.metadata, operator, steering)
+        commands::check(&self.agreement, &self.metadata, operator, command)
     }
 
     /// Runs an operator command, unless it cannot take effect now.
-    pub(in crate::core) fn steer(&mut self, steering: Steering, out: &mut Vec<Output>) {
+    pub(in crate::core) fn run_operator_command(
+        &mut self,
+        command: Steering,
+        out: &mut Vec<Output>,
+    ) {
         let now = Moment {
             tick: self.tick,
             micros: self.wall_micros,
         };
         let (metadata, it) = (&mut self.metadata, &mut self.agreement);
-        if commands::run(it, metadata, steering, now, &mut self.metadata_out) {
+        if commands::run(it, metadata, command, now, &mut self.metadata_out) {
             self.update_agreement(out);
         }
     }
 
     /// Whether an operator command would change nothing. The command-line tools repeat their
     /// request while they wait.
-    pub(crate) fn is_in_effect(&self, steering: Steering) -> bool {
-        commands::is_in_effect(&self.agreement, self.policy.identity.replica, steering)
+    pub(crate) fn is_in_effect(&self, command: Steering) -> bool {
+        commands::is_in_effect(&self.agreement, self.policy.identity.replica, command)
     }
 
     /// Whether the node refuses applications because of `biplane freeze`.
     #[inline]
     pub(crate) fn is_frozen(&self) -> bool {
-        self.agreement.freezing.admission().is_closed()
+        self.agreement.freezing.admission().is_frozen()
     }
 
     /// Returns the id of the freeze that this node knows to be complete.
     #[doc(hidden)]
     pub fn completed_freeze(&self) -> Option<String> {
-        self.agreement.freezing.completed()
+        self.agreement.freezing.completed_id()
     }
 
     /// Whether this node can take over any group.

@@ -27,7 +27,7 @@ use super::history::ClusterHistory;
 use super::peers::Peers;
 use super::report::{Condition, Settings};
 use crate::core::audit::Audit;
-use crate::core::monitor::{Notice, Planes};
+use crate::core::monitor::{OperatorWarning, Planes};
 use crate::core::network::Moment;
 use crate::core::used_keys::OtherKeys;
 use crate::core::{JobResult, Output};
@@ -75,13 +75,13 @@ impl SharedSettings {
     }
 
     /// Whether the cluster uses another key, so that this node must neither encrypt nor decrypt.
-    pub(super) fn is_outvoted(&self) -> bool {
-        self.comparison.is_outvoted
+    pub(super) fn cluster_uses_other_key(&self) -> bool {
+        self.comparison.cluster_uses_other_key
     }
 
     /// Whether this node must give up its primaries because of its encryption key.
     pub(super) fn has_key_mismatch(&self) -> bool {
-        self.is_outvoted() || self.keys.must_leave()
+        self.cluster_uses_other_key() || self.keys.must_leave()
     }
 
     /// Compares the settings with the peers'. If the result has changed, returns what the metadata
@@ -136,8 +136,13 @@ impl SharedSettings {
     }
 
     /// Finds the earlier keys that are no longer needed. Only a ready metadata primary may call it.
-    pub(super) fn review_keys(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
-        self.keys.review(peers, planes, now);
+    pub(super) fn scan_for_unneeded_keys(
+        &mut self,
+        peers: &Peers,
+        planes: Planes<'_>,
+        now: Moment,
+    ) {
+        self.keys.scan_for_unneeded_keys(peers, planes, now);
     }
 
     /// Continues a reset of root's password for one tick. Returns the removal of its file, when
@@ -187,12 +192,12 @@ impl SharedSettings {
     }
 
     /// Returns why this node is not ready, if one of its settings is the cause.
-    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
+    pub(super) fn reason(&self, peers: &Peers) -> Option<OperatorWarning> {
         self.comparison.reason(peers).or(self.keys.reason())
     }
 
     /// Returns a warning for each setting that differs between this node and a linked peer.
-    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         self.comparison.warnings(peers)
     }
 

@@ -45,7 +45,7 @@ impl PresentedCredential {
         metadata: &MetadataPlane,
         address: Option<SocketAddr>,
     ) -> (Actor, AuditResult) {
-        let (user, token, reason) = self.trace(metadata);
+        let (user, token, reason) = self.look_up(metadata);
         let is_inactive = user.is_some_and(|user| user.status == UserStatus::Inactive);
         let reason = if is_inactive {
             Reason::InactiveUser
@@ -59,27 +59,29 @@ impl PresentedCredential {
     }
 
     /// Returns the user and the access token that the credential names, and why it is not valid.
-    fn trace<'a>(
+    fn look_up<'a>(
         &self,
         metadata: &'a MetadataPlane,
     ) -> (Option<&'a User>, Option<TokenMark>, Reason) {
         let users = metadata.state().users();
-        let is_deleted = |owner, mark| metadata.is_token_revoked(owner, mark, |_| false);
+        let is_deleted =
+            |owner, fingerprint| metadata.is_token_revoked(owner, fingerprint, |_| false);
         match self {
             Self::Password(name) => match users.by_name(name) {
                 Some(user) => (Some(user), None, Reason::WrongPassword),
                 None => (None, None, Reason::UnknownUser),
             },
             Self::Token(hash) => {
-                let Some((owner, mark)) = metadata.trace_token(hash.to_hex().as_str()) else {
+                let Some((owner, fingerprint)) = metadata.trace_token(hash.to_hex().as_str())
+                else {
                     return (None, None, Reason::InvalidToken);
                 };
-                let reason = if is_deleted(owner, mark) {
+                let reason = if is_deleted(owner, fingerprint) {
                     Reason::DeletedToken
                 } else {
                     Reason::ExpiredToken
                 };
-                (users.by_id().get(&owner), Some(mark), reason)
+                (users.by_id().get(&owner), Some(fingerprint), reason)
             }
             Self::Issued(token) | Self::Expired(token) => {
                 // The id may belong to another user by now. Root's tokens have no creation time.
@@ -89,7 +91,9 @@ impl PresentedCredential {
                 // The source is the access token that was exchanged for this one.
                 let reason = match token.source {
                     _ if matches!(self, Self::Expired(_)) => Reason::ExpiredToken,
-                    Some(mark) if is_deleted(token.user_id, mark) => Reason::DeletedToken,
+                    Some(fingerprint) if is_deleted(token.user_id, fingerprint) => {
+                        Reason::DeletedToken
+                    }
                     _ => Reason::InvalidToken,
                 };
                 (user, token.source, reason)

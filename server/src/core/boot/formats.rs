@@ -15,7 +15,7 @@ use tracing::info;
 
 use super::CLEAN_STOP;
 use super::folder::{self, FileError, Folder};
-use crate::core::level::{Level, Record};
+use crate::core::level::{Level, LevelRecord};
 
 /// The core's name for the runtime folder, wherever the configuration puts it.
 pub(crate) const RUNTIME: &str = "runtime";
@@ -51,7 +51,7 @@ fn markers() -> impl DoubleEndedIterator<Item = &'static str> {
 }
 
 /// Returns the files of the runtime folder that the driver must leave for [`upgrade`] to read.
-pub(crate) fn evidence() -> Vec<&'static str> {
+pub(crate) fn files_to_keep() -> Vec<&'static str> {
     markers().chain([CURRENT_CONFIG]).collect()
 }
 
@@ -75,13 +75,16 @@ pub(crate) fn outdated_files(view: &dyn DiskView, runtime: &DiskPath) -> Vec<&'s
 
 /// Whether the folder may have been used by a release that lacks one of the formats.
 fn may_be_outdated(view: &dyn DiskView, runtime: &DiskPath) -> bool {
-    if evidence().iter().any(|name| exists(view, runtime, name)) {
+    if files_to_keep()
+        .iter()
+        .any(|name| exists(view, runtime, name))
+    {
         return true;
     }
     // Without evidence, the feature level decides. Above the first level such releases are not
     // supported, and the tail log needs the checkpoints. Up to it, the segments and offset files
     // have all data, so rebuilding loses nothing. A new or restored folder has no runtime folder.
-    let level = Record::read(view).unwrap_or_default().level;
+    let level = LevelRecord::read(view).unwrap_or_default().level;
     level <= Level::FIRST && is_directory(view, runtime)
 }
 
@@ -114,7 +117,7 @@ pub(super) fn upgrade(folder: &mut dyn Folder) -> Result<(), FileError> {
 }
 
 /// Records that this build is the last one that has used the folder.
-pub(super) fn mark(folder: &mut dyn Folder) -> Result<(), FileError> {
+pub(super) fn write_markers(folder: &mut dyn Folder) -> Result<(), FileError> {
     let runtime = folder::path(RUNTIME);
     if !is_directory(folder.view(), &runtime) {
         let path = runtime.clone();

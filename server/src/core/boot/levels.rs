@@ -9,22 +9,22 @@ use biplane_journal::DiskView;
 use super::folder::{self, FileError, Folder};
 use super::formats::{LEVELS_MARKER, RUNTIME};
 use crate::core::checked_json;
-use crate::core::level::{FILE, Level, Record};
-use crate::core::progress_counters::{self, Counters};
+use crate::core::level::{FILE, Level, LevelRecord};
+use crate::core::progress_counters::{self, ProgressCounters};
 
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
-    let stored = Record::read(view).unwrap_or_default().level;
-    if stored <= Level::BUILD {
+    let stored = LevelRecord::read(view).unwrap_or_default().level;
+    if stored <= Level::HIGHEST_KNOWN {
         return Ok(());
     }
     let text = format!(
         "the folder is at feature level {stored}, and this build knows only level {}: start the \
          newer build again",
-        Level::BUILD
+        Level::HIGHEST_KNOWN
     );
     Err(FileError {
-        path: Record::path(),
+        path: LevelRecord::path(),
         source: io::Error::new(io::ErrorKind::InvalidData, text),
     })
 }
@@ -33,14 +33,14 @@ pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
 /// build. That release does not update them, and nodes may have joined, or changed builds or disks.
 /// Nothing is lost, because it has its own file for level 1. A higher level is kept, as it never
 /// falls.
-pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
+pub(super) fn drop_stale_records(folder: &mut dyn Folder) -> Result<(), FileError> {
     let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
     if folder::read(folder, &marker)?.is_some() {
         return Ok(());
     }
-    if Record::read(folder.view()).is_some_and(|record| record.level <= Level::FIRST) {
-        let mut stale = Counters::read(folder.view());
-        stale.record_own_lapse();
+    if LevelRecord::read(folder.view()).is_some_and(|record| record.level <= Level::FIRST) {
+        let mut stale = ProgressCounters::read(folder.view());
+        stale.record_use_by_older_build();
         folder::write(
             folder,
             progress_counters::FILE,
@@ -52,9 +52,9 @@ pub(super) fn drop_stale(folder: &mut dyn Folder) -> Result<(), FileError> {
 }
 
 /// Records that the folder is new, before the node can join a cluster.
-pub(super) fn begin(folder: &mut dyn Folder, nodes: u8) -> Result<(), FileError> {
-    match folder.view().len(&Record::path())? {
+pub(super) fn record_new_folder(folder: &mut dyn Folder, nodes: u8) -> Result<(), FileError> {
+    match folder.view().len(&LevelRecord::path())? {
         Some(_) => Ok(()),
-        None => folder::write(folder, FILE, &Record::of_new_folder(nodes).encode()),
+        None => folder::write(folder, FILE, &LevelRecord::of_new_folder(nodes).encode()),
     }
 }

@@ -61,11 +61,11 @@ impl Order {
         kind: OrderKind,
         groups: &[GroupId],
     ) -> Result<Self, FileError> {
-        let mut order = Self::read(folder, kind)?;
-        order.all |= groups.is_empty();
-        order.groups.extend(groups);
-        folder::write(folder, kind.file(), &order.text())?;
-        Ok(order)
+        let mut command = Self::read(folder, kind)?;
+        command.all |= groups.is_empty();
+        command.groups.extend(groups);
+        folder::write(folder, kind.file(), &command.text())?;
+        Ok(command)
     }
 
     /// Reads the stored command, which is empty if there is no file.
@@ -99,15 +99,15 @@ impl Order {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let mut order = Self::default();
+        let mut command = Self::default();
         for line in text.split_whitespace() {
             if line == ALL {
-                order.all = true;
+                command.all = true;
             } else {
-                order.groups.insert(parse_group(line).ok()?);
+                command.groups.insert(parse_group(line).ok()?);
             }
         }
-        Some(order)
+        Some(command)
     }
 
     /// Returns the groups as an operator writes them.
@@ -145,12 +145,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_reads_back() {
-        let order = Order {
+    fn a_command_reads_back() {
+        let command = Order {
             all: false,
             groups: [GroupId::METADATA, GroupId::partition(1, 2, 3).unwrap()].into(),
         };
-        assert_eq!(Order::parse(&order.text()), Some(order));
+        assert_eq!(Order::parse(&command.text()), Some(command));
         assert!(Order::parse("all\n").unwrap().all);
         assert_eq!(Order::parse(""), Some(Order::default()));
         assert_eq!(Order::parse("metadata\nsomething\n"), None);

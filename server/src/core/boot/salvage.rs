@@ -12,13 +12,13 @@ use tracing::{error, warn};
 
 use super::folder::{self, FileError, Folder};
 use crate::core::agreement::Feature;
-use crate::core::level::Record;
+use crate::core::level::LevelRecord;
 
 /// Saves the writes that a plain replay would lose. Returns the files whose damage or absence may
 /// have cost writes. Unreadable files are left to `Core::open`, which reports them.
-pub(super) fn secure_redo(
+pub(super) fn salvage_redo_files(
     folder: &mut dyn Folder,
-    unique: u64,
+    name_suffix: u64,
 ) -> Result<Vec<DiskPath>, FileError> {
     let Ok((replay, damage)) = Replay::salvage(folder.view()) else {
         return Ok(Vec::new());
@@ -36,21 +36,21 @@ pub(super) fn secure_redo(
     }
     // The `records` are files that say which kept writes must exist. Older releases would leave
     // them stale, so they need a feature level.
-    let level = Record::read(folder.view()).unwrap_or_default().level;
+    let level = LevelRecord::read(folder.view()).unwrap_or_default().level;
     let records = (kept.records.into_iter()).filter(|_| Feature::FileRecords.is_of_level(level));
     for step in kept.steps.into_iter().chain(records) {
         folder::execute(folder, step)?;
     }
     if let Some(damage) = damage {
         error!(%damage, "this node recovers from its peers; the redo files are kept as *.fenced");
-        quarantine(&replay, folder, unique)?;
+        quarantine(&replay, folder, name_suffix)?;
         lost.push(damage.path().clone());
     }
     Ok(lost)
 }
 
 /// Applies the intact writes of damaged redo files, and renames the files to `*.fenced`.
-fn quarantine(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(), FileError> {
+fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Result<(), FileError> {
     // The node is marked first, so that a crash cannot remove the evidence of the damage and leave
     // the node trusting its logs.
     if !mutated!(SalvageMarksLast) {
@@ -75,7 +75,7 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, unique: u64) -> Result<(
     for redo in replay.files() {
         let (from, to) = (
             redo.clone(),
-            folder::path(&format!("{redo}.{unique:016x}.fenced")),
+            folder::path(&format!("{redo}.{name_suffix:016x}.fenced")),
         );
         folder::execute(folder, DiskOp::Rename { from, to })?;
         let path = redo.parent().unwrap_or_else(DiskPath::root);

@@ -7,7 +7,7 @@ pub(in crate::core) enum Admission {
     Open,
     /// The node may have missed a freeze, so it serves no messages or offsets. It accepts writes,
     /// because the quorum that they need would reveal the freeze.
-    Uninformed,
+    MayHaveMissedFreeze,
     /// The node answers the requests that it has admitted, and refuses new ones.
     Closed,
     /// The node also stops confirming admitted writes, since the final backup may lack them.
@@ -16,7 +16,7 @@ pub(in crate::core) enum Admission {
 
 impl Admission {
     #[inline]
-    pub(in crate::core) fn is_closed(self) -> bool {
+    pub(in crate::core) fn is_frozen(self) -> bool {
         self >= Self::Closed
     }
 }

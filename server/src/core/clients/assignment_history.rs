@@ -12,8 +12,8 @@ use biplane_metadata_plane::state::{GroupAddress, MetadataState};
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::{ClientId, v12};
 
-use super::delivery::{Batch, Delivery};
-use crate::core::invariants::{Leftover, first_left};
+use super::delivery::{Delivery, ServedRange};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::shard::Cursor;
 
 /// The history of one client in one consumer group.
@@ -31,16 +31,16 @@ struct MemberHistory {
     has_synced: bool,
     /// What the member was served, by partition.
     deliveries: BTreeMap<u32, Delivery>,
-    polling: Polling,
+    polling: PollHistory,
 }
 
 /// How a member has polled at this node, in all partitions of its group.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Polling {
+pub(super) struct PollHistory {
     pub(super) count: u64,
     /// The member has polled the same messages twice with strategy `Next`, so it may never store
     /// the offset of its last ones.
-    pub(super) rereads: bool,
+    pub(super) rereads_messages: bool,
 }
 
 /// Where a member has the connection on which it joined.
@@ -123,7 +123,7 @@ impl AssignmentHistory {
         Some(membership.deliveries.entry(partition).or_default())
     }
 
-    pub(super) fn polling(&self, cursor: Cursor, member: ClientId) -> Polling {
+    pub(super) fn polling(&self, cursor: Cursor, member: ClientId) -> PollHistory {
         let membership = locate(cursor).and_then(|(address, _)| self.0.get(&(member, address)));
         membership
             .map(|membership| membership.polling)
@@ -141,7 +141,7 @@ impl AssignmentHistory {
     /// partition not been paused.
     pub(super) fn record_reread(&mut self, cursor: Cursor, member: ClientId) {
         if let Some((membership, _)) = self.membership_mut(cursor, member) {
-            membership.polling.rereads = true;
+            membership.polling.rereads_messages = true;
         }
     }
 
@@ -149,19 +149,19 @@ impl AssignmentHistory {
         &mut self,
         cursor: Cursor,
         member: ClientId,
-        batch: Batch,
+        batch: ServedRange,
         now: u64,
     ) {
         if let Some((membership, partition)) = self.membership_mut(cursor, member) {
             let delivery = membership.deliveries.entry(partition).or_default();
             delivery.update_incarnation(batch.incarnation, now);
-            membership.polling.rereads |= delivery.is_repeated_by(batch);
+            membership.polling.rereads_messages |= delivery.is_repeated_by(batch);
             delivery.record_batch(batch, membership.pollable.contains(&partition));
         }
     }
 
     /// Records that a member was told its partitions.
-    pub(super) fn record_sync(&mut self, member: ClientId, address: GroupAddress) {
+    pub(super) fn record_assignment_sent(&mut self, member: ClientId, address: GroupAddress) {
         if let Some(membership) = self.0.get_mut(&(member, address)) {
             membership.has_synced = true;
             membership.has_gained = false;
@@ -171,7 +171,12 @@ impl AssignmentHistory {
     /// Whether a poll must make its member resync, to learn of a new partition. It is true only
     /// once, because each resync restarts the client's round robin. A member that never syncs picks
     /// its partitions itself, and would only lose a poll.
-    pub(super) fn take_gain(&mut self, cursor: Cursor, member: ClientId, at: Connected) -> bool {
+    pub(super) fn take_must_resync(
+        &mut self,
+        cursor: Cursor,
+        member: ClientId,
+        at: Connected,
+    ) -> bool {
         self.membership_mut(cursor, member)
             .is_some_and(|(membership, _)| {
                 std::mem::take(&mut membership.has_gained)
@@ -207,7 +212,7 @@ impl AssignmentHistory {
         }
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        first_left([("the share of a member", self.0.len())])
+    pub(super) fn find_leak(&self) -> Leak {
+        first_leak([("the share of a member", self.0.len())])
     }
 }

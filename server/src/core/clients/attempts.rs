@@ -19,7 +19,7 @@ pub(super) const REFUSED_MAX: usize = 4096;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AttemptHistory {
     /// There was no earlier attempt, or none was accepted.
-    Unadmitted,
+    NeverAccepted,
     /// An attempt may have been accepted. If so, it is in the metadata log after this op.
     UncertainAfter(Op),
     /// The connection has forgotten the earlier attempts, or one may still be in progress.
@@ -70,7 +70,7 @@ pub(super) struct Attempt {
 #[derive(Debug, Default)]
 pub(super) struct Attempts {
     /// The highest request number that earlier logins of the client committed to the metadata.
-    inherited: u64,
+    highest_of_earlier_logins: u64,
     highest: u64,
     /// Bit `k` is set if number `highest - k` has arrived. A window is needed because a client's
     /// threads may send a few numbers out of order.
@@ -79,16 +79,16 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn new(inherited: u64) -> Self {
+    pub(super) fn new(highest_of_earlier_logins: u64) -> Self {
         Self {
-            inherited,
+            highest_of_earlier_logins,
             ..Self::default()
         }
     }
 
     pub(super) fn begin(&mut self, number: u64, applied: Op) -> Attempt {
         let history = if self.record_arrival(number) {
-            AttemptHistory::Unadmitted
+            AttemptHistory::NeverAccepted
         } else {
             self.refused
                 .remove(&number)
@@ -105,7 +105,7 @@ impl Attempts {
     pub(super) fn end(&mut self, number: u64, attempt: Attempt, outcome: WriteOutcome) {
         match (outcome, attempt.history) {
             (WriteOutcome::Final, _) => {}
-            (WriteOutcome::NotCommitted, AttemptHistory::Unadmitted) => {
+            (WriteOutcome::NotCommitted, AttemptHistory::NeverAccepted) => {
                 self.remember(number, AttemptHistory::UncertainAfter(attempt.applied));
             }
             (_, history) => self.remember(number, history),
@@ -116,8 +116,8 @@ impl Attempts {
     /// with a higher number has overtaken it.
     pub(super) fn absent_through(&self, number: u64, attempt: Attempt) -> Option<Op> {
         match attempt.history {
-            _ if number <= self.inherited || number >= self.highest => None,
-            AttemptHistory::Unadmitted => Some(attempt.applied),
+            _ if number <= self.highest_of_earlier_logins || number >= self.highest => None,
+            AttemptHistory::NeverAccepted => Some(attempt.applied),
             AttemptHistory::UncertainAfter(op) => Some(op),
             AttemptHistory::Unknown => None,
         }
@@ -160,11 +160,11 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_unadmitted_until_an_attempt_may_have_been_accepted() {
+    fn a_write_counts_as_never_accepted_until_an_attempt_may_have_been() {
         let mut attempts = Attempts::default();
         for (outcome, expected) in [
-            (WriteOutcome::NotAccepted, AttemptHistory::Unadmitted),
-            (WriteOutcome::NotCommitted, AttemptHistory::Unadmitted),
+            (WriteOutcome::NotAccepted, AttemptHistory::NeverAccepted),
+            (WriteOutcome::NotCommitted, AttemptHistory::NeverAccepted),
             (
                 WriteOutcome::NotAccepted,
                 AttemptHistory::UncertainAfter(Op(7)),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_proves_nothing_beside_a_second_attempt() {
+    fn a_refusal_proves_nothing_if_a_second_attempt_overlaps_it() {
         let mut attempts = Attempts::default();
         let first = attempts.begin(1, Op(7));
         refuse(&mut attempts, 1, WriteOutcome::Final);
@@ -193,6 +193,9 @@ mod tests {
             refuse(&mut attempts, number, WriteOutcome::NotAccepted);
         }
         assert_eq!(attempts.begin(0, Op(7)).history, AttemptHistory::Unknown);
-        assert_eq!(attempts.begin(1, Op(7)).history, AttemptHistory::Unadmitted);
+        assert_eq!(
+            attempts.begin(1, Op(7)).history,
+            AttemptHistory::NeverAccepted
+        );
     }
 }

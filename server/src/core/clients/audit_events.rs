@@ -7,20 +7,20 @@ use biplane_metadata_plane::io::Outcome;
 use biplane_wire::{ClientCode, ErrorCode, Message, Operation, RequestHeader, Typed, View, v12};
 
 use super::pending::AuditedChange;
-use super::session::{Origin, Protocol};
+use super::session::{Protocol, RequestInfo};
 use super::step::{Refusal, Step};
 use super::{codec, on_behalf};
 use crate::core::audit::logins::PresentedCredential;
 use crate::core::audit::requests::{Names, describe, right_for};
 use crate::core::audit::{Actor, AuditEvent, AuditResult};
 
-fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
-    let session = step.sessions.get(origin.connection);
-    let Some((session, bound)) = session.zip(step.sessions.bound(origin.connection)) else {
+fn actor(step: &Step<'_>, info: &RequestInfo) -> Actor {
+    let session = step.sessions.get(info.connection);
+    let Some((session, bound)) = session.zip(step.sessions.bound(info.connection)) else {
         return Actor::default();
     };
-    let keyed = &step.sessions.v12_logins;
-    let token = keyed.token_of(bound.client).or(session.token);
+    let v12_logins = &step.sessions.v12_logins;
+    let token = v12_logins.token_of(bound.client).or(session.token);
     let mut actor = Actor::new(
         step.metadata,
         Some(bound.user.id),
@@ -29,21 +29,21 @@ fn actor(step: &Step<'_>, origin: &Origin) -> Actor {
     );
     actor.client = (session.protocol() != Protocol::Http).then_some(bound.client);
     // Only the node at which a 0.12 session logged in knows its access token.
-    if session.protocol() == Protocol::V12 && !keyed.contains(bound.client) {
+    if session.protocol() == Protocol::V12 && !v12_logins.contains(bound.client) {
         actor.mark_token_unknown();
     }
     actor
 }
 
 /// Returns what a request asks for, and the name of the permission that it needs.
-fn event(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (AuditEvent, &'static str) {
+fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'static str) {
     let state = step.metadata.state();
-    let header = &origin.header;
-    let caller = step.sessions.user_of(origin.connection).unwrap_or(u32::MAX);
+    let header = &info.header;
+    let caller = step.sessions.user_of(info.connection).unwrap_or(u32::MAX);
     // An administrator's request may act on the password or tokens of another user.
-    let Some(subject) = on_behalf::subject(origin, body) else {
+    let Some(target_user) = on_behalf::target_user(info, body) else {
         let is_snapshot = header.code() == ClientCode::GetSnapshot.as_u32();
-        let right = if is_snapshot && origin.protocol == Protocol::V12 {
+        let right = if is_snapshot && info.protocol == Protocol::V12 {
             "manage_servers"
         } else {
             right_for(header)
@@ -52,11 +52,11 @@ fn event(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (AuditEvent, &'static
     };
     let owner = state
         .users()
-        .user(&subject)
+        .user(&target_user)
         .map_or(u32::MAX, |user| user.id);
     let event = match header.operation() {
-        Operation::ChangePassword => Names(state).on_user("reset_password", subject),
-        Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", subject),
+        Operation::ChangePassword => Names(state).on_user("reset_password", target_user),
+        Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", target_user),
         _ => describe(state, header, body, owner),
     };
     (
@@ -66,8 +66,8 @@ fn event(step: &Step<'_>, origin: &Origin, body: &[u8]) -> (AuditEvent, &'static
 }
 
 /// Logs a successful request that is not a metadata write.
-pub(super) fn record(step: &mut Step<'_>, origin: &Origin, action: &str, result: AuditResult) {
-    let actor = actor(step, origin);
+pub(super) fn record(step: &mut Step<'_>, info: &RequestInfo, action: &str, result: AuditResult) {
+    let actor = actor(step, info);
     step.audit
         .record(&actor, &AuditEvent::new(action, ""), result, step.tick);
 }
@@ -75,13 +75,13 @@ pub(super) fn record(step: &mut Step<'_>, origin: &Origin, action: &str, result:
 /// Reports a refused login, and returns whether the audit log wrote a line for it.
 pub(super) fn login_refused(
     step: &mut Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     credential: &PresentedCredential,
     object: &str,
 ) -> bool {
     let address = step
         .sessions
-        .get(origin.connection)
+        .get(info.connection)
         .map(|session| session.address);
     let (actor, result) = credential.explain(step.metadata, address);
     step.audit
@@ -121,21 +121,21 @@ fn audit_result(status: u32, operation: Operation, right: &'static str) -> Optio
 #[cold]
 pub(super) fn refused(
     step: &mut Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     frame: &Typed<RequestHeader>,
     refusal: Refusal,
 ) -> Refusal {
-    let operation = origin.header.operation();
+    let operation = info.header.operation();
     // HTTP callers share a connection for partition writes, so only the listener knows the caller's
     // address.
-    let is_shared = origin.protocol == Protocol::Http && operation.is_partition();
+    let is_shared = info.protocol == Protocol::Http && operation.is_partition();
     if let Refusal::Status(status) = refusal
         && !is_shared
         && (status == ErrorCode::Unauthorized.as_u32() || is_change(operation))
-        && let (event, right) = event(step, origin, frame.body())
+        && let (event, right) = event(step, info, frame.body())
         && let Some(result) = audit_result(status, operation, right)
     {
-        let actor = actor(step, origin);
+        let actor = actor(step, info);
         step.audit.record(&actor, &event, result, step.tick);
     }
     refusal
@@ -150,14 +150,14 @@ fn led_view(metadata: &MetadataPlane) -> Option<View> {
 /// protocol 0.11.
 pub(super) fn change(
     step: &Step<'_>,
-    mut origin: Origin,
+    mut info: RequestInfo,
     operation: Operation,
     body: &[u8],
 ) -> Box<AuditedChange> {
-    origin.header.set_operation(operation);
-    let (event, right) = event(step, &origin, body);
+    info.header.set_operation(operation);
+    let (event, right) = event(step, &info, body);
     Box::new(AuditedChange {
-        actor: actor(step, &origin),
+        actor: actor(step, &info),
         event,
         operation,
         right,

@@ -9,13 +9,13 @@ use biplane_wire::{
     ResultSection, result,
 };
 
-use super::request::{Origin, Protocol};
+use super::request::{Protocol, RequestInfo};
 use super::v12_records;
 use crate::core::io::ClientFrame;
 use crate::core::setup::Policy;
 
 /// Returns the command code of a request that is not replicated.
-pub(super) fn command(header: &RequestHeader) -> Option<u32> {
+pub(super) fn command_code(header: &RequestHeader) -> Option<u32> {
     (header.operation() == Operation::NonReplicated).then(|| header.code())
 }
 
@@ -29,19 +29,19 @@ pub(super) fn is_write(header: &RequestHeader) -> bool {
 
 /// Whether the request is a `BindSession`, which joins a connection to an existing 0.12 session.
 pub(crate) fn is_bind(header: &RequestHeader) -> bool {
-    command(header) == Some(code::BIND_SESSION)
+    command_code(header) == Some(code::BIND_SESSION)
 }
 
 /// Whether the request cancels a poll that waits for messages.
 pub(crate) fn is_cancel(header: &RequestHeader) -> bool {
-    command(header) == Some(code::CANCEL)
+    command_code(header) == Some(code::CANCEL)
 }
 
 /// Returns the error for a request that 0.12 has retired, or that it defines and Biplane does not
 /// serve.
-pub(super) fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode> {
+pub(super) fn unsupported_error(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode> {
     use {ClientCode as C, Operation as O};
-    let known = command(header).and_then(C::from_u32);
+    let known = command_code(header).and_then(C::from_u32);
     let is_retired = matches!(
         header.operation(),
         O::UpdateStream | O::UpdateTopic | O::UpdateUser | O::PurgeStream | O::PurgeTopic
@@ -57,14 +57,17 @@ pub(super) fn unserved(header: &RequestHeader, body: &[u8]) -> Option<ErrorCode>
         return Some(ErrorCode::InvalidCommand);
     }
     let is_poll = known == Some(C::PollMessages)
-        || matches!(command(header), Some(code::POLL_DEFERRED | code::FETCH));
+        || matches!(
+            command_code(header),
+            Some(code::POLL_DEFERRED | code::FETCH)
+        );
     // An external group is managed outside Biplane. It can store offsets here, but cannot poll.
     let is_external = is_poll && body.first() == Some(&v12::EXTERNAL_GROUP);
-    (is_external || command(header) == Some(code::GET_METADATA_CHANGES))
+    (is_external || command_code(header) == Some(code::GET_METADATA_CHANGES))
         .then_some(ErrorCode::FeatureUnavailable)
 }
 
-impl Origin {
+impl RequestInfo {
     /// Returns the partition state that the request assumes, such as the incarnation. Protocol 0.11
     /// has no such context, and over HTTP it is optional.
     pub(super) fn context(&self) -> Option<Context> {
@@ -82,18 +85,18 @@ impl Origin {
 pub(super) fn to_v12(
     metadata: &MetadataPlane,
     policy: &Policy,
-    origin: &Origin,
+    info: &RequestInfo,
     frame: ClientFrame,
     is_committed: bool,
 ) -> ClientFrame {
     // The header must echo the request, and say whether the write has committed.
     let marked = |mut reply| {
-        v12::mark_reply(&mut reply, &origin.header, is_committed);
+        v12::mark_reply(&mut reply, &info.header, is_committed);
         reply
     };
     match frame {
         ClientFrame::Message(message) => {
-            let message = convert_write(metadata, policy, origin, message, is_committed);
+            let message = convert_write(metadata, policy, info, message, is_committed);
             ClientFrame::Message(message.with_header(&marked(*message.header())))
         }
         ClientFrame::Parts { mut header, body } => {
@@ -106,13 +109,13 @@ pub(super) fn to_v12(
 fn convert_write(
     metadata: &MetadataPlane,
     policy: &Policy,
-    origin: &Origin,
+    info: &RequestInfo,
     reply: Message,
     is_committed: bool,
 ) -> Message {
     let header = *reply.header::<ReplyHeader>();
     let section = ResultSection::decode(reply.body());
-    let created = match origin.header.operation() {
+    let created = match info.header.operation() {
         Operation::NonReplicated | Operation::Register | Operation::Logout => return reply,
         Operation::CreateStream => Some(ClientCode::GetStream),
         Operation::CreateTopic => Some(ClientCode::GetTopic),
@@ -124,7 +127,8 @@ fn convert_write(
             return Message::from_parts(header, &result::rejection(status::REQUEST_TOO_OLD));
         }
     } else if let (Some(code), Ok(ResultSection::Success(payload))) = (created, section)
-        && let Ok(payload) = v12_records::new_records(metadata, policy, code, &[], payload.to_vec())
+        && let Ok(payload) =
+            v12_records::convert_records(metadata, policy, code, &[], payload.to_vec())
     {
         return Message::from_parts(header, &result::success(&payload));
     }

@@ -15,7 +15,7 @@ use biplane_wire::{ClientId, ErrorCode};
 
 use super::pending::Wait;
 use super::session::{Bound, Session};
-use super::step::{Step, has_metadata};
+use super::step::{Step, require_metadata};
 use crate::core::io::{Account, Credential, Identified, Issued, Job, JobResult, Mapped, Output};
 
 const USERNAME_BYTES: RangeInclusive<usize> = 3..=50;
@@ -42,15 +42,15 @@ pub(super) fn has_revoked_token(metadata: &MetadataPlane, session: &Session) -> 
     session
         .bound
         .zip(session.token)
-        .is_some_and(|(bound, mark)| {
-            metadata.is_token_revoked(bound.user.id, mark, |client| client == bound.client)
+        .is_some_and(|(bound, fingerprint)| {
+            metadata.is_token_revoked(bound.user.id, fingerprint, |client| client == bound.client)
                 && user_of(metadata, bound.user).is_ok()
         })
 }
 
 /// Whether the client table still has this session, and its user is the same and active. Ends a
 /// session that has outlived its user.
-pub(super) fn is_alive(step: &mut Step<'_>, bound: Bound) -> bool {
+pub(super) fn is_session_alive(step: &mut Step<'_>, bound: Bound) -> bool {
     let exists = (step.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
     let has_user = user_of(step.metadata, bound.user).is_ok();
     if exists && !has_user {
@@ -77,13 +77,13 @@ pub(super) fn check_credential(
     freshness: Freshness,
 ) {
     let verifier = Verifier::new(step.metadata, freshness);
-    let owner = match (has_metadata(step.metadata), credential) {
+    let owner = match (require_metadata(step.metadata), credential) {
         (_, Credential::Issued(token)) => verifier.bearer_of(&token),
         (Err(code), _) => Err(code),
         (_, Credential::Token(token)) => verifier.owner_of(&token),
         (_, Credential::Mapped(token)) => verifier.mapped_user(&token),
         (_, Credential::Password { username, password }) => {
-            let job = verifier.verification(&username, &password);
+            let job = verifier.verification_job(&username, &password);
             let wait = Wait::Identify(number, username, freshness);
             return step.out.push(Output::Job(step.pending.add(wait), job));
         }
@@ -153,7 +153,7 @@ impl<'a> Verifier<'a> {
     }
 
     /// Returns the job that checks a password. It takes equally long if the user does not exist.
-    pub(super) fn verification(&self, name: &str, password: &str) -> Job {
+    pub(super) fn verification_job(&self, name: &str, password: &str) -> Job {
         let is_possible =
             USERNAME_BYTES.contains(&name.len()) && PASSWORD_BYTES.contains(&password.len());
         let user = self.active_user(name).filter(|_| is_possible);
@@ -224,13 +224,16 @@ impl<'a> Verifier<'a> {
         // An access token that is gone may have expired or may have been deleted. An ended
         // connection stays ended, but a refused bearer could try again after the expiry, so a
         // missing token counts as revoked here.
-        let may_be_revoked = |mark: TokenMark| {
-            mark.expiry
+        let may_be_revoked = |fingerprint: TokenMark| {
+            fingerprint
+                .expiry
                 .is_some_and(|end| token.issued_at <= end / 1_000_000)
-                && self.metadata.token_name(user.id, mark).is_none()
+                && self.metadata.token_name(user.id, fingerprint).is_none()
         };
-        let is_revoked =
-            |mark| self.metadata.is_token_revoked(user.id, mark, is_own) || may_be_revoked(mark);
+        let is_revoked = |fingerprint| {
+            self.metadata.is_token_revoked(user.id, fingerprint, is_own)
+                || may_be_revoked(fingerprint)
+        };
         if !is_proven || token.source.is_some_and(is_revoked) || user.status != UserStatus::Active {
             return Err(ErrorCode::Unauthenticated);
         }

@@ -11,19 +11,19 @@ pub(super) type Incarnation = (u64, u64);
 
 /// The offsets of the messages in one reply to a poll. This file calls them a batch.
 #[derive(Clone, Copy)]
-pub(super) struct Batch {
+pub(super) struct ServedRange {
     pub(super) incarnation: Incarnation,
     pub(super) first: u64,
     pub(super) last: u64,
     /// The poll had strategy `Next`, which starts after the group's stored offset.
-    pub(super) is_by_next: bool,
+    pub(super) was_polled_by_next: bool,
 }
 
 /// What one member has been served from one partition.
 #[derive(Default)]
 pub(super) struct Delivery {
     /// The latest batch, unless it was purged.
-    latest: Option<Batch>,
+    latest: Option<ServedRange>,
     /// The highest offset served since the last purge.
     highest: Option<u64>,
     /// The tick at which this node found that a batch served to the member had been purged.
@@ -66,16 +66,16 @@ impl Delivery {
     }
 
     /// Whether `batch` overlaps the batch before it, and both were polled with strategy `Next`.
-    pub(super) fn is_repeated_by(&self, batch: Batch) -> bool {
+    pub(super) fn is_repeated_by(&self, batch: ServedRange) -> bool {
         self.latest.is_some_and(|latest| {
             let overlaps = batch.first <= latest.last && latest.first <= batch.last;
-            overlaps && latest.is_by_next && batch.is_by_next
+            overlaps && latest.was_polled_by_next && batch.was_polled_by_next
         })
     }
 
     /// Records a served batch. `is_owner` is false if the partition was reassigned while the poll
     /// was in flight.
-    pub(super) fn record_batch(&mut self, batch: Batch, is_owner: bool) {
+    pub(super) fn record_batch(&mut self, batch: ServedRange, is_owner: bool) {
         if is_owner && std::mem::take(&mut self.is_interrupted) {
             let last = self.latest.map(|latest| latest.last);
             self.left_at = last.filter(|last| last + 1 < batch.first);
@@ -104,10 +104,10 @@ impl Delivery {
 
     /// Whether a store of `offset` only reports how far the member has read, and so must not rewind
     /// the group. An owner that chose its own read position rewinds on purpose.
-    pub(super) fn ends_at(&self, offset: u64) -> bool {
+    pub(super) fn is_end_of_read(&self, offset: u64) -> bool {
         let latest = self
             .latest
-            .filter(|latest| latest.is_by_next || self.is_interrupted);
+            .filter(|latest| latest.was_polled_by_next || self.is_interrupted);
         latest.is_some_and(|latest| latest.last == offset) || self.left_at == Some(offset)
     }
 

@@ -17,24 +17,26 @@ use biplane_wire::{
 use super::admission::Admission;
 use super::codec::{self, is_bind, is_cancel, is_write};
 use super::credentials::{self, user_of};
-use super::frozen::{Frozen, reads_partition};
-use super::groups::Groups;
+use super::frozen::{FreezeRefusals, reads_partition};
+use super::groups::ConsumerGroups;
 use super::login::{self, Logins, ReadIndexWait};
 use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
 use super::route_views::RouteViews;
 use super::sends::Sends;
-use super::session::{Bound, Origin, Protocol, Request, Session, Sessions, Turn, transport_id};
+use super::session::{
+    Bound, Protocol, Request, RequestInfo, Session, Sessions, Turn, connection_as_client,
+};
 use super::session_eviction::SessionEviction;
-use super::step::{Refusal, Served, Step, has_metadata};
+use super::step::{Refusal, Served, Step, require_metadata};
 use super::traffic::count_traffic;
-use super::waiting_reads::Reads;
+use super::waiting_reads::WaitingReads;
 use super::{
     audit_events, members, metadata_reads, metadata_writes, offsets, polls, purges, resolve,
     revoked_sessions, session_links,
 };
 use crate::core::cluster_identity::KEYWORD;
-use crate::core::invariants::Leftover;
+use crate::core::invariants::Leak;
 use crate::core::io::{ClientInput, ConnectionId, Input};
 use crate::core::monitor::ClientCounts;
 use crate::core::shard::{Answer, Output as Shard};
@@ -50,11 +52,11 @@ const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as
 pub(in crate::core) struct Clients {
     logins: Logins,
     sends: Sends,
-    reads: Reads,
-    frozen: Frozen,
+    reads: WaitingReads,
+    frozen: FreezeRefusals,
     counts: ClientCounts,
-    pub(in crate::core) groups: Groups,
-    pub(in crate::core) crowding: SessionEviction,
+    pub(in crate::core) groups: ConsumerGroups,
+    pub(in crate::core) eviction: SessionEviction,
     pub(in crate::core) route_views: RouteViews,
 }
 
@@ -62,14 +64,14 @@ impl Clients {
     /// Takes the memory limit of all waiting reads, and the size limit of one read's reply.
     pub(in crate::core) fn new(waiting_bytes_max: usize, reply_bytes_max: usize) -> Self {
         Self {
-            reads: Reads::new(waiting_bytes_max, reply_bytes_max),
+            reads: WaitingReads::new(waiting_bytes_max, reply_bytes_max),
             ..Self::default()
         }
     }
 
     pub(in crate::core) fn counts(&self, sessions: &Sessions) -> ClientCounts {
         ClientCounts {
-            connections: sessions.sockets().count() as u64,
+            connections: sessions.with_sockets().count() as u64,
             ..self.counts
         }
     }
@@ -93,24 +95,24 @@ impl Clients {
             ClientInput::Request(frame) => {
                 // The frame comes back if the connection's queue is full or the node is draining.
                 if let Some(frame) = step.sessions.enqueue(id, frame, step.tick) {
-                    let mut origin = Request::new(id, frame).origin;
-                    origin.is_ordered = false;
+                    let mut info = Request::new(id, frame).info;
+                    info.blocks_connection = false;
                     let session = step.sessions.get(id);
-                    origin.protocol = session.map_or(origin.protocol, Session::protocol);
-                    if is_cancel(&origin.header) {
-                        self.reads.cancel(step, &origin)
+                    info.protocol = session.map_or(info.protocol, Session::protocol);
+                    if is_cancel(&info.header) {
+                        self.reads.cancel(step, &info)
                     } else {
-                        step.refuse(&origin, ErrorCode::TransientNotAccepted)
+                        step.refuse(&info, ErrorCode::TransientNotAccepted)
                     }
                 }
             }
             ClientInput::Oversized(frame) => {
-                if let Some(origin) = step.sessions.skip_queue(id, frame, step.tick) {
-                    step.refuse(&origin, ErrorCode::TooBigMessagePayload);
+                if let Some(info) = step.sessions.skip_queue(id, frame, step.tick) {
+                    step.refuse(&info, ErrorCode::TooBigMessagePayload);
                 }
             }
             ClientInput::ReadAs(user, frame) => {
-                let client = transport_id(id);
+                let client = connection_as_client(id);
                 if let Some(session) = step.sessions.get_mut(id) {
                     session.is_closing = true;
                     session.bound = Some(Bound::new(user, client, 0));
@@ -121,11 +123,11 @@ impl Clients {
                 let mut header = RequestHeader::new(Command::Request);
                 header.set_client(client);
                 header.set_operation(Operation::Register);
-                let mut origin = Origin::new(id, header, 0);
-                origin.is_ordered = false;
-                origin.protocol = Protocol::Http;
+                let mut info = RequestInfo::new(id, header, 0);
+                info.blocks_connection = false;
+                info.protocol = Protocol::Http;
                 self.logins
-                    .register(step, &mut self.reads, origin, user, None);
+                    .register(step, &mut self.reads, info, user, None);
             }
             ClientInput::Caller(address, token) => step.sessions.set_caller(id, address, token),
             ClientInput::Resume => step.sessions.resume(id),
@@ -143,7 +145,7 @@ impl Clients {
         if step.tick.is_multiple_of(revoked_sessions::CHECK_TICKS) {
             self.end_revoked(step);
         }
-        self.crowding.evict_for_refused_logins(step);
+        self.eviction.evict_for_refused_logins(step);
         self.reads.on_tick(step, &mut self.groups);
         self.frozen.send_delayed(step);
     }
@@ -152,11 +154,11 @@ impl Clients {
     pub(in crate::core) fn serve_next(&mut self, step: &mut Step<'_>) -> bool {
         match self.logins.next_ended_wait(step) {
             Some((ReadIndexWait::Login(mut request), freshness)) => {
-                let connection = request.origin.connection;
+                let connection = request.info.connection;
                 request.freshness = Some(freshness);
                 // A deposed primary may have checked the password against an old hash.
                 if !step.metadata.replica().is_primary() {
-                    request.job = None;
+                    request.job_result = None;
                 }
                 self.dispatch(step, *request);
                 self.logins.end_early_register(step, connection);
@@ -167,9 +169,9 @@ impl Clients {
             None => match step.sessions.next_turn(step.metadata.commit_min()) {
                 Some(Turn::Request(request)) => self.dispatch(step, request),
                 Some(Turn::Read(number)) => {
-                    if let Some(origin) = self.reads.on_turn(step, &mut self.groups, number) {
+                    if let Some(info) = self.reads.on_turn(step, &mut self.groups, number) {
                         let reason = EvictionReason::NoSession;
-                        session_links::evict_client(step, &mut self.reads, &origin, reason);
+                        session_links::evict_client(step, &mut self.reads, &info, reason);
                     }
                 }
                 None => return false,
@@ -179,102 +181,102 @@ impl Clients {
     }
 
     fn dispatch(&mut self, step: &mut Step<'_>, mut request: Request) {
-        let _span = spans::request(request.origin.connection, &request.origin.header).entered();
-        let Some(session) = step.sessions.get_mut(request.origin.connection) else {
-            return step.sessions.early().on_request_ended(&request.origin);
+        let _span = spans::request(request.info.connection, &request.info.header).entered();
+        let Some(session) = step.sessions.get_mut(request.info.connection) else {
+            return step.sessions.early_sends().on_request_ended(&request.info);
         };
-        if request.withheld.is_some() {
+        if request.withheld_reply.is_some() {
             return purges::await_markers(step, request);
         }
-        request.origin.protocol = session.protocol();
-        if is_write(&request.origin.header) {
-            let has_login = session.has_login_of(&request.origin.header);
-            match (request.origin.protocol, has_login) {
+        request.info.protocol = session.protocol();
+        if is_write(&request.info.header) {
+            let has_login = session.has_login_of(&request.info.header);
+            match (request.info.protocol, has_login) {
                 (Protocol::V11 | Protocol::Http, true) => {
                     session.record_write(&mut request, step.metadata.commit_min(), step.tick);
                 }
                 // Another login has numbered the write, so this login's would look like duplicates.
                 (Protocol::V11, false) if session.bound.is_some() => {
-                    return step.refuse(&request.origin, ErrorCode::Unauthenticated);
+                    return step.refuse(&request.info, ErrorCode::Unauthenticated);
                 }
                 _ => {}
             }
         }
-        let (origin, mut bound) = (request.origin, session.bound);
-        let is_login = origin.header.operation() == Operation::Register;
+        let (info, mut bound) = (request.info, session.bound);
+        let is_login = info.header.operation() == Operation::Register;
         // The version is checked first, because the checksum is no hash in other versions.
-        if (is_login || is_bind(&origin.header))
+        if (is_login || is_bind(&info.header))
             && let Ok(version) = ClientVersion::decode(request.frame.body())
         {
-            if !login::check_version(step, &mut self.reads, &origin, version) {
+            if !login::check_version(step, &mut self.reads, &info, version) {
                 return;
             } else if !is_login {
                 let served = login::bind_session(step, &mut self.reads, &mut self.logins, request);
-                return self.send_refusal(step, &origin, served);
+                return self.send_refusal(step, &info, served);
             } else if version.protocol == v12::VERSION {
                 return self.logins.log_in(step, &mut self.reads, request);
             }
         }
-        let checksum = origin.header.request_checksum();
-        if let Some(bound) = bound.filter(|_| origin.protocol == Protocol::V12) {
+        let checksum = info.header.request_checksum();
+        if let Some(bound) = bound.filter(|_| info.protocol == Protocol::V12) {
             let served = self.serve_v12(step, request, bound);
-            return self.send_refusal(step, &origin, served);
+            return self.send_refusal(step, &info, served);
         } else if !checksum.is_zero() && checksum != body_seal(request.frame.body()) {
             self.counts.bad_requests += 1;
-            return step.refuse(&origin, ErrorCode::InvalidFormat);
+            return step.refuse(&info, ErrorCode::InvalidFormat);
         }
         // A session ends when its user is deleted, since the id may be another user's by now.
         let is_gone = |bound: &mut Bound| user_of(step.metadata, bound.user).is_err();
         if !mutated!(SessionOutlivesUser)
             && let Some(ended) = bound.take_if(is_gone)
         {
-            step.sessions.unbind(origin.connection);
+            step.sessions.unbind(info.connection);
             if ended.epoch != 0 {
                 step.end_session(ended.client, ended.epoch);
             }
         }
         let served = self.serve(step, request, bound);
-        self.send_refusal(step, &origin, served);
+        self.send_refusal(step, &info, served);
     }
 
-    fn send_refusal(&mut self, step: &mut Step<'_>, origin: &Origin, served: Served) {
+    fn send_refusal(&mut self, step: &mut Step<'_>, info: &RequestInfo, served: Served) {
         match served {
             Ok(()) => {}
-            Err(Refusal::Status(status)) => step.refuse_with(origin, status),
+            Err(Refusal::Status(status)) => step.refuse_with(info, status),
             Err(Refusal::Evict(reason)) => {
                 let frame = reply::eviction(
                     step.metadata,
                     step.policy,
-                    transport_id(origin.connection),
+                    connection_as_client(info.connection),
                     reason,
                     None,
                 );
-                session_links::send_eviction(step, &mut self.reads, origin, frame);
+                session_links::send_eviction(step, &mut self.reads, info, frame);
             }
         }
     }
 
     /// Makes the checks that protocol 0.12 adds before a request reaches its handler.
     fn serve_v12(&mut self, step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
-        let (origin, header) = (request.origin, &request.origin.header);
+        let (info, header) = (request.info, &request.info.header);
         let is_known =
             step.metadata.commit_min().0 >= bound.epoch && !step.metadata.is_recovering();
         // A node that lags must still answer pings and return the roster, so that clients keep
         // their connections and find the other nodes.
         let reads_state = !matches!(
-            codec::command(header).and_then(ClientCode::from_u32),
+            codec::command_code(header).and_then(ClientCode::from_u32),
             Some(ClientCode::Ping | ClientCode::GetClusterMetadata)
         );
-        let is_behind = !is_known
-            || resolve::is_behind(step, origin.connection, Context::of(header).metadata_op);
+        let is_behind =
+            !is_known || resolve::is_behind(step, info.connection, Context::of(header).metadata_op);
         if is_cancel(header) {
-            self.reads.cancel(step, &origin);
-        } else if step.sessions.is_closing(origin.connection) {
-            step.refuse(&origin, ErrorCode::TransientNotAccepted);
-        } else if is_known && !credentials::is_alive(step, bound) {
-            session_links::evict_client(step, &mut self.reads, &origin, EvictionReason::NoSession);
-        } else if let Some(code) = codec::unserved(header, request.frame.body()) {
-            step.refuse(&origin, code);
+            self.reads.cancel(step, &info);
+        } else if step.sessions.is_closing(info.connection) {
+            step.refuse(&info, ErrorCode::TransientNotAccepted);
+        } else if is_known && !credentials::is_session_alive(step, bound) {
+            session_links::evict_client(step, &mut self.reads, &info, EvictionReason::NoSession);
+        } else if let Some(code) = codec::unsupported_error(header, request.frame.body()) {
+            step.refuse(&info, code);
         } else if reads_state && is_behind && !step.metadata.is_recovering() {
             step.queue_until_metadata(request);
         } else {
@@ -286,25 +288,25 @@ impl Clients {
     /// Calls the handler of the request's operation. Both protocols use the same handlers.
     fn serve(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
         use Operation::{DeleteConsumerOffset, SendMessages, StoreConsumerOffset};
-        let origin = request.origin;
-        match (origin.header.operation(), bound) {
-            (Operation::Reserved, _) if origin.protocol == Protocol::V11 => return INVALID_COMMAND,
+        let info = request.info;
+        match (info.header.operation(), bound) {
+            (Operation::Reserved, _) if info.protocol == Protocol::V11 => return INVALID_COMMAND,
             // A cancel gets no reply, also when its session has ended.
-            (_, None) if is_cancel(&origin.header) && origin.header.session() != 0 => {
-                self.reads.cancel(step, &origin)
+            (_, None) if is_cancel(&info.header) && info.header.session() != 0 => {
+                self.reads.cancel(step, &info)
             }
             (Operation::NonReplicated, bound) => self.admit(step, request, bound)?,
             (Operation::Register, _) => self.logins.log_in(step, &mut self.reads, request),
-            (Operation::Logout, None) => step.succeed(&origin, &[]),
-            (Operation::Logout, Some(bound)) => login::log_out(step, origin, bound),
+            (Operation::Logout, None) => step.succeed(&info, &[]),
+            (Operation::Logout, Some(bound)) => login::log_out(step, info, bound),
             (_, None) => return Err(Refusal::Evict(EvictionReason::NoSession)),
             (_, Some(_)) if step.metadata.is_recovering() => return TRY_AGAIN,
-            (_, Some(_)) if step.admission().is_closed() => self.frozen.refuse(step, origin),
+            (_, Some(_)) if step.admission().is_frozen() => self.frozen.refuse(step, info),
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,
             (StoreConsumerOffset | DeleteConsumerOffset, Some(bound)) => {
                 offsets::write_offset(step, &mut self.groups, &request, bound).map_err(
-                    |refusal| audit_events::refused(step, &origin, &request.frame, refusal),
+                    |refusal| audit_events::refused(step, &info, &request.frame, refusal),
                 )?;
             }
             (operation, Some(_)) if operation.is_internal() => {
@@ -319,8 +321,8 @@ impl Clients {
 
     /// Checks the login and the freeze for a command that is not replicated, and then serves it.
     fn admit(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
-        let origin = request.origin;
-        match (ClientCode::from_u32(origin.header.code()), bound) {
+        let info = request.info;
+        match (ClientCode::from_u32(info.header.code()), bound) {
             (Some(code), _) if code.is_legacy_login() => {
                 return Err(Refusal::Evict(EvictionReason::MalformedLogin));
             }
@@ -329,21 +331,21 @@ impl Clients {
                 let cluster = step.agreement.cluster_identity();
                 let asked = cluster.filter(|_| request.frame.body() == KEYWORD.as_bytes());
                 let identity = asked.as_ref().map(ToString::to_string).unwrap_or_default();
-                step.succeed(&origin, identity.as_bytes());
+                step.succeed(&info, identity.as_bytes());
             }
             (_, None) => {
-                let client = transport_id(origin.connection);
+                let client = connection_as_client(info.connection);
                 let status = ErrorCode::Unauthenticated.as_u32();
-                let frame = reply::status(&origin.header, client, ReplyPosition::default(), status);
-                step.reply(&origin, frame);
+                let frame = reply::status(&info.header, client, ReplyPosition::default(), status);
+                step.reply(&info, frame);
             }
-            _ if step.admission() != Admission::Open && reads_partition(&origin) => {
-                self.frozen.refuse(step, origin);
+            _ if step.admission() != Admission::Open && reads_partition(&info) => {
+                self.frozen.refuse(step, info);
             }
             (_, Some(bound)) => {
                 let frame = request.frame.clone();
                 self.serve_command(step, request, bound)
-                    .map_err(|refusal| audit_events::refused(step, &origin, &frame, refusal))?;
+                    .map_err(|refusal| audit_events::refused(step, &info, &frame, refusal))?;
             }
         }
         Ok(())
@@ -351,11 +353,11 @@ impl Clients {
 
     fn serve_command(&mut self, step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
         use ClientCode as C;
-        let origin = request.origin;
+        let info = request.info;
         let groups = &mut self.groups;
-        let Some(code) = ClientCode::from_u32(origin.header.code()) else {
-            return match origin.header.code() {
-                _ if origin.protocol == Protocol::V11 => INVALID_COMMAND,
+        let Some(code) = ClientCode::from_u32(info.header.code()) else {
+            return match info.header.code() {
+                _ if info.protocol == Protocol::V11 => INVALID_COMMAND,
                 _ if step.metadata.is_recovering() => TRY_AGAIN,
                 code::GET_PARTITION_ROUTE => {
                     polls::route_partition(step, &self.route_views, request, bound)
@@ -368,14 +370,18 @@ impl Clients {
         };
         // The roster comes from the configuration, so it is served while the metadata recovers.
         if code != C::GetClusterMetadata {
-            has_metadata(step.metadata)?;
-        } else if let Some(session) = step.sessions.get_mut(origin.connection) {
+            require_metadata(step.metadata)?;
+        } else if let Some(session) = step.sessions.get_mut(info.connection) {
             session.has_read_roster = true;
         }
         match code {
             // An outvoted node has another encryption key than the cluster.
-            C::PollMessages | C::PollMessagesOnPrimary if step.agreement.is_outvoted() => TRY_AGAIN,
-            C::PollMessages if origin.protocol == Protocol::V12 => {
+            C::PollMessages | C::PollMessagesOnPrimary
+                if step.agreement.cluster_uses_other_key() =>
+            {
+                TRY_AGAIN
+            }
+            C::PollMessages if info.protocol == Protocol::V12 => {
                 self.reads.begin(step, groups, &request, bound)
             }
             C::PollMessages => polls::poll(step, groups, &request, bound, false),
@@ -403,8 +409,8 @@ impl Clients {
     pub(in crate::core) fn on_driver(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::JobDone(token, result) => match step.pending.take(token) {
-                Some(Wait::Parked(mut request)) => {
-                    request.job = Some(result);
+                Some(Wait::Suspended(mut request)) => {
+                    request.job_result = Some(result);
                     self.dispatch(step, request);
                 }
                 Some(Wait::Identify(number, name, freshness)) => {
@@ -446,25 +452,25 @@ impl Clients {
         };
         match (step.pending.take(token), output) {
             (
-                Some(Wait::Metadata(origin, follow_up, span, change)),
+                Some(Wait::Metadata(info, follow_up, span, change)),
                 Metadata::Reply {
                     message, outcome, ..
                 },
             ) => {
                 crate::core::traces::record_outcome(&span, &outcome);
                 audit_events::on_outcome(step, change, outcome, &message);
-                metadata_writes::on_written(step, &origin, follow_up, message, outcome);
+                metadata_writes::on_written(step, &info, follow_up, message, outcome);
             }
-            (Some(Wait::Metadata(origin, ..)), Metadata::Evicted { reason, .. }) => {
-                let bound = step.sessions.unbind(origin.connection);
+            (Some(Wait::Metadata(info, ..)), Metadata::Evicted { reason, .. }) => {
+                let bound = step.sessions.unbind(info.connection);
                 if let Some(ended) = bound.filter(|it| user_of(step.metadata, it.user).is_err()) {
                     step.end_session(ended.client, ended.epoch);
                 }
-                session_links::evict_client(step, &mut self.reads, &origin, reason);
+                session_links::evict_client(step, &mut self.reads, &info, reason);
             }
-            (Some(Wait::Metadata(origin, ..)), _) => step.finish(&origin, None),
-            (Some(Wait::Register(origin, user, client)), Metadata::Registered { outcome, .. }) => {
-                login::on_registered(step, &mut self.reads, &origin, user, client, outcome);
+            (Some(Wait::Metadata(info, ..)), _) => step.finish(&info, None),
+            (Some(Wait::Register(info, user, client)), Metadata::Registered { outcome, .. }) => {
+                login::on_registered(step, &mut self.reads, &info, user, client, outcome);
             }
             (Some(Wait::EarlyRegister(id, client)), Metadata::Registered { outcome, .. }) => {
                 self.logins
@@ -473,8 +479,8 @@ impl Clients {
             (Some(Wait::Eviction(number)), Metadata::LoggedOut { outcome, .. }) => {
                 members::on_evicted(step, number, outcome);
             }
-            (Some(Wait::Logout(origin, epoch)), Metadata::LoggedOut { outcome, .. }) => {
-                login::on_logged_out(step, &mut self.reads, &origin, epoch, outcome);
+            (Some(Wait::Logout(info, epoch)), Metadata::LoggedOut { outcome, .. }) => {
+                login::on_logged_out(step, &mut self.reads, &info, epoch, outcome);
             }
             _ => {}
         }
@@ -490,7 +496,7 @@ impl Clients {
             Shard::Plane(
                 Partition::PollReply { token, .. } | Partition::OffsetReply { token, .. },
             )
-            | Shard::Unavailable(token)
+            | Shard::OutOfMemory(token)
             | Shard::Answer(token, _) => token,
             Shard::Watched(report) => return self.reads.on_watched(step, report),
             _ => return,
@@ -505,29 +511,29 @@ impl Clients {
             count_traffic(step, wait, to, reply);
         }
         match (wait, output) {
-            (Some(Wait::Partition(origin, group)), Shard::Plane(output)) => match output {
+            (Some(Wait::Partition(info, group)), Shard::Plane(output)) => match output {
                 Partition::Reply {
                     status: BEFORE_HORIZON,
                     ..
                 } => {
                     // The send may be a retry that is too old to recognise. A new connection proves
                     // that later sends are new.
-                    session_links::renew_link(step, &mut self.reads, origin.connection);
-                    step.refuse(&origin, ErrorCode::TransientNotAccepted);
+                    session_links::force_reconnect(step, &mut self.reads, info.connection);
+                    step.refuse(&info, ErrorCode::TransientNotAccepted);
                 }
                 Partition::Reply { status: 0, .. } if step.admission() == Admission::Sealed => {
                     // The final backup of a freeze may lack this write, so it is not confirmed.
-                    step.refuse(&origin, ErrorCode::TransientNotCommitted);
+                    step.refuse(&info, ErrorCode::TransientNotCommitted);
                 }
                 Partition::Reply {
                     message, status, ..
-                } => step.pass_on(&origin, message, status == 0),
-                Partition::PollReply { reply, .. } => polls::on_polled(step, &origin, group, reply),
-                Partition::OffsetReply { reply, .. } => offsets::on_offset(step, &origin, &reply),
+                } => step.pass_on(&info, message, status == 0),
+                Partition::PollReply { reply, .. } => polls::on_polled(step, &info, group, reply),
+                Partition::OffsetReply { reply, .. } => offsets::on_offset(step, &info, &reply),
                 _ => {}
             },
-            (Some(Wait::Partition(origin, _)), _) => {
-                step.refuse(&origin, ErrorCode::TransientNotAccepted);
+            (Some(Wait::Partition(info, _)), _) => {
+                step.refuse(&info, ErrorCode::TransientNotAccepted);
             }
             (Some(Wait::Read(number)), output) => {
                 let reply = match output {
@@ -536,11 +542,11 @@ impl Clients {
                 };
                 self.reads.on_polled(step, &mut self.groups, number, reply);
             }
-            (Some(Wait::Parked(mut request)), Shard::Answer(_, answer)) => {
-                request.answer = Some(answer);
+            (Some(Wait::Suspended(mut request)), Shard::Answer(_, answer)) => {
+                request.shard_answer = Some(answer);
                 self.dispatch(step, request);
             }
-            (Some(Wait::StoredOffsets), Shard::Answer(_, Answer::Stored(offsets))) => {
+            (Some(Wait::StoredOffsets), Shard::Answer(_, Answer::StoredOffsets(offsets))) => {
                 for (cursor, stored) in offsets {
                     self.groups.record_stored_offset(cursor, stored);
                 }
@@ -576,17 +582,20 @@ impl Clients {
         self.reads.check_invariants(sessions, pending, now);
         self.frozen.check_invariants(sessions, now);
         self.groups.check_invariants(pending, metadata);
-        self.crowding.check_invariants(metadata.logins_refused());
+        self.eviction.check_invariants(metadata.logins_refused());
         self.route_views
             .check_invariants(metadata.applied_timestamp());
-        let kept = self.logins.origins().chain(self.reads.origins());
-        sessions.check_invariants(kept.chain(self.frozen.origins()), pending);
+        let kept = self
+            .logins
+            .kept_requests()
+            .chain(self.reads.kept_requests());
+        sessions.check_invariants(kept.chain(self.frozen.kept_requests()), pending);
     }
 
-    pub(in crate::core) fn leftover(&self) -> Leftover {
-        let requests = self.logins.leftover().or(self.reads.leftover());
+    pub(in crate::core) fn find_leak(&self) -> Leak {
+        let requests = self.logins.find_leak().or(self.reads.find_leak());
         requests
-            .or(self.frozen.leftover())
-            .or(self.groups.leftover())
+            .or(self.frozen.find_leak())
+            .or(self.groups.find_leak())
     }
 }

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use super::request::{Origin, Request};
-use crate::core::invariants::{Leftover, first_left};
+use super::request::{Request, RequestInfo};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::io::{ConnectionId, Output};
 
 /// The most unanswered early sends of one connection.
@@ -33,23 +33,23 @@ impl EarlySends {
 
     /// Buffers a send. Returns false if a limit is reached, or if its number is already buffered.
     pub(super) fn keep(&mut self, mut request: Request, out: &mut Vec<Output>) -> bool {
-        let origin = &mut request.origin;
-        let id = origin.connection;
-        let key = (id, origin.header.request().0);
+        let info = &mut request.info;
+        let id = info.connection;
+        let key = (id, info.header.request().0);
         if self.sends.contains_key(&key) {
             return false;
         }
         // A send that is buffered again after a recheck has already been counted.
-        if origin.early_bytes == 0 {
-            let bytes = origin.size + size_of::<Request>();
+        if info.early_send_bytes == 0 {
+            let bytes = info.size + size_of::<Request>();
             let own = self.unanswered.get(&id).copied().unwrap_or(0);
             if bytes > self.free_bytes || own >= EARLY_SENDS_MAX {
                 return false;
             }
             self.unanswered.insert(id, own + 1);
             self.free_bytes -= bytes;
-            origin.early_bytes = bytes;
-            out.push(Output::Release(id, std::mem::take(&mut origin.size)));
+            info.early_send_bytes = bytes;
+            out.push(Output::Release(id, std::mem::take(&mut info.size)));
         }
         self.sends.insert(key, request);
         true
@@ -64,13 +64,13 @@ impl EarlySends {
         std::mem::take(&mut self.sends).into_values()
     }
 
-    pub(super) fn on_request_ended(&mut self, origin: &Origin) {
-        if origin.early_bytes == 0 {
+    pub(super) fn on_request_ended(&mut self, info: &RequestInfo) {
+        if info.early_send_bytes == 0 {
             return;
         }
-        self.free_bytes += origin.early_bytes;
-        if let Some(own @ 2..) = self.unanswered.remove(&origin.connection) {
-            self.unanswered.insert(origin.connection, own - 1);
+        self.free_bytes += info.early_send_bytes;
+        if let Some(own @ 2..) = self.unanswered.remove(&info.connection) {
+            self.unanswered.insert(info.connection, own - 1);
         }
     }
 
@@ -79,19 +79,19 @@ impl EarlySends {
     }
 
     /// Returns the requests that are kept here.
-    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
-        self.sends.values().map(|request| &request.origin)
+    pub(super) fn kept_requests(&self) -> impl Iterator<Item = &RequestInfo> {
+        self.sends.values().map(|request| &request.info)
     }
 
     /// `served` lists the requests that all parts keep.
-    pub(super) fn check_invariants(&self, served: &[&Origin]) {
+    pub(super) fn check_invariants(&self, served: &[&RequestInfo]) {
         let mut unanswered = BTreeMap::new();
         let mut bytes = 0;
-        for origin in served.iter().filter(|origin| origin.early_bytes > 0) {
-            let count = unanswered.entry(origin.connection).or_insert(0);
+        for info in served.iter().filter(|info| info.early_send_bytes > 0) {
+            let count = unanswered.entry(info.connection).or_insert(0);
             *count += 1;
             assert!(*count <= EARLY_SENDS_MAX, "early sends keep their limit");
-            bytes += origin.early_bytes;
+            bytes += info.early_send_bytes;
         }
         assert_eq!(self.unanswered, unanswered, "early sends are counted");
         assert_eq!(
@@ -101,7 +101,7 @@ impl EarlySends {
         );
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        first_left([("an early send", self.share_bytes - self.free_bytes)])
+    pub(super) fn find_leak(&self) -> Leak {
+        first_leak([("an early send", self.share_bytes - self.free_bytes)])
     }
 }

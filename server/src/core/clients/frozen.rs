@@ -8,9 +8,9 @@ use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::code;
 use biplane_wire::{ClientCode, ErrorCode};
 
-use super::session::{Origin, Protocol, Sessions};
+use super::session::{Protocol, RequestInfo, Sessions};
 use super::step::Step;
-use crate::core::invariants::{Leftover, first_left};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::io::Output;
 
 /// How long a 0.11 client tries each node. It allows a request 30 s, but gives up earlier once it
@@ -21,26 +21,26 @@ const ATTEMPT_TICKS: u64 = ticks_from_secs(2);
 const DELAY_WINDOW_TICKS: u64 = ticks_from_secs(28);
 
 #[derive(Default)]
-pub(super) struct Frozen {
+pub(super) struct FreezeRefusals {
     /// The tick at which the freeze began to refuse applications.
     closed_at: Option<u64>,
     /// The requests whose refusal is delayed.
-    delayed: Vec<Origin>,
+    delayed: Vec<RequestInfo>,
 }
 
-impl Frozen {
+impl FreezeRefusals {
     /// Refuses a request with `TransientNotAccepted`, at once or after a delay.
-    pub(super) fn refuse(&mut self, step: &mut Step<'_>, mut origin: Origin) {
-        let session = step.sessions.get_mut(origin.connection);
+    pub(super) fn refuse(&mut self, step: &mut Step<'_>, mut info: RequestInfo) {
+        let session = step.sessions.get_mut(info.connection);
         let is_repeated =
-            session.is_some_and(|session| session.repeats_frozen_request(&origin.header));
-        if !(is_repeated && origin.protocol == Protocol::V11 && self.delays_refusals(step)) {
-            return step.refuse(&origin, ErrorCode::TransientNotAccepted);
+            session.is_some_and(|session| session.repeats_frozen_request(&info.header));
+        if !(is_repeated && info.protocol == Protocol::V11 && self.delays_refusals(step)) {
+            return step.refuse(&info, ErrorCode::TransientNotAccepted);
         }
         // The frame is not kept, so its memory is released now.
-        let size = std::mem::take(&mut origin.size);
-        step.out.push(Output::Release(origin.connection, size));
-        self.delayed.push(origin);
+        let size = std::mem::take(&mut info.size);
+        step.out.push(Output::Release(info.connection, size));
+        self.delayed.push(info);
     }
 
     /// Whether refusals are delayed now. That is not needed for a single node or behind a shared
@@ -50,7 +50,7 @@ impl Frozen {
         let round = (nodes + 1) * ATTEMPT_TICKS;
         let is_early = |closed_at| step.tick + round < closed_at + DELAY_WINDOW_TICKS;
         nodes > 1
-            && step.policy.front.is_none()
+            && step.policy.shared_address.is_none()
             && !step.sessions.is_draining()
             && self.closed_at.is_some_and(is_early)
     }
@@ -58,16 +58,16 @@ impl Frozen {
     /// Sends the delayed refusals once the delay is over. The clients then try this node once more.
     pub(super) fn send_delayed(&mut self, step: &mut Step<'_>) {
         let closed_at = self.closed_at.unwrap_or(step.tick);
-        self.closed_at = step.admission().is_closed().then_some(closed_at);
+        self.closed_at = step.admission().is_frozen().then_some(closed_at);
         if !self.delays_refusals(step) {
-            for origin in std::mem::take(&mut self.delayed) {
-                step.refuse(&origin, ErrorCode::TransientNotAccepted);
+            for info in std::mem::take(&mut self.delayed) {
+                step.refuse(&info, ErrorCode::TransientNotAccepted);
             }
         }
     }
 
     /// Returns the requests that are kept here.
-    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+    pub(super) fn kept_requests(&self) -> impl Iterator<Item = &RequestInfo> {
         self.delayed.iter()
     }
 
@@ -75,23 +75,23 @@ impl Frozen {
         let is_early = self
             .closed_at
             .is_some_and(|tick| now < tick + DELAY_WINDOW_TICKS);
-        for origin in &self.delayed {
+        for info in &self.delayed {
             assert!(is_early, "a refusal is delayed only early in a freeze");
             assert!(!sessions.is_draining(), "a drain delays no refusal");
-            assert_eq!(origin.size, 0, "a delayed refusal holds no memory");
+            assert_eq!(info.size, 0, "a delayed refusal holds no memory");
         }
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        first_left([("a delayed refusal", self.delayed.len())])
+    pub(super) fn find_leak(&self) -> Leak {
+        first_leak([("a delayed refusal", self.delayed.len())])
     }
 }
 
 /// Whether a command that is not replicated reads messages or a stored offset.
-pub(super) fn reads_partition(origin: &Origin) -> bool {
+pub(super) fn reads_partition(info: &RequestInfo) -> bool {
     use ClientCode::{GetConsumerOffset, PollMessages, PollMessagesOnPrimary};
-    match origin.header.code() {
-        code::POLL_DEFERRED | code::FETCH => origin.protocol != Protocol::V11,
+    match info.header.code() {
+        code::POLL_DEFERRED | code::FETCH => info.protocol != Protocol::V11,
         other => matches!(
             ClientCode::from_u32(other),
             Some(PollMessages | PollMessagesOnPrimary | GetConsumerOffset)

@@ -31,7 +31,7 @@ use super::pending::{Pending, Wait};
 use super::resolve::{Ownership, Target};
 use super::step::{Step, Work};
 use super::unlocated_members::UnlocatedMembers;
-use crate::core::invariants::{Leftover, first_left};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::setup::Policy;
 use crate::core::shard::{self, Cursor, Question};
 
@@ -47,7 +47,7 @@ fn cursor_of((stream, topic, group): GroupAddress, partition: u32) -> Option<Cur
 
 /// What this node knows about consumer groups beyond the committed metadata.
 #[derive(Default)]
-pub(in crate::core) struct Groups {
+pub(in crate::core) struct ConsumerGroups {
     in_flight: InFlightMessages,
     assignments: AssignmentHistory,
     /// The metadata op up to which `in_flight` and `assignments` have been updated.
@@ -62,7 +62,7 @@ pub(in crate::core) struct Groups {
     last_heard: BTreeMap<ReplicaId, u64>,
 }
 
-impl Groups {
+impl ConsumerGroups {
     pub(in crate::core) fn on_peer_frame(&mut self, peer: ReplicaId, tick: u64) {
         self.last_heard.insert(peer, tick);
     }
@@ -136,12 +136,12 @@ impl Groups {
             return body;
         };
         if !v12::is_key(client) {
-            self.assignments.record_sync(client, address);
+            self.assignments.record_assignment_sent(client, address);
             return body;
         }
         // A 0.12 member keeps seeing a partition that it has just lost, so that it can still store
         // its offset there.
-        let is_kept = |cursor| self.in_flight.delays_notice(cursor, client, step.tick);
+        let is_kept = |cursor| self.in_flight.hides_reassignment(cursor, client, step.tick);
         for &partition in group.members().values().flat_map(|owner| &owner.partitions) {
             if cursor_of(address, partition).is_some_and(is_kept)
                 && !reply.partitions.contains(&partition)
@@ -165,7 +165,7 @@ impl Groups {
         let cursor = target.cursor();
         let connected = step.sessions.connected(member);
         self.assignments.record_poll(cursor, member);
-        if self.assignments.take_gain(cursor, member, connected)
+        if self.assignments.take_must_resync(cursor, member, connected)
             || target.ownership != Ownership::Full
         {
             return Some(PolledMessages::RESYNC);
@@ -174,8 +174,11 @@ impl Groups {
         if is_paused && self.in_flight.has_in_flight(cursor, member) {
             self.assignments.record_reread(cursor, member);
         }
-        (is_paused || self.in_flight.blocks(cursor, member, strategy))
-            .then(|| target.group.unpack().map_or(0, |key| key.partition))
+        (is_paused
+            || self
+                .in_flight
+                .is_in_flight_elsewhere(cursor, member, strategy))
+        .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
 
     /// Forwards a poll to its partition. The messages that it finds are in flight for `member`.
@@ -184,15 +187,16 @@ impl Groups {
         step: &mut Step<'_>,
         wait: Wait,
         group: GroupId,
-        terms: Terms,
+        preconditions: Terms,
         member: ClientId,
         query: PollQuery,
     ) {
-        let token = step.send_to_partition(wait, group, terms, |token| PartitionInput::Poll {
-            token,
-            group,
-            query,
-        });
+        let token =
+            step.send_to_partition(wait, group, preconditions, |token| PartitionInput::Poll {
+                token,
+                group,
+                query,
+            });
         let state = step.metadata.state();
         self.in_flight
             .record_poll(token, group, member, &query, state);
@@ -215,7 +219,7 @@ impl Groups {
         let is_owner = target.ownership != Ownership::None;
         // A 0.11 client polls at its own node, so only that node knows its in-flight messages.
         let may_poll_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
-        let may_finish = self.in_flight.covers(cursor, member, offset)
+        let may_finish = self.in_flight.reaches_offset(cursor, member, offset)
             || may_poll_elsewhere && self.has_just_lost(step, cursor, member);
         let found = membership_status(step.metadata.state(), cursor, member);
         let delivery = found.and_then(|_| self.assignments.delivery(cursor, member));
@@ -236,7 +240,7 @@ impl Groups {
             delivery.record_store(offset, may_poll_elsewhere);
         }
         Some(if is_owner {
-            if delivery.ends_at(offset) {
+            if delivery.is_end_of_read(offset) {
                 StoreMode::Raise
             } else {
                 StoreMode::Overwrite
@@ -299,7 +303,7 @@ impl Groups {
         let moved = self.in_flight.moved();
         if !moved.is_empty() {
             let token = step.pending.add(Wait::StoredOffsets);
-            let ask = shard::Input::Ask(token, Question::Stored(moved));
+            let ask = shard::Input::Ask(token, Question::StoredOffsets(moved));
             step.send_to_shard(ask);
         }
     }
@@ -363,7 +367,7 @@ impl Groups {
             if v12::is_key(client) {
                 continue;
             }
-            if let Some(id) = step.sessions.bound_on(client) {
+            if let Some(id) = step.sessions.v11_connection_of(client) {
                 let bound = step.sessions.bound(id);
                 if bound.is_some_and(|bound| bound.epoch == epoch)
                     && node_of(metadata, client).is_none()
@@ -373,7 +377,7 @@ impl Groups {
                 let last_active = step.sessions.get(id).map_or(now, |it| it.last_active);
                 if step.policy.evicts_silent_members
                     && now - last_active > timeout
-                    && let Some(epoch) = members::send_stale_eviction(step, client)
+                    && let Some(epoch) = members::notify_evicted_client(step, client)
                 {
                     step.end_session(client, epoch);
                 }
@@ -410,11 +414,11 @@ impl Groups {
         }
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        let moving = first_left([("a paused partition", self.moving.len())]);
+    pub(super) fn find_leak(&self) -> Leak {
+        let moving = first_leak([("a paused partition", self.moving.len())]);
         self.in_flight
-            .leftover()
-            .or(self.assignments.leftover())
+            .find_leak()
+            .or(self.assignments.find_leak())
             .or(moving)
     }
 }

@@ -16,9 +16,9 @@ use biplane_partition_plane::{ConsumerKey, Output, PollQuery, Strategy};
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{ClientId, GroupId, v12};
 
-use super::assignment_history::{AssignmentHistory, Polling};
-use super::delivery::{Batch, Incarnation};
-use crate::core::invariants::{Leftover, first_left};
+use super::assignment_history::{AssignmentHistory, PollHistory};
+use super::delivery::{Incarnation, ServedRange};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::shard::Cursor;
 
 /// The longest that a 0.12 member delays a handover. Its client drops what it has prefetched when
@@ -27,7 +27,7 @@ const V12_HANDOVER_TICKS: u64 = ticks_from_secs(3);
 /// How long a move is hidden from a 0.12 member with messages in flight. Once its client knows, it
 /// discards its commits for that partition. The client asks for its assignment every second, which
 /// leaves it one more second to store.
-const V12_NOTICE_DELAY_TICKS: u64 = ticks_from_secs(1);
+const V12_HIDDEN_MOVE_TICKS: u64 = ticks_from_secs(1);
 /// How long a member that rereads messages delays a handover, counted from its first poll after the
 /// move. That poll shows that it has processed its batch, and a periodic commit has this long to
 /// follow.
@@ -58,7 +58,7 @@ struct Move {
 }
 
 impl MemberInFlight {
-    fn record_move(&mut self, polling: Polling, now: u64) {
+    fn record_move(&mut self, polling: PollHistory, now: u64) {
         self.moved.get_or_insert(Move {
             tick: now,
             polls: polling.count,
@@ -74,16 +74,16 @@ struct Poll {
 }
 
 impl Poll {
-    fn batch_in(&self, reply: &Output) -> Option<Batch> {
+    fn batch_in(&self, reply: &Output) -> Option<ServedRange> {
         let Output::PollReply { reply, .. } = reply else {
             return None;
         };
         let last = reply.last_offset?;
-        Some(Batch {
+        Some(ServedRange {
             incarnation: self.incarnation,
             first: (last + 1).saturating_sub(reply.count.into()),
             last,
-            is_by_next: self.query.strategy == Strategy::Next,
+            was_polled_by_next: self.query.strategy == Strategy::Next,
         })
     }
 }
@@ -134,22 +134,27 @@ impl InFlightMessages {
     }
 
     /// Whether a read must find nothing, because the next messages are in flight at another member.
-    pub(super) fn blocks(&self, cursor: Cursor, reader: ClientId, strategy: Strategy) -> bool {
-        let mut workers = self.all.get(&cursor).into_iter().flat_map(BTreeMap::keys);
-        strategy == Strategy::Next && workers.any(|worker| *worker != reader)
+    pub(super) fn is_in_flight_elsewhere(
+        &self,
+        cursor: Cursor,
+        reader: ClientId,
+        strategy: Strategy,
+    ) -> bool {
+        let mut members = self.all.get(&cursor).into_iter().flat_map(BTreeMap::keys);
+        strategy == Strategy::Next && members.any(|member| *member != reader)
     }
 
     /// Whether a former owner may store `offset`. An offset beyond its in-flight messages would
     /// skip messages.
-    pub(super) fn covers(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
+    pub(super) fn reaches_offset(&self, cursor: Cursor, member: ClientId, offset: u64) -> bool {
         self.get(cursor, member)
             .is_some_and(|entry| entry.last >= Some(offset))
     }
 
     /// Whether a 0.12 member must not learn yet that it has lost the partition.
-    pub(super) fn delays_notice(&self, cursor: Cursor, member: ClientId, now: u64) -> bool {
+    pub(super) fn hides_reassignment(&self, cursor: Cursor, member: ClientId, now: u64) -> bool {
         let moved = self.get(cursor, member).and_then(|entry| entry.moved);
-        moved.is_some_and(|moved| now < moved.tick + V12_NOTICE_DELAY_TICKS)
+        moved.is_some_and(|moved| now < moved.tick + V12_HIDDEN_MOVE_TICKS)
     }
 
     /// Records a poll that is forwarded to its partition. Ignores the poll of a plain consumer.
@@ -200,7 +205,7 @@ impl InFlightMessages {
         &mut self,
         token: u64,
         reply: Option<&Output>,
-    ) -> Option<(Cursor, ClientId, Batch)> {
+    ) -> Option<(Cursor, ClientId, ServedRange)> {
         match self.awaited.remove(&token)? {
             (cursor, Awaited::Poll(poll)) => {
                 let batch = reply.and_then(|reply| poll.batch_in(reply));
@@ -269,7 +274,7 @@ impl InFlightMessages {
         for (member, entry) in entries.filter(|(_, entry)| entry.can_pause) {
             let polling = assignments.polling(cursor, *member);
             entry.record_move(polling, now);
-            has_in_flight |= !polling.rereads;
+            has_in_flight |= !polling.rereads_messages;
         }
         has_in_flight
     }
@@ -283,7 +288,7 @@ impl InFlightMessages {
             let polling = assignments.polling(cursor, member);
             if polling.count > moved.polls {
                 let polled_at = *moved.polled_at.get_or_insert(now);
-                if polling.rereads && now - polled_at >= REREADER_HANDOVER_TICKS {
+                if polling.rereads_messages && now - polled_at >= REREADER_HANDOVER_TICKS {
                     return false;
                 }
             }
@@ -356,7 +361,7 @@ impl InFlightMessages {
         }
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        first_left([("a hold", self.all.len())])
+    pub(super) fn find_leak(&self) -> Leak {
+        first_leak([("a hold", self.all.len())])
     }
 }

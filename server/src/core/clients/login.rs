@@ -22,14 +22,14 @@ use super::attempts::Attempts;
 use super::credentials::{Verifier, has_all_changes, user_of};
 use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
-use super::session::{Bound, Origin, Request};
-use super::step::{FeatureGate, Served, Step, Work, has_metadata};
-use super::waiting_reads::Reads;
+use super::session::{Bound, Request, RequestInfo};
+use super::step::{FeatureGate, Served, Step, Work, require_metadata};
+use super::waiting_reads::WaitingReads;
 use super::{audit_events, session_links};
 use crate::core::agreement::Feature;
 use crate::core::audit;
 use crate::core::audit::logins::PresentedCredential;
-use crate::core::invariants::{Leftover, first_left};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::io::{Account, ConnectionId, Credential, Identified, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
@@ -46,10 +46,10 @@ enum CredentialCheck {
 
 /// Returns the id of the session that a login asks for. Returns `None` if a 0.11 client has chosen
 /// an id from the range of 0.12 session keys.
-fn session_id(origin: &Origin, user: Account, secret: Option<Secret<'_>>) -> Option<ClientId> {
-    let client = origin.header.client();
+fn session_id(info: &RequestInfo, user: Account, secret: Option<Secret<'_>>) -> Option<ClientId> {
+    let client = info.header.client();
     match secret {
-        Some(secret) => Some(session_links::key(client, secret, user)),
+        Some(secret) => Some(session_links::session_key(client, secret, user)),
         None => (!v12::is_key(client)).then_some(client),
     }
 }
@@ -86,36 +86,36 @@ impl Logins {
 
     /// Advances a login by one stage. It is called again after the read index and after the
     /// password job, with their results attached to the request.
-    pub(super) fn log_in(&mut self, step: &mut Step<'_>, reads: &mut Reads, request: Request) {
-        let origin = request.origin;
+    pub(super) fn log_in(
+        &mut self,
+        step: &mut Step<'_>,
+        reads: &mut WaitingReads,
+        request: Request,
+    ) {
+        let info = request.info;
         let decoded =
             Login::decode(request.frame.body()).and_then(|it| match it.version.protocol {
                 v12::VERSION => v12::split_login(it).map(|(secret, login)| (Some(secret), login)),
                 _ => Ok((None, it)),
             });
         let Ok((secret, body)) = decoded else {
-            audit_events::login_refused(step, &origin, &PresentedCredential::Malformed, "");
-            return session_links::evict_client(
-                step,
-                reads,
-                &origin,
-                EvictionReason::MalformedLogin,
-            );
+            audit_events::login_refused(step, &info, &PresentedCredential::Malformed, "");
+            return session_links::evict_client(step, reads, &info, EvictionReason::MalformedLogin);
         };
-        let is_stuck = step.metadata.is_recovering()
+        let must_retry = step.metadata.is_recovering()
             || secret.is_some()
-                && step.agreement.gate(Feature::ClientProtocol12) == FeatureGate::Undecided
-            || matches!(request.job, Some(JobResult::Failed));
+                && step.agreement.feature_gate(Feature::ClientProtocol12) == FeatureGate::Undecided
+            || matches!(request.job_result, Some(JobResult::Failed));
         let Some(freshness) = request.freshness else {
             // Only a caught-up primary checks the credentials before the read index has ended.
-            let is_early = !is_stuck && has_all_changes(step.metadata);
+            let is_early = !must_retry && has_all_changes(step.metadata);
             let register = match is_early
-                .then(|| check_credentials(step.metadata, &body, request.job.as_ref()))
+                .then(|| check_credentials(step.metadata, &body, request.job_result.as_ref()))
             {
                 Some(CredentialCheck::Unverified(job)) => return step.run_job(request, job),
                 Some(CredentialCheck::Granted(user)) => {
-                    record_token(step, &origin, user, secret);
-                    self.begin_early_register(step, &origin, user.account, secret)
+                    record_token(step, &info, user, secret);
+                    self.begin_early_register(step, &info, user.account, secret)
                 }
                 Some(CredentialCheck::Refused(_)) | None => None,
             };
@@ -127,23 +127,18 @@ impl Logins {
             }
             return;
         };
-        if is_stuck || freshness != Freshness::Current {
-            return step.reject(&origin, Operation::Register, TRY_AGAIN);
+        if must_retry || freshness != Freshness::Current {
+            return step.reject(&info, Operation::Register, TRY_AGAIN);
         }
-        match check_credentials(step.metadata, &body, request.job.as_ref()) {
+        match check_credentials(step.metadata, &body, request.job_result.as_ref()) {
             CredentialCheck::Unverified(job) => step.run_job(request, job),
             CredentialCheck::Granted(user) => {
-                record_token(step, &origin, user, secret);
-                self.register(step, reads, origin, user.account, secret);
+                record_token(step, &info, user, secret);
+                self.register(step, reads, info, user.account, secret);
             }
             CredentialCheck::Refused(reason) => {
-                audit_events::login_refused(
-                    step,
-                    &origin,
-                    &presented_credential(&body, reason),
-                    "",
-                );
-                session_links::evict_client(step, reads, &origin, reason);
+                audit_events::login_refused(step, &info, &presented_credential(&body, reason), "");
+                session_links::evict_client(step, reads, &info, reason);
             }
         }
     }
@@ -152,21 +147,21 @@ impl Logins {
     fn begin_early_register(
         &mut self,
         step: &mut Step<'_>,
-        origin: &Origin,
+        info: &RequestInfo,
         user: Account,
         secret: Option<Secret<'_>>,
     ) -> Option<Input> {
-        let connection = origin.connection;
+        let connection = info.connection;
         let is_new = secret.is_some() || step.sessions.bound(connection).is_none();
-        let client = session_id(origin, user, secret).filter(|_| is_new)?;
+        let client = session_id(info, user, secret).filter(|_| is_new)?;
         let token = step.pending.add(Wait::EarlyRegister(connection, client));
-        let start = EarlyRegister {
+        let early = EarlyRegister {
             token,
             client,
             user,
             outcome: None,
         };
-        self.early_registers.insert(connection, start);
+        self.early_registers.insert(connection, early);
         Some(Input::Register {
             token,
             client,
@@ -183,7 +178,7 @@ impl Logins {
         outcome: RegisterOutcome,
     ) {
         match self.early_registers.get_mut(&connection) {
-            Some(start) if start.token == token => start.outcome = Some(outcome),
+            Some(early) if early.token == token => early.outcome = Some(outcome),
             _ => end_unused(step, client, outcome),
         }
     }
@@ -191,10 +186,10 @@ impl Logins {
     /// Ends the session that was registered early, if the login of `connection` has been decided
     /// and has not used it.
     pub(super) fn end_early_register(&mut self, step: &mut Step<'_>, connection: ConnectionId) {
-        if let Some(start) = self.early_registers.remove(&connection)
-            && let Some(outcome) = start.outcome
+        if let Some(early) = self.early_registers.remove(&connection)
+            && let Some(outcome) = early.outcome
         {
-            end_unused(step, start.client, outcome);
+            end_unused(step, early.client, outcome);
         }
     }
 
@@ -203,37 +198,37 @@ impl Logins {
     pub(super) fn register(
         &mut self,
         step: &mut Step<'_>,
-        reads: &mut Reads,
-        origin: Origin,
+        reads: &mut WaitingReads,
+        info: RequestInfo,
         user: Account,
         secret: Option<Secret<'_>>,
     ) {
-        let Some(client) = session_id(&origin, user, secret) else {
-            return session_links::evict_client(step, reads, &origin, EvictionReason::SessionError);
+        let Some(client) = session_id(&info, user, secret) else {
+            return session_links::evict_client(step, reads, &info, EvictionReason::SessionError);
         };
-        if let Err(code) = has_metadata(step.metadata) {
-            return step.reject(&origin, Operation::Register, code);
+        if let Err(code) = require_metadata(step.metadata) {
+            return step.reject(&info, Operation::Register, code);
         }
-        if let (Some(bound), None) = (step.sessions.bound(origin.connection), secret) {
-            return confirm_login(step, &origin, bound);
+        if let (Some(bound), None) = (step.sessions.bound(info.connection), secret) {
+            return confirm_login(step, &info, bound);
         }
         // The client would wait for a Register that cannot commit here.
         if step.metadata.is_cut_off() {
-            return step.reject(&origin, Operation::Register, TRY_AGAIN);
+            return step.reject(&info, Operation::Register, TRY_AGAIN);
         }
-        let wait = Wait::Register(origin, user, client);
+        let wait = Wait::Register(info, user, client);
         let epoch = step.metadata.session(client).map(|session| session.epoch);
         // Use the early `Register` if it is for the same client and user, and is either unanswered
         // or has created the session that still exists.
-        let start = self.early_registers.get(&origin.connection);
-        let fits = start.is_some_and(|start| start.client == client && start.user == user);
-        let start = fits.then(|| self.early_registers.remove(&origin.connection));
-        match start.flatten().map(|start| (start.token, start.outcome)) {
+        let early = self.early_registers.get(&info.connection);
+        let fits = early.is_some_and(|early| early.client == client && early.user == user);
+        let early = fits.then(|| self.early_registers.remove(&info.connection));
+        match early.flatten().map(|early| (early.token, early.outcome)) {
             Some((token, None)) => return step.pending.redirect(token, wait),
             Some((_, Some(outcome @ RegisterOutcome::Registered { session, .. })))
                 if epoch == Some(session) =>
             {
-                return on_registered(step, reads, &origin, user, client, outcome);
+                return on_registered(step, reads, &info, user, client, outcome);
             }
             _ => {}
         }
@@ -266,11 +261,11 @@ impl Logins {
     }
 
     /// Returns the requests that are kept here.
-    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+    pub(super) fn kept_requests(&self) -> impl Iterator<Item = &RequestInfo> {
         self.read_index_waits
             .iter()
             .filter_map(|(.., wait)| match wait {
-                ReadIndexWait::Login(request) => Some(&request.origin),
+                ReadIndexWait::Login(request) => Some(&request.info),
                 ReadIndexWait::Identify(..) => None,
             })
     }
@@ -282,21 +277,21 @@ impl Logins {
                 "a login waits no longer than its limit"
             );
         }
-        for (id, start) in &self.early_registers {
+        for (id, early) in &self.early_registers {
             assert!(
-                self.origins().any(|login| login.connection == *id),
+                self.kept_requests().any(|login| login.connection == *id),
                 "a head start ends with its login's wait"
             );
             assert_eq!(
-                start.outcome.is_none(),
-                pending.contains(start.token),
+                early.outcome.is_none(),
+                pending.contains(early.token),
                 "a head start has a token until its outcome"
             );
         }
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        first_left([("a login", self.read_index_waits.len())])
+    pub(super) fn find_leak(&self) -> Leak {
+        first_leak([("a login", self.read_index_waits.len())])
     }
 }
 
@@ -304,7 +299,7 @@ impl Logins {
 /// client gives up its session after `Unauthenticated` or `TransientNotCommitted`.
 pub(super) fn bind_session(
     step: &mut Step<'_>,
-    reads: &mut Reads,
+    reads: &mut WaitingReads,
     logins: &mut Logins,
     request: Request,
 ) -> Served {
@@ -318,8 +313,8 @@ pub(super) fn bind_session(
     }
     let bound = session_links::find_session(step, &wanted).ok_or(ErrorCode::Unauthenticated)?;
     user_of(step.metadata, bound.user)?;
-    session_links::link(step, reads, &request.origin, bound);
-    confirm_login(step, &request.origin, bound);
+    session_links::link(step, reads, &request.info, bound);
+    confirm_login(step, &request.info, bound);
     Ok(())
 }
 
@@ -327,15 +322,15 @@ pub(super) fn bind_session(
 /// is not. The patch number counts, because the login of 0.11.1 differs from that of 0.11.0.
 pub(super) fn check_version(
     step: &mut Step<'_>,
-    reads: &mut Reads,
-    origin: &Origin,
+    reads: &mut WaitingReads,
+    info: &RequestInfo,
     client: ClientVersion<'_>,
 ) -> bool {
-    let is_login = origin.header.operation() == Operation::Register;
+    let is_login = info.header.operation() == Operation::Register;
     let is_new = client.protocol >= FIRST_V12;
     let (mut older_peer, old) = (None, ProtocolVersion::CURRENT);
-    let gate = step.agreement.gate(Feature::ClientProtocol12);
-    let served = match (step.sessions.bound(origin.connection), gate) {
+    let gate = step.agreement.feature_gate(Feature::ClientProtocol12);
+    let served = match (step.sessions.bound(info.connection), gate) {
         // A session fixes the protocol of its connection.
         (Some(bound), _) if !v12::is_key(bound.client) => old,
         // This peer's release does not support protocol 0.12.
@@ -350,7 +345,7 @@ pub(super) fn check_version(
         return true;
     }
     let object = format!("protocol {}", client.protocol);
-    if audit_events::login_refused(step, origin, &PresentedCredential::Malformed, &object) {
+    if audit_events::login_refused(step, info, &PresentedCredential::Malformed, &object) {
         warn!(
             sdk = client.sdk_name.as_str(),
             sdk_version = client.sdk_version.as_str(),
@@ -364,11 +359,11 @@ pub(super) fn check_version(
     let frame = reply::eviction(
         step.metadata,
         step.policy,
-        origin.header.client(),
+        info.header.client(),
         reason,
         Some(served),
     );
-    session_links::send_eviction(step, reads, origin, frame);
+    session_links::send_eviction(step, reads, info, frame);
     false
 }
 
@@ -379,11 +374,11 @@ fn check_credentials(
 ) -> CredentialCheck {
     let verifier = Verifier::new(metadata, Freshness::Current);
     let mut refusal = None;
-    if let Ok(shape) = login.password() {
-        let name = shape.username.as_str();
+    if let Ok(layout) = login.password() {
+        let name = layout.username.as_str();
         let Some(result) = job else {
             return CredentialCheck::Unverified(
-                verifier.verification(name, shape.password.as_str()),
+                verifier.verification_job(name, layout.password.as_str()),
             );
         };
         match verifier.verified_user(name, result) {
@@ -394,7 +389,7 @@ fn check_credentials(
     }
     let owner = login
         .token()
-        .map(|shape| verifier.owner_of(shape.token.as_str()));
+        .map(|layout| verifier.owner_of(layout.token.as_str()));
     CredentialCheck::Refused(match owner {
         Ok(Ok(owner)) => return CredentialCheck::Granted(owner),
         Ok(Err(ErrorCode::UserInactive)) => EvictionReason::UserInactive,
@@ -405,10 +400,10 @@ fn check_credentials(
 
 fn presented_credential(login: &Login<'_>, reason: EvictionReason) -> PresentedCredential {
     match (login.password(), login.token()) {
-        (Ok(shape), _) if reason == EvictionReason::InvalidCredentials => {
-            PresentedCredential::Password(shape.username.to_string())
+        (Ok(layout), _) if reason == EvictionReason::InvalidCredentials => {
+            PresentedCredential::Password(layout.username.to_string())
         }
-        (_, Ok(shape)) => PresentedCredential::token(shape.token.as_str()),
+        (_, Ok(layout)) => PresentedCredential::token(layout.token.as_str()),
         _ => PresentedCredential::Malformed,
     }
 }
@@ -416,14 +411,14 @@ fn presented_credential(login: &Login<'_>, reason: EvictionReason) -> PresentedC
 /// Remembers which access token a session depends on, so that deleting the token ends it.
 fn record_token(
     step: &mut Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     user: Identified,
     secret: Option<Secret<'_>>,
 ) {
     if let Some(secret) = secret {
-        let key = session_links::key(origin.header.client(), secret, user.account);
+        let key = session_links::session_key(info.header.client(), secret, user.account);
         step.sessions.v12_logins.begin(key, user.token, step.tick);
-    } else if let Some(session) = step.sessions.get_mut(origin.connection)
+    } else if let Some(session) = step.sessions.get_mut(info.connection)
 // Another user's login leaves the session as it is, and must not clear its token.
 && session.bound.is_none_or(|bound| bound.user == user.account)
     {
@@ -443,8 +438,8 @@ fn end_unused(step: &mut Step<'_>, client: ClientId, outcome: RegisterOutcome) {
 
 pub(super) fn on_registered(
     step: &mut Step<'_>,
-    reads: &mut Reads,
-    origin: &Origin,
+    reads: &mut WaitingReads,
+    info: &RequestInfo,
     user: Account,
     client: ClientId,
     outcome: RegisterOutcome,
@@ -453,40 +448,40 @@ pub(super) fn on_registered(
         RegisterOutcome::Registered { session, watermark } => {
             let bound = Bound::new(user, client, session);
             step.sessions.v12_logins.confirm(client, session);
-            let connection = step.sessions.get_mut(origin.connection);
+            let connection = step.sessions.get_mut(info.connection);
             match (connection, v12::is_key(client)) {
                 (None, true) => return,
                 (None, false) => return step.end_session(client, bound.epoch),
                 (Some(_), true) => {
-                    session_links::link(step, reads, origin, bound);
+                    session_links::link(step, reads, info, bound);
                     let has_token = step.sessions.v12_logins.token_of(client).is_some();
                     if has_token && !step.metadata.replica().is_primary() {
-                        audit_events::record(step, origin, "login", audit::AuditResult::LoggedIn);
+                        audit_events::record(step, info, "login", audit::AuditResult::LoggedIn);
                     }
                 }
                 (Some(session), false) => {
                     session.attempts = Attempts::new(watermark);
-                    step.sessions.bind(origin, bound);
+                    step.sessions.bind(info, bound);
                 }
             }
-            confirm_login(step, origin, bound);
+            confirm_login(step, info, bound);
         }
-        RegisterOutcome::Transient(code) => step.reject(origin, Operation::Register, code),
+        RegisterOutcome::Transient(code) => step.reject(info, Operation::Register, code),
         RegisterOutcome::OwnedByAnotherUser => {
-            session_links::evict_client(step, reads, origin, EvictionReason::SessionError);
+            session_links::evict_client(step, reads, info, EvictionReason::SessionError);
         }
     }
 }
 
-fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
+fn confirm_login(step: &mut Step<'_>, info: &RequestInfo, bound: Bound) {
     debug!(
-        connection = origin.connection,
+        connection = info.connection,
         user = bound.user.id,
         "logged in"
     );
-    step.out.push(Output::LoggedIn(origin.connection));
+    step.out.push(Output::LoggedIn(info.connection));
     let (version, client) = if v12::is_key(bound.client) {
-        (v12::VERSION, origin.header.client())
+        (v12::VERSION, info.header.client())
     } else {
         (ProtocolVersion::CURRENT, bound.client)
     };
@@ -496,7 +491,7 @@ fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
         protocol_version: version.0,
         server_version: Name::new(SERVER_VERSION).expect("the version is a name"),
     };
-    let body = match origin.header.operation() {
+    let body = match info.header.operation() {
         Operation::Register => result::success(&body.encode()),
         _ => body.encode(),
     };
@@ -504,31 +499,31 @@ fn confirm_login(step: &mut Step<'_>, origin: &Origin, bound: Bound) {
         op: bound.epoch,
         commit: step.metadata.commit_min().max(Op(bound.epoch)),
     };
-    let frame = reply::success(&origin.header, client, position, &body);
-    step.reply(origin, frame);
+    let frame = reply::success(&info.header, client, position, &body);
+    step.reply(info, frame);
 }
 
-pub(super) fn log_out(step: &mut Step<'_>, origin: Origin, bound: Bound) {
-    let token = step.pending.add(Wait::Logout(origin, bound.epoch));
+pub(super) fn log_out(step: &mut Step<'_>, info: RequestInfo, bound: Bound) {
+    let token = step.pending.add(Wait::Logout(info, bound.epoch));
     step.send_to_metadata(Input::Logout {
         token,
         client: bound.client,
         session: bound.epoch,
-        request: origin.header.request().0,
+        request: info.header.request().0,
     });
 }
 
 pub(super) fn on_logged_out(
     step: &mut Step<'_>,
-    reads: &mut Reads,
-    origin: &Origin,
+    reads: &mut WaitingReads,
+    info: &RequestInfo,
     epoch: u64,
     outcome: LogoutOutcome,
 ) {
-    let (header, mut position) = (&origin.header, step.position(origin));
+    let (header, mut position) = (&info.header, step.reply_position(info));
     let frame = match outcome {
         LogoutOutcome::LoggedOut { commit } => {
-            session_links::unlink(step, reads, origin.connection);
+            session_links::unlink(step, reads, info.connection);
             (position.op, position.commit) = (epoch, commit.max(position.commit));
             reply::success(header, header.client(), position, &[])
         }
@@ -536,5 +531,5 @@ pub(super) fn on_logged_out(
             reply::status(header, header.client(), position, code.as_u32())
         }
     };
-    step.reply(origin, frame);
+    step.reply(info, frame);
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::pending::Wait;
 use super::session::Sessions;
-use super::step::{Step, has_metadata};
+use super::step::{Step, require_metadata};
 use super::system::{may_manage_servers, shown_id};
 use crate::core::io::{Account, Evictee, Output};
 
@@ -85,7 +85,7 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
         Err(code) => return step.out.push(Output::Evicted(number, Err(code))),
     };
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
-    send_stale_eviction(step, client);
+    notify_evicted_client(step, client);
     let token = step.pending.add(Wait::Eviction(number));
     // This request number marks a logout that the server submits on a client's behalf.
     let request = DISCONNECT_REQUEST;
@@ -102,7 +102,7 @@ fn find_evictee(
     operator: Account,
     evictee: Evictee,
 ) -> Result<ClientId, ErrorCode> {
-    has_metadata(step.metadata)?;
+    require_metadata(step.metadata)?;
     may_manage_servers(step.metadata, operator)?;
     let is_known = |client: &ClientId| {
         let mut memberships = step.metadata.state().memberships_of(*client);
@@ -111,7 +111,7 @@ fn find_evictee(
     let client = match evictee {
         Evictee::Client(client) => Some(client).filter(is_known),
         Evictee::Connection(shown) => {
-            let mut sockets = step.sessions.sockets();
+            let mut sockets = step.sessions.with_sockets();
             let found = sockets.find(|(id, _)| shown_id(*id) == shown);
             found.and_then(|(_, session)| Some(session.bound?.client))
         }
@@ -121,8 +121,8 @@ fn find_evictee(
 
 /// Tells a 0.11 `client` that its session has ended, if it is connected to this node, and logs its
 /// connection out. Returns the epoch of the session.
-pub(super) fn send_stale_eviction(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
-    let id = step.sessions.bound_on(client)?;
+pub(super) fn notify_evicted_client(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
+    let id = step.sessions.v11_connection_of(client)?;
     Some(
         step.evict_connection(id, EvictionReason::StaleClient)?
             .epoch,

@@ -10,8 +10,8 @@ use biplane_partition_plane::PartitionStats;
 use biplane_wire::request::{ConsumerGroupRequest, StreamRequest, TopicRequest, UserRequest};
 use biplane_wire::{ClientCode, Codec as _, ErrorCode, GroupId, Operation};
 
-use super::groups::Groups;
-use super::resolve::{groups_in, groups_of};
+use super::groups::ConsumerGroups;
+use super::resolve::{partitions_of_stream, partitions_of_topic};
 use super::session::{Bound, Protocol, Request};
 use super::step::{Served, Step};
 use super::{audit_events, on_behalf, system, v12_records};
@@ -19,9 +19,9 @@ use crate::core::audit::AuditResult;
 use crate::core::shard::{Answer, Question};
 
 /// The counters of this node's own partition replicas.
-struct Local<'a>(&'a BTreeMap<GroupId, PartitionStats>);
+struct LocalStatistics<'a>(&'a BTreeMap<GroupId, PartitionStats>);
 
-impl Statistics for Local<'_> {
+impl Statistics for LocalStatistics<'_> {
     fn partition(&self, group: GroupId) -> Counters {
         self.0
             .get(&group)
@@ -38,40 +38,40 @@ impl Statistics for Local<'_> {
 /// job or partition counters is suspended, and comes back here with the result.
 pub(super) fn read(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: Request,
     code: ClientCode,
     bound: Bound,
 ) -> Served {
     use ClientCode::{DescribeOptions, GetClusterMetadata, GetSnapshot, GetStats};
     let reads_state = !matches!(code, GetClusterMetadata | DescribeOptions | GetSnapshot);
-    let is_v12 = request.origin.protocol == Protocol::V12;
+    let is_v12 = request.info.protocol == Protocol::V12;
     // `GetSnapshot` returns an archive of diagnostics, not a snapshot of the metadata.
     if is_v12 && code == GetSnapshot {
         system::may_manage_servers(step.metadata, bound.user)?;
     }
-    if reads_state
-        && step.metadata.commit_min() < step.sessions.watermark(request.origin.connection)
+    if reads_state && step.metadata.commit_min() < step.sessions.watermark(request.info.connection)
     {
         step.queue_until_metadata(request);
-    } else if request.job.is_none() && matches!(code, GetStats | GetSnapshot) {
+    } else if request.job_result.is_none() && matches!(code, GetStats | GetSnapshot) {
         let job = system::host_job(step.metadata, code, request.frame.body(), bound.user.id)?;
         step.run_job(request, job);
-    } else if request.answer.is_none()
+    } else if request.shard_answer.is_none()
         && let Some(groups) = counted_groups(step.metadata, code, request.frame.body())
     {
         step.ask_shard(request, Question::Stats(groups));
     } else {
-        let (origin, frame) = (request.origin, request.frame.clone());
+        let (info, frame) = (request.info, request.frame.clone());
         let mut body = read_body(step, groups, request, code, bound)?;
         if is_v12 {
-            body = v12_records::new_records(step.metadata, step.policy, code, frame.body(), body)
-                .or(Err(ErrorCode::Error))?;
+            body =
+                v12_records::convert_records(step.metadata, step.policy, code, frame.body(), body)
+                    .or(Err(ErrorCode::Error))?;
         }
         if code == GetSnapshot {
-            audit_events::record(step, &origin, "get_snapshot", AuditResult::Done);
+            audit_events::record(step, &info, "get_snapshot", AuditResult::Done);
         }
-        step.succeed(&origin, &body);
+        step.succeed(&info, &body);
     }
     Ok(())
 }
@@ -83,37 +83,40 @@ fn counted_groups(metadata: &MetadataPlane, code: ClientCode, body: &[u8]) -> Op
         ClientCode::GetTopic => {
             let target = TopicRequest::decode(body).ok()?;
             let (stream, topic) = streams.topic(&target.stream, &target.topic).ok()?;
-            groups_of(stream.id, topic).collect()
+            partitions_of_topic(stream.id, topic).collect()
         }
         ClientCode::GetStream | ClientCode::GetTopics => {
-            groups_in(streams.stream(&StreamRequest::decode(body).ok()?.stream)?).collect()
+            partitions_of_stream(streams.stream(&StreamRequest::decode(body).ok()?.stream)?)
+                .collect()
         }
-        ClientCode::GetStreams | ClientCode::GetStats => {
-            streams.by_id().values().flat_map(groups_in).collect()
-        }
+        ClientCode::GetStreams | ClientCode::GetStats => streams
+            .by_id()
+            .values()
+            .flat_map(partitions_of_stream)
+            .collect(),
         _ => return None,
     })
 }
 
 fn read_body(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: Request,
     code: ClientCode,
     bound: Bound,
 ) -> Result<Vec<u8>, ErrorCode> {
     let (state, user) = (step.metadata.state(), bound.user.id);
-    let stats = match request.answer {
+    let stats = match request.shard_answer {
         Some(Answer::Stats(stats)) => stats,
         _ => BTreeMap::new(),
     };
-    let (local, body) = (Local(&stats), request.frame.body());
+    let (local, body) = (LocalStatistics(&stats), request.frame.body());
     let malformed = |_| ErrorCode::InvalidCommand;
     match code {
-        ClientCode::GetClusterMetadata => Ok(system::cluster_metadata(step, &request.origin)),
-        ClientCode::GetStats => system::stats(step, request.job, stats.values().copied()),
-        ClientCode::GetSnapshot => system::archive(request.job),
-        ClientCode::GetMe => Ok(system::client_details(step, request.origin.connection)),
+        ClientCode::GetClusterMetadata => Ok(system::cluster_metadata(step, &request.info)),
+        ClientCode::GetStats => system::stats(step, request.job_result, stats.values().copied()),
+        ClientCode::GetSnapshot => system::archive(request.job_result),
+        ClientCode::GetMe => Ok(system::client_details(step, request.info.connection)),
         ClientCode::GetClient => system::read_client(step, body, user),
         ClientCode::GetClients => system::read_clients(step, user),
         ClientCode::DescribeOptions => state.describe_options(body),
@@ -124,9 +127,9 @@ fn read_body(
         ClientCode::GetUsers => state.read_users(user),
         ClientCode::GetPersonalAccessTokens => {
             // An administrator may list the tokens of another user.
-            let owner = match on_behalf::subject(&request.origin, body) {
-                Some(subject) => {
-                    on_behalf::authorize(state, user, Operation::NonReplicated, subject)?
+            let owner = match on_behalf::target_user(&request.info, body) {
+                Some(target_user) => {
+                    on_behalf::authorize(state, user, Operation::NonReplicated, target_user)?
                 }
                 None => user,
             };

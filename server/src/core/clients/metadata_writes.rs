@@ -17,10 +17,10 @@ use biplane_wire::{
 
 use super::admission::Admission;
 use super::credentials::has_revoked_token;
-use super::groups::Groups;
+use super::groups::ConsumerGroups;
 use super::pending::{AuditedChange, FollowUp, Wait};
-use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{FeatureGate, Refusal, Served, Step, Work, routed};
+use super::session::{Bound, Protocol, Request, RequestInfo};
+use super::step::{FeatureGate, Refusal, Served, Step, Work, header_for_plane};
 use super::{audit_events, on_behalf, options, purges};
 use crate::core::agreement::Feature;
 use crate::core::io::{Job, JobResult};
@@ -39,41 +39,39 @@ impl From<preflight::Refusal> for Refusal {
 
 pub(super) fn write_metadata(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: Request,
     bound: Bound,
 ) -> Served {
-    let origin = request.origin;
+    let info = request.info;
     let frame = request.frame.clone();
     // An HTTP write may have waited for its turn since the listener checked its token.
-    let session = step.sessions.get(origin.connection);
+    let session = step.sessions.get(info.connection);
     let served = if session.is_some_and(|session| has_revoked_token(step.metadata, session)) {
         Err(ErrorCode::Unauthenticated.into())
     } else {
         check_and_submit(step, groups, request, bound)
     };
-    served.map_err(|refusal| audit_events::refused(step, &origin, &frame, refusal))
+    served.map_err(|refusal| audit_events::refused(step, &info, &frame, refusal))
 }
 
 fn check_and_submit(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: Request,
     bound: Bound,
 ) -> Served {
-    let origin = request.origin;
+    let info = request.info;
     // Protocol 0.12 has one request that updates some options of a stream, topic or user. It is
     // translated into the matching 0.11 update below.
-    let is_patch = origin.header.operation_byte() == v12::UPDATE_RESOURCE;
-    let mut operation = match origin.header.operation() {
+    let is_patch = info.header.operation_byte() == v12::UPDATE_RESOURCE;
+    let mut operation = match info.header.operation() {
         _ if is_patch => Operation::UpdateStream,
         operation => operation,
     };
     // A retry skips the checks below, which might refuse it by now. The client table answers it.
-    let is_replay = |it: &Session| origin.header.request() <= it.watermark;
-    if origin.protocol == Protocol::V12
-        && step.metadata.session(bound.client).is_some_and(is_replay)
-    {
+    let is_retry = |it: &Session| info.header.request() <= it.watermark;
+    if info.protocol == Protocol::V12 && step.metadata.session(bound.client).is_some_and(is_retry) {
         if operation == Operation::DeleteSegments {
             operation = Operation::TruncatePartition;
         }
@@ -85,12 +83,14 @@ fn check_and_submit(
         return Ok(());
     }
     // This check comes first, to avoid hashing a password for a write that cannot be accepted.
-    if !step.metadata.replica().is_primary() || matches!(request.job, Some(JobResult::Failed)) {
-        step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+    if !step.metadata.replica().is_primary()
+        || matches!(request.job_result, Some(JobResult::Failed))
+    {
+        step.reject(&info, operation, ErrorCode::TransientNotAccepted);
         return Ok(());
     }
     let (state, body) = (step.metadata.state(), request.frame.body());
-    let converted = match origin.protocol {
+    let converted = match info.protocol {
         Protocol::V11 => Ok(None),
         _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
         _ => match options::update(state, body) {
@@ -107,19 +107,19 @@ fn check_and_submit(
     let converted = converted.map_err(Refusal::Status)?;
     let body = converted.as_deref().unwrap_or(body);
     if options::has_resize_policy(operation, body) {
-        if origin.protocol == Protocol::V11 {
+        if info.protocol == Protocol::V11 {
             return Err(ErrorCode::UnsupportedOptionKey.into());
         }
-        step.require(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
+        step.require_feature(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
     }
     // An administrator's request may act on the password or tokens of another user.
-    let subject = on_behalf::subject(&origin, body);
-    let owner = match subject {
+    let target_user = on_behalf::target_user(&info, body);
+    let owner = match target_user {
         Some(_) if step.metadata.are_users_changing() => {
             step.queue_until_metadata(request);
             return Ok(());
         }
-        Some(subject) => on_behalf::authorize(state, bound.user.id, operation, subject)?,
+        Some(target_user) => on_behalf::authorize(state, bound.user.id, operation, target_user)?,
         None => bound.user.id,
     };
     let caller = Caller {
@@ -131,7 +131,7 @@ fn check_and_submit(
     let needs = preflight::needs(state, &caller, operation, body)?;
     let (in_flight, token_hash): (Vec<u32>, _);
     let mut secret = None;
-    let supplied = match (needs, &request.job) {
+    let supplied = match (needs, &request.job_result) {
         (Needs::Nothing, _) => Ok(Supplied::Nothing),
         (Needs::InFlight { target }, _) => {
             in_flight = groups.partitions_in_flight(step, &target);
@@ -154,7 +154,7 @@ fn check_and_submit(
                 new,
             },
             job,
-        ) => match (job, stored_hash.filter(|_| subject.is_none())) {
+        ) => match (job, stored_hash.filter(|_| target_user.is_none())) {
             (None, Some(hash)) => Err(Job::VerifyPassword(
                 current.to_owned(),
                 Some(Arc::from(hash)),
@@ -168,13 +168,13 @@ fn check_and_submit(
     };
     // With retention markers, segments roll early, so a topic's size limit may be below its segment
     // size.
-    let rewrite = match step.agreement.gate(Feature::RetentionMarkers) {
+    let rewrite = match step.agreement.feature_gate(Feature::RetentionMarkers) {
         FeatureGate::Open => preflight::rewrite_for_early_rolls,
         FeatureGate::Undecided | FeatureGate::ClosedBy(_) => preflight::rewrite,
     };
     match supplied.map(|supplied| rewrite(state, &caller, operation, body, supplied)) {
         Ok(rewritten) => {
-            let change = Some(audit_events::change(step, origin, operation, body));
+            let change = Some(audit_events::change(step, info, operation, body));
             submit_metadata(
                 step,
                 &request,
@@ -193,9 +193,9 @@ fn check_and_submit(
 /// Rewrites `DeleteSegments` to `TruncatePartition`. The number of segments becomes an offset here,
 /// because only a partition replica knows its segments.
 fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
-    let (origin, operation) = (request.origin, Operation::TruncatePartition);
+    let (info, operation) = (request.info, Operation::TruncatePartition);
     let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
-        return step.refuse(&origin, ErrorCode::InvalidCommand);
+        return step.refuse(&info, ErrorCode::InvalidCommand);
     };
     // If a purge committed first, the offset would name messages that are yet to be sent.
     if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
@@ -206,7 +206,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
         .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
         .filter(|group| streams.partition(*group).is_some())
         .map(|group| (group, streams.revision()));
-    let up_to_offset = match (group, &request.answer) {
+    let up_to_offset = match (group, &request.shard_answer) {
         // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
         (None, _) => 0,
         // The shard has answered with the offset at which the segments to delete end.
@@ -214,7 +214,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
             SealedEnd::UpTo(offset) => *offset,
             SealedEnd::Nothing => 0,
             SealedEnd::Lagging | SealedEnd::Unknown => {
-                return step.reject(&origin, operation, ErrorCode::TransientNotAccepted);
+                return step.reject(&info, operation, ErrorCode::TransientNotAccepted);
             }
         },
         (Some(group), _) => {
@@ -228,12 +228,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
         partition: wanted.partition,
         up_to_offset,
     };
-    let change = audit_events::change(
-        step,
-        origin,
-        Operation::DeleteSegments,
-        request.frame.body(),
-    );
+    let change = audit_events::change(step, info, Operation::DeleteSegments, request.frame.body());
     submit_metadata(
         step,
         &request,
@@ -254,35 +249,35 @@ fn submit_metadata(
     secret: Option<String>,
     change: Option<Box<AuditedChange>>,
 ) {
-    let origin = request.origin;
+    let info = request.info;
     let follow_up = match (secret, operation) {
         (Some(token), _) => FollowUp::AddToken(token),
         (_, Operation::PurgeStream | Operation::PurgeTopic) => {
-            FollowUp::AwaitMarkers(request.frame.clone())
+            FollowUp::AwaitPurgeMarkers(request.frame.clone())
         }
         _ => FollowUp::Reply,
     };
-    let mut header = routed(&origin, bound, GroupId::METADATA);
+    let mut header = header_for_plane(&info, bound, GroupId::METADATA);
     header.set_operation(operation);
     // The client table recognises a retry by its checksum. A body with a password gets none,
     // because a fast hash of a password must not be stored.
     let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
-    if origin.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password {
+    if info.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password {
         header.set_request_checksum(body_seal(request.frame.body()));
     }
     let request = Message::from_parts(header, body).into_unique();
     let span = traces::metadata_operation(operation, bound.user.id);
     let token = step
         .pending
-        .add(Wait::Metadata(origin, follow_up, span, change));
-    let is_http = origin.protocol == Protocol::Http;
+        .add(Wait::Metadata(info, follow_up, span, change));
+    let is_http = info.protocol == Protocol::Http;
     // A retry that later writes have overtaken would count as a duplicate, unless the connection
     // knows an op up to which the log lacks it.
-    let absent_through = step.sessions.get(origin.connection).and_then(|session| {
+    let absent_through = step.sessions.get(info.connection).and_then(|session| {
         let number = header.request().0;
-        session.attempts.absent_through(number, origin.attempt?)
+        session.attempts.absent_through(number, info.attempt?)
     });
-    let context = origin.context().filter(|_| is_http);
+    let context = info.context().filter(|_| is_http);
     step.work.push_back(match (context, absent_through) {
         (Some(context), _) => {
             Work::SubmitIf(write_preconditions::of_context(context), token, request)
@@ -295,30 +290,30 @@ fn submit_metadata(
 /// Handles the metadata plane's reply to a write.
 pub(super) fn on_written(
     step: &mut Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     follow_up: FollowUp,
     mut message: Message,
     outcome: Outcome,
 ) {
     // The reply must not echo a checksum that this node added to the request.
-    if origin.header.request_checksum().is_zero() {
-        let mut echo = *message.header::<ReplyHeader>();
-        echo.set_request_checksum(origin.header.request_checksum());
-        message = Message::from_parts(echo, message.body());
+    if info.header.request_checksum().is_zero() {
+        let mut header = *message.header::<ReplyHeader>();
+        header.set_request_checksum(info.header.request_checksum());
+        message = Message::from_parts(header, message.body());
     }
     if let Outcome::Committed { op, code, .. } = outcome {
         if step.admission() == Admission::Sealed {
             // The final backup of a freeze may lack this write, so it is not confirmed.
-            return step.refuse(origin, ErrorCode::TransientNotCommitted);
+            return step.refuse(info, ErrorCode::TransientNotCommitted);
         }
-        if let Some(session) = step.sessions.get_mut(origin.connection) {
+        if let Some(session) = step.sessions.get_mut(info.connection) {
             session.watermark = session.watermark.max(op);
         }
         match follow_up {
             FollowUp::AddToken(token) if code == 0 => message = splice_token(&message, &token),
             // The reply to a purge waits until every partition has logged that purge.
-            FollowUp::AwaitMarkers(frame) if code == 0 => {
-                return purges::on_purge_committed(step, origin, frame, message);
+            FollowUp::AwaitPurgeMarkers(frame) if code == 0 => {
+                return purges::on_purge_committed(step, info, frame, message);
             }
             _ => {}
         }
@@ -328,5 +323,5 @@ pub(super) fn on_written(
         outcome,
         Outcome::Committed { .. } | Outcome::Refused(ErrorCode::PersonalAccessTokenAlreadyExists)
     );
-    step.pass_on(origin, message, is_committed);
+    step.pass_on(info, message, is_committed);
 }

@@ -13,13 +13,13 @@ use biplane_wire::{
     Codec as _, ConsumerKind, Cursor, DecodeError, ErrorCode, Identifier, Message, Operation, v12,
 };
 
-use super::groups::Groups;
+use super::groups::ConsumerGroups;
 use super::pending::Wait;
-use super::polls::{self, OPEN_TICKS};
+use super::polls::{self, PARTITION_OPEN_TICKS};
 use super::resolve::{self, Ownership, Target, resolve};
 use super::sends;
-use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Refusal, Served, Step, routed};
+use super::session::{Bound, Protocol, Request, RequestInfo};
+use super::step::{Refusal, Served, Step, header_for_plane};
 use crate::core::agreement::Feature;
 
 /// The value of a request context's `owner_generation` by which the HTTP listener marks a seek,
@@ -33,7 +33,7 @@ pub(crate) const BEFORE_START: u64 = u64::MAX;
 /// whose members are managed outside Biplane, becomes an ordinary group.
 fn plain_body(request: &Request) -> (Cow<'_, [u8]>, Meaning) {
     match request.frame.body() {
-        [v12::EXTERNAL_GROUP, rest @ ..] if request.origin.protocol != Protocol::V11 => {
+        [v12::EXTERNAL_GROUP, rest @ ..] if request.info.protocol != Protocol::V11 => {
             let body = [&[ConsumerKind::Group as u8], rest].concat();
             (body.into(), Meaning::External)
         }
@@ -59,20 +59,20 @@ fn read_named(body: &[u8]) -> Result<(GetConsumerOffset<'_>, &[u8]), DecodeError
 
 /// Whether the request is part of a seek, which moves a consumer group from outside by writing an
 /// offset to each partition.
-fn is_seek(origin: &Origin, named: &GetConsumerOffset<'_>) -> bool {
-    origin.protocol == Protocol::Http
+fn is_seek(info: &RequestInfo, named: &GetConsumerOffset<'_>) -> bool {
+    info.protocol == Protocol::Http
         && named.consumer.kind == ConsumerKind::Group
-        && (origin.context()).is_some_and(|context| context.owner_generation == AS_MANAGER)
+        && (info.context()).is_some_and(|context| context.owner_generation == AS_MANAGER)
 }
 
 /// Handles `StoreConsumerOffset` and `DeleteConsumerOffset`.
 pub(super) fn write_offset(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: &Request,
     bound: Bound,
 ) -> Served {
-    let member = polls::member_of(step, &request.origin, bound)?;
+    let member = polls::member_of(step, &request.info, bound)?;
     let (body, mut meaning) = plain_body(request);
     let (mut named, rest) = read_named(&body)?;
     let mut rest = Cow::from(rest);
@@ -80,7 +80,7 @@ pub(super) fn write_offset(
     let member = (meaning != Meaning::External).then_some(member);
     let target = resolve(step.metadata, &named, bound.user.id, member, None)?;
     groups.refresh_assignments(step);
-    let is_store = request.origin.header.operation() == Operation::StoreConsumerOffset;
+    let is_store = request.info.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
     let offset = offset.copied().map(u64::from_le_bytes);
     // The mode says what the store may change: a member's stale store may be limited or discarded.
@@ -88,8 +88,9 @@ pub(super) fn write_offset(
         Some((member, offset)) => groups.store_mode(step, target, member, offset),
         None => (target.ownership != Ownership::None).then_some(StoreMode::Overwrite),
     };
-    let may_write = mode.is_some() && target.has_generation(request.origin.context(), bound);
-    if member.is_some() && is_seek(&request.origin, &named) {
+    let may_write =
+        mode.is_some() && target.has_valid_owner_generation(request.info.context(), bound);
+    if member.is_some() && is_seek(&request.info, &named) {
         may_seek(step.metadata, &named, bound.user.id)?;
         if rest.starts_with(&BEFORE_START.to_le_bytes()) {
             meaning = Meaning::NothingRead;
@@ -101,7 +102,7 @@ pub(super) fn write_offset(
     if is_store {
         may_store(step, meaning)?;
     }
-    let header = routed(&request.origin, bound, target.group);
+    let header = header_for_plane(&request.info, bound, target.group);
     let key = key_of(target, meaning)?;
     let frame = match key {
         ConsumerKey::Consumer(_) => Message::from_parts(header, &body),
@@ -114,11 +115,10 @@ pub(super) fn write_offset(
         }
     };
     let frame = frame.into_unique();
-    let token =
-        sends::submit_partition(step, request.origin, target.group, frame, |preconditions| {
-            preconditions.wait_ticks = request.origin.wait_ticks();
-            preconditions.store = mode.unwrap_or_default();
-        });
+    let token = sends::submit_partition(step, request.info, target.group, frame, |preconditions| {
+        preconditions.wait_ticks = request.info.wait_ticks();
+        preconditions.store = mode.unwrap_or_default();
+    });
     if let Some((token, offset)) = token.zip(offset)
         && mode != Some(StoreMode::Discard)
     {
@@ -130,7 +130,7 @@ pub(super) fn write_offset(
 fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
     match meaning {
         Meaning::LastRead => Ok(()),
-        _ => step.require(Feature::ReservedOffsets, ErrorCode::FeatureUnavailable),
+        _ => step.require_feature(Feature::ReservedOffsets, ErrorCode::FeatureUnavailable),
     }
 }
 
@@ -139,10 +139,10 @@ fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
 pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -> Served {
     let (body, meaning) = plain_body(request);
     let named = GetConsumerOffset::decode(&body)?;
-    let origin = request.origin;
+    let info = request.info;
     let target = match resolve(step.metadata, &named, bound.user.id, None, Some(0)) {
         Err(ErrorCode::ConsumerGroupIdNotFound | ErrorCode::ConsumerGroupNameNotFound) => {
-            step.succeed(&origin, &[]);
+            step.succeed(&info, &[]);
             return Ok(());
         }
         target => target?,
@@ -150,20 +150,20 @@ pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -
     let group = target.group;
     let key = key_of(target, meaning)?;
     // `Arrival` makes the read see every write that was acknowledged before it arrived.
-    if step.pass_barrier(request, group, Recency::Arrival)? {
+    if step.pass_read_barrier(request, group, Recency::Arrival)? {
         let preconditions =
-            resolve::preconditions(step, &origin, group, origin.context(), OPEN_TICKS)
+            resolve::preconditions(step, &info, group, info.context(), PARTITION_OPEN_TICKS)
                 .map_err(Refusal::Status)?;
         let input = |token| Input::GetOffset { token, group, key };
-        step.send_to_partition(Wait::Partition(origin, group), group, preconditions, input);
+        step.send_to_partition(Wait::Partition(info, group), group, preconditions, input);
     }
     Ok(())
 }
 
-pub(super) fn on_offset(step: &mut Step<'_>, origin: &Origin, answer: &OffsetReply) {
+pub(super) fn on_offset(step: &mut Step<'_>, info: &RequestInfo, answer: &OffsetReply) {
     match answer.status {
-        0 => step.succeed(origin, answer.body.as_ref().map_or(&[], |body| &body[..])),
-        status => step.refuse_with(origin, status),
+        0 => step.succeed(info, answer.body.as_ref().map_or(&[], |body| &body[..])),
+        status => step.refuse_with(info, status),
     }
 }
 

@@ -11,15 +11,15 @@ use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_wire::request::{ChangePassword, DeletePersonalAccessToken, command_of};
 use biplane_wire::{ClientCode, Codec as _, Cursor, ErrorCode, Identifier, Operation};
 
-use super::request::{Origin, Protocol};
+use super::request::{Protocol, RequestInfo};
 
 /// Returns the user on whose behalf a request is made, if it names one.
-pub(super) fn subject<'a>(origin: &Origin, body: &'a [u8]) -> Option<Identifier<'a>> {
-    if origin.protocol != Protocol::Http {
+pub(super) fn target_user<'a>(info: &RequestInfo, body: &'a [u8]) -> Option<Identifier<'a>> {
+    if info.protocol != Protocol::Http {
         return None;
     }
     let mut cursor = Cursor::new(body);
-    match command_of(&origin.header)? {
+    match command_of(&info.header)? {
         ClientCode::GetPersonalAccessTokens => {}
         ClientCode::DeletePersonalAccessToken => {
             DeletePersonalAccessToken::read(&mut cursor, "token").ok()?;
@@ -37,9 +37,9 @@ pub(super) fn authorize(
     state: &MetadataState,
     caller: u32,
     operation: Operation,
-    subject: Identifier<'_>,
+    target_user: Identifier<'_>,
 ) -> Result<u32, ErrorCode> {
-    let found = state.users().user(&subject).map(|user| user.id);
+    let found = state.users().user(&target_user).map(|user| user.id);
     if found == Some(caller) && operation != Operation::ChangePassword {
         return Ok(caller);
     }

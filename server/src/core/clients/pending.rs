@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::Freshness;
 use biplane_wire::{ClientId, GroupId, Op, Operation, RequestHeader, Typed, View};
 
-use super::request::{Origin, Request};
+use super::request::{Request, RequestInfo};
 use crate::core::audit::{Actor, AuditEvent};
-use crate::core::invariants::{Leftover, first_left};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::io::{Account, ConnectionId, JobOwner};
 
 /// The partition that a request was forwarded to, and the wall time of that in microseconds.
-pub(super) type Forwarded = (GroupId, u64);
+pub(super) type PartitionAndStartTime = (GroupId, u64);
 
 /// What follows when a metadata write has succeeded.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) enum FollowUp {
     /// This raw access token goes into the reply.
     AddToken(String),
     /// The reply to this purge waits until each partition has committed the op that purges it.
-    AwaitMarkers(Typed<RequestHeader>),
+    AwaitPurgeMarkers(Typed<RequestHeader>),
 }
 
 /// What the audit line of a metadata write will say. It is captured at submission, because the
@@ -43,17 +43,22 @@ pub(super) struct AuditedChange {
 #[derive(Debug)]
 pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
-    Parked(Request),
+    Suspended(Request),
     /// A login that waits for its `Register`.
-    Register(Origin, Account, ClientId),
+    Register(RequestInfo, Account, ClientId),
     /// A `Register` that was submitted while this connection's login waits for a read index.
     EarlyRegister(ConnectionId, ClientId),
     /// A logout of the session with this epoch.
-    Logout(Origin, u64),
+    Logout(RequestInfo, u64),
     /// A metadata write, with its trace.
-    Metadata(Origin, FollowUp, tracing::Span, Option<Box<AuditedChange>>),
+    Metadata(
+        RequestInfo,
+        FollowUp,
+        tracing::Span,
+        Option<Box<AuditedChange>>,
+    ),
     /// A request that was forwarded to this partition.
-    Partition(Origin, GroupId),
+    Partition(RequestInfo, GroupId),
     /// A poll of one partition, for the 0.12 read with this number.
     Read(u64),
     /// A password check that the driver has asked for: the number of its query, the user name, and
@@ -67,7 +72,7 @@ pub(super) enum Wait {
 
 #[derive(Default)]
 pub(in crate::core) struct Pending {
-    waiting: BTreeMap<u64, Box<(Wait, Option<Forwarded>)>>,
+    waiting: BTreeMap<u64, Box<(Wait, Option<PartitionAndStartTime>)>>,
     next_token: u64,
 }
 
@@ -77,7 +82,7 @@ impl Pending {
         self.add_forwarded(wait, None)
     }
 
-    pub(super) fn add_forwarded(&mut self, wait: Wait, to: Option<Forwarded>) -> u64 {
+    pub(super) fn add_forwarded(&mut self, wait: Wait, to: Option<PartitionAndStartTime>) -> u64 {
         self.next_token += 1;
         self.waiting.insert(self.next_token, Box::new((wait, to)));
         self.next_token
@@ -90,7 +95,7 @@ impl Pending {
 
     pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
         match &self.waiting.get(&token)?.0 {
-            Wait::Parked(request) => Some(JobOwner::Connection(request.origin.connection)),
+            Wait::Suspended(request) => Some(JobOwner::Connection(request.info.connection)),
             Wait::Identify(number, ..) => Some(JobOwner::Identify(*number)),
             _ => None,
         }
@@ -100,12 +105,15 @@ impl Pending {
         Some(self.take_forwarded(token)?.0)
     }
 
-    pub(super) fn take_forwarded(&mut self, token: u64) -> Option<(Wait, Option<Forwarded>)> {
+    pub(super) fn take_forwarded(
+        &mut self,
+        token: u64,
+    ) -> Option<(Wait, Option<PartitionAndStartTime>)> {
         self.waiting.remove(&token).map(|wait| *wait)
     }
 
     /// Whether a plane has yet to answer a request of an application.
-    pub(in crate::core) fn has_admitted(&self) -> bool {
+    pub(in crate::core) fn has_unanswered_request(&self) -> bool {
         let mut waits = self.waiting.values().map(|wait| &wait.0);
         waits.any(|wait| {
             matches!(
@@ -120,9 +128,9 @@ impl Pending {
         let mut tokens = BTreeMap::<_, Vec<_>>::new();
 
         for (token, wait) in &self.waiting {
-            if let Wait::Partition(origin, group) = &wait.0
-                && origin.connection == id
-                && !origin.is_ordered
+            if let Wait::Partition(info, group) = &wait.0
+                && info.connection == id
+                && !info.blocks_connection
             {
                 tokens.entry(*group).or_default().push(*token);
             }
@@ -143,13 +151,13 @@ impl Pending {
     }
 
     /// Returns the requests that are kept here.
-    pub(super) fn origins(&self) -> impl Iterator<Item = &Origin> {
+    pub(super) fn kept_requests(&self) -> impl Iterator<Item = &RequestInfo> {
         self.waits().filter_map(|wait| match wait {
-            Wait::Parked(request) => Some(&request.origin),
-            Wait::Register(origin, ..)
-            | Wait::Logout(origin, _)
-            | Wait::Metadata(origin, ..)
-            | Wait::Partition(origin, _) => Some(origin),
+            Wait::Suspended(request) => Some(&request.info),
+            Wait::Register(info, ..)
+            | Wait::Logout(info, _)
+            | Wait::Metadata(info, ..)
+            | Wait::Partition(info, _) => Some(info),
             Wait::EarlyRegister(..)
             | Wait::Read(_)
             | Wait::Identify(..)
@@ -175,7 +183,7 @@ impl Pending {
         }
     }
 
-    pub(in crate::core) fn leftover(&self) -> Leftover {
-        first_left([("a token", self.waiting.len())])
+    pub(in crate::core) fn find_leak(&self) -> Leak {
+        first_leak([("a token", self.waiting.len())])
     }
 }

@@ -14,20 +14,20 @@ use biplane_wire::{
     PollingStrategy,
 };
 
-use super::groups::Groups;
+use super::groups::ConsumerGroups;
 use super::in_flight::membership_status;
 use super::pending::Wait;
 use super::resolve::{self, Ownership, resolve};
 use super::route_views::RouteViews;
-use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Refusal, Served, Step, Work, has_topology};
+use super::session::{Bound, Protocol, Request, RequestInfo};
+use super::step::{Refusal, Served, Step, Work, require_topology};
 use super::{reply, system};
 use crate::core::monitor::metadata_leader;
 use crate::core::setup::Policy;
 use crate::core::shard::{Answer, Question};
 
 /// How long a read waits for its partition to open. Replying "no messages" would be wrong.
-pub(super) const OPEN_TICKS: u64 = ticks_from_secs(1);
+pub(super) const PARTITION_OPEN_TICKS: u64 = ticks_from_secs(1);
 
 /// The most bytes of records in an HTTP poll with auto-commit. As JSON they must fit into a
 /// response that another node relays, or the offset would pass messages that the caller never gets.
@@ -62,10 +62,10 @@ pub(super) fn default_partition(consumer: &Consumer<'_>) -> Option<u32> {
 /// session that it is attached to, as long as that exists.
 pub(super) fn member_of(
     step: &Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     bound: Bound,
 ) -> Result<ClientId, ErrorCode> {
-    let Some(attached) = step.sessions.attached(origin.connection) else {
+    let Some(attached) = step.sessions.attached(info.connection) else {
         return Ok(bound.client);
     };
     match step.metadata.session(attached.client) {
@@ -77,16 +77,16 @@ pub(super) fn member_of(
 /// Handles `PollMessages` and `PollMessagesOnPrimary`.
 pub(super) fn poll(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: &Request,
     bound: Bound,
     primary_only: bool,
 ) -> Served {
-    let origin = request.origin;
-    if primary_only && step.sessions.attached(origin.connection).is_none() {
+    let info = request.info;
+    if primary_only && step.sessions.attached(info.connection).is_none() {
         return Err(ErrorCode::Unauthenticated.into());
     }
-    let member = member_of(step, &origin, bound)?;
+    let member = member_of(step, &info, bound)?;
     let wanted = PollMessages::decode(request.frame.body())?;
     let named = named(&wanted);
     let default = default_partition(&named.consumer);
@@ -94,16 +94,16 @@ pub(super) fn poll(
     // A node that lags may not have applied the join, so only one that has caught up refuses.
     if target.ownership == Ownership::None
         && !target.has_joined
-        && step.metadata.commit_min() >= step.sessions.watermark(origin.connection)
+        && step.metadata.commit_min() >= step.sessions.watermark(info.connection)
     {
         return Err(ErrorCode::ConsumerGroupMemberNotFound.into());
     }
     let strategy = strategy(wanted.strategy);
     if let Some(partition) = groups.empty_poll_reply(step, target, member, strategy) {
-        step.succeed(&origin, &PolledMessages::head(partition, 0, 0));
+        step.succeed(&info, &PolledMessages::head(partition, 0, 0));
         return Ok(());
     }
-    let is_http = origin.protocol == Protocol::Http;
+    let is_http = info.protocol == Protocol::Http;
     let can_forward = is_http && step.policy.shares_http_tokens;
     let query = PollQuery {
         key: target.key,
@@ -121,35 +121,40 @@ pub(super) fn poll(
         Recency::Start
     };
     let group = target.group;
-    if !query.primary_only && !step.pass_barrier(request, group, recency)? {
+    if !query.primary_only && !step.pass_read_barrier(request, group, recency)? {
         return Ok(());
     }
     let mut preconditions =
-        resolve::preconditions(step, &origin, group, origin.context(), OPEN_TICKS)
+        resolve::preconditions(step, &info, group, info.context(), PARTITION_OPEN_TICKS)
             .map_err(Refusal::Status)?;
-    preconditions.bytes_max = relay_limit(step.policy, &origin, query.auto_commit);
-    let wait = Wait::Partition(origin, group);
+    preconditions.bytes_max = relay_limit(step.policy, &info, query.auto_commit);
+    let wait = Wait::Partition(info, group);
     groups.forward_poll(step, wait, group, preconditions, member, query);
 
     Ok(())
 }
 
 /// Returns the byte limit of a poll whose response may pass through another node's HTTP listener.
-pub(super) fn relay_limit(policy: &Policy, origin: &Origin, auto_commit: bool) -> Option<usize> {
+pub(super) fn relay_limit(policy: &Policy, info: &RequestInfo, auto_commit: bool) -> Option<usize> {
     let has_peers = policy.identity.replica_count() > 1;
-    (auto_commit && origin.protocol == Protocol::Http && has_peers).then_some(RELAYED_BYTES_MAX)
+    (auto_commit && info.protocol == Protocol::Http && has_peers).then_some(RELAYED_BYTES_MAX)
 }
 
-pub(super) fn on_polled(step: &mut Step<'_>, origin: &Origin, group: GroupId, answer: PollReply) {
+pub(super) fn on_polled(
+    step: &mut Step<'_>,
+    info: &RequestInfo,
+    group: GroupId,
+    answer: PollReply,
+) {
     if answer.status != 0 {
-        step.refuse_with(origin, answer.status);
+        step.refuse_with(info, answer.status);
     } else if answer.body_len == 0 {
         let partition = group.unpack().map_or(0, |key| key.partition);
-        step.succeed(origin, &PolledMessages::head(partition, 0, 0));
+        step.succeed(info, &PolledMessages::head(partition, 0, 0));
     } else {
-        let position = step.position(origin);
-        let frame = reply::parts(&origin.header, position, answer.body, answer.body_len);
-        step.reply(origin, frame);
+        let position = step.reply_position(info);
+        let frame = reply::parts(&info.header, position, answer.body, answer.body_len);
+        step.reply(info, frame);
     }
 }
 
@@ -157,12 +162,12 @@ pub(super) fn on_polled(step: &mut Step<'_>, origin: &Origin, group: GroupId, an
 /// partition, and the session that the caller attaches to there.
 pub(super) fn route(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     request: Request,
     bound: Bound,
 ) -> Served {
-    let (origin, applied) = (request.origin, step.metadata.commit_min());
-    if applied < step.sessions.watermark(origin.connection) {
+    let (info, applied) = (request.info, step.metadata.commit_min());
+    if applied < step.sessions.watermark(info.connection) {
         step.queue_until_metadata(request);
         return Ok(());
     }
@@ -171,20 +176,19 @@ pub(super) fn route(
     let member = Some(bound.client);
     let target = resolve(step.metadata, &named, bound.user.id, member, default)?;
     groups.refresh_assignments(step);
-    let has_work = groups
+    let has_in_flight = groups
         .in_flight()
         .has_in_flight(target.cursor(), bound.client);
-    let has_claim = target.ownership != Ownership::None || has_work;
-    let is_for_poll =
-        ClientCode::from_u32(origin.header.code()) == Some(ClientCode::GetPollRouting);
+    let may_use_partition = target.ownership != Ownership::None || has_in_flight;
+    let is_for_poll = ClientCode::from_u32(info.header.code()) == Some(ClientCode::GetPollRouting);
     // Any member gets the route for a store. The primary decides the store by its offset, which
     // this request does not name.
     let is_member =
         membership_status(step.metadata.state(), target.cursor(), bound.client).is_some();
-    if !has_claim && (is_for_poll || !is_member) {
+    if !may_use_partition && (is_for_poll || !is_member) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
-    let primary = match request.answer {
+    let primary = match request.shard_answer {
         Some(Answer::Primary(group, primary)) if group == target.group => primary,
         _ => {
             step.ask_shard(request, Question::Primary(target.group));
@@ -194,7 +198,7 @@ pub(super) fn route(
     let is_remote = primary.is_some_and(|primary| primary != step.policy.identity.replica);
     if is_for_poll {
         groups.on_poll_routed(target.cursor(), bound.client);
-    } else if !has_claim
+    } else if !may_use_partition
         && is_remote
         && groups.has_just_lost_unread(step, target.cursor(), bound.client)
     {
@@ -208,9 +212,9 @@ pub(super) fn route(
             session: bound.epoch,
             metadata_watermark: applied.0,
         },
-        node: system::node_record(step, primary, &origin, NodeRole::Backup),
+        node: system::node_record(step, primary, &info, NodeRole::Backup),
     };
-    step.succeed(&origin, &routing.encode());
+    step.succeed(&info, &routing.encode());
     Ok(())
 }
 
@@ -222,7 +226,7 @@ pub(super) fn route_partition(
     bound: Bound,
 ) -> Served {
     let wanted = GetRoute::decode(request.frame.body())?;
-    has_topology(step.metadata)?;
+    require_topology(step.metadata)?;
     let state = step.metadata.state();
     let (stream, topic) = state.streams().topic(&wanted.stream, &wanted.topic)?;
     let may = |action| state.authorize(bound.user.id, action);
@@ -231,16 +235,16 @@ pub(super) fn route_partition(
     let found = group.zip(topic.partition(wanted.partition));
     let (group, partition) = found.ok_or(ErrorCode::PartitionNotFound)?;
     let asked = (group, partition.incarnation());
-    match request.answer {
+    match request.shard_answer {
         Some(Answer::Route(of, route)) if of == asked => {
             let (view, primary) = route.ok_or(ErrorCode::TransientNotAccepted)?;
             let own = step.policy.identity.replica;
-            if primary != own && must_read_roster(step, &request.origin) {
+            if primary != own && must_read_roster(step, &request.info) {
                 return Err(ErrorCode::TopicIdNotFound.into());
             }
             // The client discards a route whose op is below one that it has seen, even if it saw
             // that op in another cluster history.
-            let context = request.origin.context();
+            let context = request.info.context();
             let seen = context.map_or(0, |context| context.metadata_op);
             let applied = step.metadata.commit_min().0.max(seen);
             let count = topic.partitions.len() as u32;
@@ -251,7 +255,7 @@ pub(super) fn route_partition(
                 step.work.push_back(Work::RenewTimestamp);
             }
             let route = Route::new(asked.1, applied, view, count, primary.0);
-            step.succeed(&request.origin, &route.encode());
+            step.succeed(&request.info, &route.encode());
         }
         _ => step.ask_shard(request, Question::Route(asked)),
     }
@@ -262,8 +266,8 @@ pub(super) fn route_partition(
 /// resize would wait for ever for a connection to a node that its roster lacks. Only a "not found"
 /// reply makes it read the roster, to see whether this node is the metadata primary. From any other
 /// node it distrusts that reply and keeps asking.
-fn must_read_roster(step: &Step<'_>, origin: &Origin) -> bool {
-    let session = step.sessions.get(origin.connection);
+fn must_read_roster(step: &Step<'_>, info: &RequestInfo) -> bool {
+    let session = step.sessions.get(info.connection);
     step.agreement.is_restored()
         && metadata_leader(step.metadata) != Some(step.policy.identity.replica)
         && session.is_some_and(|session| !session.has_read_roster)
@@ -272,12 +276,12 @@ fn must_read_roster(step: &Step<'_>, origin: &Origin) -> bool {
 /// Handles `AttachConsumerSession`, after which this connection acts for a session that is bound to
 /// another connection.
 pub(super) fn attach(step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
-    let origin = request.origin;
+    let info = request.info;
     let wanted = AttachConsumerSession::decode(request.frame.body())?;
     let (client, epoch) = (wanted.client, wanted.session);
-    let watermark = step.sessions.watermark(origin.connection);
+    let watermark = step.sessions.watermark(info.connection);
     let seen = watermark.0.max(wanted.metadata_watermark);
-    if resolve::is_behind(step, origin.connection, seen.max(epoch)) {
+    if resolve::is_behind(step, info.connection, seen.max(epoch)) {
         step.queue_until_metadata(request);
         return Ok(());
     }
@@ -286,9 +290,9 @@ pub(super) fn attach(step: &mut Step<'_>, request: Request, bound: Bound) -> Ser
     if !parent.is_some_and(|parent| parent.epoch == epoch && parent.user_id == bound.user.id) {
         return Err(ErrorCode::StaleClient.into());
     }
-    if let Some(session) = step.sessions.get_mut(origin.connection) {
+    if let Some(session) = step.sessions.get_mut(info.connection) {
         session.attached = Some(Bound::new(bound.user, client, epoch));
     }
-    step.succeed(&origin, &[]);
+    step.succeed(&info, &[]);
     Ok(())
 }

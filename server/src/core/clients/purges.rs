@@ -9,8 +9,8 @@ use biplane_metadata_plane::state::streams::Streams;
 use biplane_wire::request::{StreamRequest, TopicRequest};
 use biplane_wire::{Codec as _, ErrorCode, GroupId, Message, Operation, RequestHeader, Typed};
 
-use super::resolve::{groups_in, groups_of};
-use super::session::{Origin, Request};
+use super::resolve::{partitions_of_stream, partitions_of_topic};
+use super::session::{Request, RequestInfo};
 use super::step::{FeatureGate, Step};
 use crate::core::agreement::Feature;
 use crate::core::shard::{Answer, Question};
@@ -20,53 +20,58 @@ fn partitions_of(purge: &Typed<RequestHeader>, streams: &Streams) -> Option<Vec<
     if purge.header().operation() == Operation::PurgeTopic {
         let named = TopicRequest::decode(purge.body()).ok()?;
         let (stream, topic) = streams.topic(&named.stream, &named.topic).ok()?;
-        return Some(groups_of(stream.id, topic).collect());
+        return Some(partitions_of_topic(stream.id, topic).collect());
     }
     let stream = streams.stream(&StreamRequest::decode(purge.body()).ok()?.stream)?;
-    Some(groups_in(stream).collect())
+    Some(partitions_of_stream(stream).collect())
 }
 
 pub(super) fn on_purge_committed(
     step: &mut Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     frame: Typed<RequestHeader>,
     reply: Message,
 ) {
-    let markers = step.agreement.gate(Feature::PurgeMarkers);
+    let markers = step.agreement.feature_gate(Feature::PurgeMarkers);
     // A single node has applied the purge by now, and a primary of an older release may write no
     // marker. In both cases there is nothing to wait for.
     if step.policy.identity.replica_count() == 1
         || biplane_vsr::mutated!(PurgeAnsweredEarly)
         || matches!(markers, FeatureGate::ClosedBy(_))
     {
-        return step.pass_on(origin, reply, true);
+        return step.pass_on(info, reply, true);
     }
     // The request is queued, so that the shards get the purge before they are asked about it.
     step.sessions.queue_until_metadata(Request {
-        origin: *origin,
+        info: *info,
         deadline: Some(step.tick + step.policy.catch_up_ticks),
-        withheld: Some(Box::new(reply)),
-        ..Request::new(origin.connection, frame)
+        withheld_reply: Some(Box::new(reply)),
+        ..Request::new(info.connection, frame)
     });
 }
 
 /// Asks the shards whether all markers have committed, and replies or waits for the next check.
 pub(super) fn await_markers(step: &mut Step<'_>, mut request: Request) {
-    let origin = request.origin;
+    let info = request.info;
 
-    match request.answer.take() {
+    match request.shard_answer.take() {
         None => {
             let groups = partitions_of(&request.frame, step.metadata.state().streams());
-            step.ask_shard(request, Question::Purged(groups.unwrap_or_default()));
+            step.ask_shard(
+                request,
+                Question::PurgeCommitted(groups.unwrap_or_default()),
+            );
         }
-        Some(Answer::Purged(true)) => {
-            let reply = request.withheld.expect("only such a request comes here");
-            step.pass_on(&origin, *reply, true);
+        Some(Answer::PurgeCommitted(true)) => {
+            let reply = request
+                .withheld_reply
+                .expect("only such a request comes here");
+            step.pass_on(&info, *reply, true);
         }
         // The client will retry. The client table answers the retry, which then waits here again.
-        Some(_) if request.is_late(step.tick) => step.reject(
-            &origin,
-            origin.header.operation(),
+        Some(_) if request.is_past_deadline(step.tick) => step.reject(
+            &info,
+            info.header.operation(),
             ErrorCode::TransientNotCommitted,
         ),
         Some(_) => step.sessions.queue_until_metadata(request),

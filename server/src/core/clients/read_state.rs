@@ -13,7 +13,7 @@ use biplane_wire::v12::{Context, DeferredPoll, Fetch, FetchEntry, PollHead, Read
 use biplane_wire::{Codec as _, Counted, ErrorCode, GroupId, OptionalPartition};
 
 use super::polls::{default_partition, named, strategy};
-use super::session::{Bound, Origin};
+use super::session::{Bound, RequestInfo};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -40,7 +40,7 @@ pub(super) enum WaitSlot {
 pub(super) struct Read {
     /// Identifies the read in its watches, timers and polls.
     pub(super) number: u64,
-    pub(super) origin: Origin,
+    pub(super) info: RequestInfo,
     pub(super) bound: Bound,
     /// The consumer and its topic by their numeric ids, without a partition.
     pub(super) named: GetConsumerOffset<'static>,
@@ -245,9 +245,9 @@ pub(super) struct ReadRequest<'a> {
     pub(super) targets: Vec<Target>,
 }
 
-pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<ReadRequest<'a>, ErrorCode> {
+pub(super) fn decode<'a>(info: &RequestInfo, body: &'a [u8]) -> Result<ReadRequest<'a>, ErrorCode> {
     let malformed = |_| ErrorCode::InvalidCommand;
-    let is_fetch = origin.header.code() == code::FETCH;
+    let is_fetch = info.header.code() == code::FETCH;
     let demand = |limits: ReadLimits, count, auto_commit| ReadDemand {
         is_fetch,
         count,
@@ -255,7 +255,7 @@ pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<ReadRequest<
         bytes_max: limits.max_bytes as usize - if is_fetch { 0 } else { PollHead::SIZE },
         auto_commit,
     };
-    let DeferredPoll { poll, limits, .. } = match origin.header.code() {
+    let DeferredPoll { poll, limits, .. } = match info.header.code() {
         code::FETCH => {
             let fetch = Fetch::decode(body).map_err(malformed)?;
             let targets = fetch.targets.iter().map(|it| {
@@ -295,7 +295,7 @@ pub(super) fn decode<'a>(origin: &Origin, body: &'a [u8]) -> Result<ReadRequest<
             partition,
             strategy(poll.strategy),
             usize::MAX,
-            origin.context(),
+            info.context(),
         )],
     })
 }

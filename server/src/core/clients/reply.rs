@@ -21,7 +21,11 @@ pub(super) struct ReplyPosition {
 }
 
 /// Builds a reply header that echoes the request. The caller sets status and size.
-fn echo(request: &RequestHeader, client: ClientId, position: ReplyPosition) -> ReplyHeader {
+fn reply_header_for(
+    request: &RequestHeader,
+    client: ClientId,
+    position: ReplyPosition,
+) -> ReplyHeader {
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.frame.set_cluster(request.frame.cluster());
     reply.frame.set_view(request.frame.view());
@@ -44,7 +48,7 @@ pub(super) fn status(
     position: ReplyPosition,
     status: u32,
 ) -> ClientFrame {
-    let mut reply = echo(request, client, position);
+    let mut reply = reply_header_for(request, client, position);
     reply.set_status(status);
     ClientFrame::Message(Message::from_parts(reply, &[]))
 }
@@ -56,7 +60,10 @@ pub(super) fn success(
     position: ReplyPosition,
     body: &[u8],
 ) -> ClientFrame {
-    ClientFrame::Message(Message::from_parts(echo(request, client, position), body))
+    ClientFrame::Message(Message::from_parts(
+        reply_header_for(request, client, position),
+        body,
+    ))
 }
 
 /// Builds a refusal that has its code at the start of the body, for operations whose replies carry
@@ -68,7 +75,7 @@ pub(super) fn rejection(
     code: ErrorCode,
 ) -> ClientFrame {
     let op = commit.0;
-    let mut reply = echo(request, request.client(), ReplyPosition { op, commit });
+    let mut reply = reply_header_for(request, request.client(), ReplyPosition { op, commit });
     reply.set_operation(operation);
     let body = result::rejection(code.as_u32());
     ClientFrame::Message(Message::from_parts(reply, &body))
@@ -81,7 +88,7 @@ pub(super) fn parts(
     body: Vec<BodyPart>,
     len: usize,
 ) -> ClientFrame {
-    let mut reply = echo(request, request.client(), position);
+    let mut reply = reply_header_for(request, request.client(), position);
     let size = u32::try_from(HEADER_SIZE + len).unwrap_or(u32::MAX);
     reply.frame.set_size(size);
     ClientFrame::Parts {

@@ -29,38 +29,38 @@ pub(super) enum Protocol {
 
 /// What the node keeps of a request until it replies.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Origin {
+pub(super) struct RequestInfo {
     pub(super) connection: ConnectionId,
     /// The request's header, which the reply echoes.
     pub(super) header: RequestHeader,
     /// Bytes of the request.
     pub(super) size: usize,
     /// The connection serves no other request until this one has its reply.
-    pub(super) is_ordered: bool,
+    pub(super) blocks_connection: bool,
     /// The number of messages, if the request is a send.
-    pub(super) messages: u32,
+    pub(super) message_count: u32,
     pub(super) protocol: Protocol,
     /// What became of a write's earlier attempts. It is not set in protocol 0.12, whose sessions
     /// have several connections.
     pub(super) attempt: Option<Attempt>,
     /// The request is a send that its connection keeps in order with the others, across retries.
-    pub(super) is_in_sequence: bool,
+    pub(super) is_in_send_order: bool,
     /// The bytes that the request has taken of the memory for early sends.
-    pub(super) early_bytes: usize,
+    pub(super) early_send_bytes: usize,
 }
 
-impl Origin {
+impl RequestInfo {
     pub(super) fn new(connection: ConnectionId, header: RequestHeader, size: usize) -> Self {
         Self {
             connection,
             header,
             size,
-            is_ordered: true,
-            messages: 0,
+            blocks_connection: true,
+            message_count: 0,
             protocol: Protocol::V11,
             attempt: None,
-            is_in_sequence: false,
-            early_bytes: 0,
+            is_in_send_order: false,
+            early_send_bytes: 0,
         }
     }
 
@@ -78,42 +78,42 @@ impl Origin {
     }
 
     /// Whether it is a write of which no earlier attempt was accepted.
-    pub(super) fn is_unadmitted(&self) -> bool {
+    pub(super) fn was_never_accepted(&self) -> bool {
         self.attempt
-            .is_some_and(|attempt| attempt.history == AttemptHistory::Unadmitted)
+            .is_some_and(|attempt| attempt.history == AttemptHistory::NeverAccepted)
     }
 }
 
 /// A request being served.
 #[derive(Debug)]
 pub(super) struct Request {
-    pub(super) origin: Origin,
+    pub(super) info: RequestInfo,
     pub(super) frame: Typed<RequestHeader>,
     /// The tick at which the request is refused if it is still queued.
     pub(super) deadline: Option<u64>,
     /// The result of the job that the request has waited for. The next two fields have the results
     /// of a question to a shard and of a read index.
-    pub(super) job: Option<JobResult>,
-    pub(super) answer: Option<Answer>,
+    pub(super) job_result: Option<JobResult>,
+    pub(super) shard_answer: Option<Answer>,
     pub(super) freshness: Option<Freshness>,
     /// The reply to a committed purge, withheld until each partition has logged the purge.
-    pub(super) withheld: Option<Box<Message>>,
+    pub(super) withheld_reply: Option<Box<Message>>,
 }
 
 impl Request {
     pub(super) fn new(connection: ConnectionId, frame: Typed<RequestHeader>) -> Self {
         Self {
-            origin: Origin::new(connection, *frame.header(), frame.message().size()),
+            info: RequestInfo::new(connection, *frame.header(), frame.message().size()),
             frame,
             deadline: None,
-            job: None,
-            answer: None,
+            job_result: None,
+            shard_answer: None,
             freshness: None,
-            withheld: None,
+            withheld_reply: None,
         }
     }
 
-    pub(super) fn is_late(&self, tick: u64) -> bool {
+    pub(super) fn is_past_deadline(&self, tick: u64) -> bool {
         self.deadline.is_some_and(|deadline| tick >= deadline)
     }
 }

@@ -15,14 +15,14 @@ use biplane_wire::v12::{Context, status};
 use biplane_wire::{ClientId, Consumer, ConsumerKind, ErrorCode, GroupId, Identifier};
 
 use super::claims::{Claim, ClaimStatus};
-use super::session::{Bound, Origin, Protocol};
-use super::step::{Step, Work, has_topology};
+use super::session::{Bound, Protocol, RequestInfo};
+use super::step::{Step, Work, require_topology};
 use crate::core::io::ConnectionId;
 use crate::core::shard::Cursor;
 
 /// Returns the current context of each partition of a topic, or of `only` one. A request carries
 /// this context to name the incarnation that it expects.
-pub(crate) fn contexts(
+pub(crate) fn partition_contexts(
     metadata: &MetadataPlane,
     stream: &Identifier<'_>,
     topic: &Identifier<'_>,
@@ -70,7 +70,11 @@ impl Target {
     /// Whether the request is for the caller's own assignment of the partition. A member names its
     /// assignment by an owner generation, which is the epoch of its session, or 0 for the current
     /// one.
-    pub(super) fn has_generation(&self, context: Option<Context>, bound: Bound) -> bool {
+    pub(super) fn has_valid_owner_generation(
+        &self,
+        context: Option<Context>,
+        bound: Bound,
+    ) -> bool {
         let named = context.map_or(0, |it| it.owner_generation);
         named == 0 || named == bound.epoch && matches!(self.key, ConsumerKey::Group(_))
     }
@@ -80,7 +84,7 @@ impl Target {
 /// its `context`.
 pub(super) fn preconditions(
     step: &mut Step<'_>,
-    origin: &Origin,
+    info: &RequestInfo,
     group: GroupId,
     context: Option<Context>,
     open_ticks: u64,
@@ -99,7 +103,7 @@ pub(super) fn preconditions(
         Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
         Ordering::Greater => {
             let claim = Claim::Incarnation(group, context.incarnation);
-            return Err(if is_of_other_history(step, origin.connection, claim) {
+            return Err(if is_of_other_history(step, info.connection, claim) {
                 status::HISTORY_UNAVAILABLE
             } else {
                 ErrorCode::TransientNotAccepted.as_u32()
@@ -108,10 +112,11 @@ pub(super) fn preconditions(
         Ordering::Equal => {}
     }
     preconditions.incarnation = Some((partition.created_revision, partition.purge_generation));
-    preconditions.needs_primary = origin.protocol == Protocol::V12;
+    preconditions.needs_primary = info.protocol == Protocol::V12;
     // A partition can prove that a 0.12 send is no retry if it knows when the client created it.
-    let link = step.sessions.get(origin.connection);
-    preconditions.created_after = link.and_then(|link| link.created_after(origin.header.request()));
+    let session = step.sessions.get(info.connection);
+    preconditions.created_after =
+        session.and_then(|session| session.created_after(info.header.request()));
     Ok(preconditions)
 }
 
@@ -121,7 +126,7 @@ pub(super) fn polled_topic<'a>(
     named: &GetConsumerOffset<'_>,
     user_id: u32,
 ) -> Result<(u32, &'a Topic), ErrorCode> {
-    has_topology(metadata)?;
+    require_topology(metadata)?;
     let state = metadata.state();
     let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
     state.authorize(user_id, Action::Poll(stream.id, topic.id))?;
@@ -222,13 +227,13 @@ fn consumer_key(
 }
 
 /// Returns the replica groups of a topic's partitions.
-pub(super) fn groups_of(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
+pub(super) fn partitions_of_topic(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
     let ids = topic.partitions.iter().map(|partition| partition.id);
     ids.filter_map(move |id| GroupId::partition(stream, topic.id, id))
 }
 
 /// Returns the replica groups of all partitions of a stream.
-pub(super) fn groups_in(stream: &Stream) -> impl Iterator<Item = GroupId> {
+pub(super) fn partitions_of_stream(stream: &Stream) -> impl Iterator<Item = GroupId> {
     let topics = stream.topics().values();
-    topics.flat_map(|topic| groups_of(stream.id, topic))
+    topics.flat_map(|topic| partitions_of_topic(stream.id, topic))
 }

@@ -12,7 +12,7 @@ use super::credentials::has_revoked_token;
 use super::session::{Protocol, Session};
 use super::session_links;
 use super::step::Step;
-use super::waiting_reads::Reads;
+use super::waiting_reads::WaitingReads;
 
 /// The interval between checks. A change of a user or a token also causes a check at once.
 pub(super) const CHECK_TICKS: u64 = ticks_from_secs(1);
@@ -31,7 +31,7 @@ fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<Eviction
     }
 }
 
-pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut Reads) {
+pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut WaitingReads) {
     let metadata = step.metadata;
     // Metadata that is being recovered lacks tokens that still exist. Skipping the check is safe,
     // since the node serves nothing meanwhile.

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_passes_views_that_were_taken_back_and_a_wrong_clock_hides_no_election() {
+    fn added_time_overtakes_a_lowered_view_and_a_wrong_clock_hides_no_election() {
         let mut views = RouteViews::default();
         views.advance(1_000 * SECOND_MICROS);
         let seen = views.advertised(View(30));

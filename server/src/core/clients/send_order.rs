@@ -15,7 +15,7 @@ use super::attempts::{REFUSED_MAX, WriteOutcome};
 /// How long a write may wait for its turn.
 pub(super) const WAIT_TICKS: u64 = ticks_from_secs(20);
 /// How long the node waits for a retry. Clients retry after 50 ms.
-const REPEAT_TICKS: u64 = ticks_from_secs(1);
+const RETRY_WAIT_TICKS: u64 = ticks_from_secs(1);
 /// How long after its first attempt the official clients retry a send that is not accepted.
 const CLIENT_RETRY_TICKS: u64 = ticks_from_secs(2);
 /// A send that takes longer than this may keep the node from reading the connection, and so from
@@ -54,7 +54,7 @@ impl SendEntry {
     }
 
     fn is_given_up(&self, tick: u64, congested_at: u64) -> bool {
-        let end = (self.since.max(congested_at) + REPEAT_TICKS).min(self.since + WAIT_TICKS);
+        let end = (self.since.max(congested_at) + RETRY_WAIT_TICKS).min(self.since + WAIT_TICKS);
         self.stage == Stage::Refused && tick >= end
     }
 }
@@ -231,7 +231,7 @@ impl SendOrder {
 }
 
 /// A hash of the destination and the batch in the body of a send.
-pub(super) fn content_of(body: &[u8]) -> Option<u64> {
+pub(super) fn content_hash(body: &[u8]) -> Option<u64> {
     let (metadata_len, rest) = body.split_first_chunk()?;
     let (metadata, batch) = rest.split_at_checked(u32::from_le_bytes(*metadata_len) as usize)?;
     Some(BatchHeader::read(batch)?.checksum ^ xxh3(metadata))
@@ -253,49 +253,55 @@ mod tests {
 
     /// Send 1, with content 10, was refused at tick 0.
     fn after_a_refusal() -> SendOrder {
-        let mut sequence = SendOrder::default();
-        sequence.enter(1, Some(10), 0);
-        sequence.assign_partition(1, GROUP, 0);
-        sequence.end(1, WriteOutcome::NotAccepted, 0);
-        sequence
+        let mut send_order = SendOrder::default();
+        send_order.enter(1, Some(10), 0);
+        send_order.assign_partition(1, GROUP, 0);
+        send_order.end(1, WriteOutcome::NotAccepted, 0);
+        send_order
     }
 
     #[test]
-    fn a_send_follows_the_repeat_for_its_own_partition() {
-        let mut sequence = after_a_refusal();
-        sequence.enter(2, Some(20), 1);
+    fn a_send_follows_the_retry_for_its_own_partition() {
+        let mut send_order = after_a_refusal();
+        send_order.enter(2, Some(20), 1);
         assert_eq!(
-            sequence.assign_partition(2, GroupId(2), 1),
+            send_order.assign_partition(2, GroupId(2), 1),
             Predecessor::Nothing
         );
-        sequence.enter(3, Some(30), 1);
-        assert_eq!(sequence.assign_partition(3, GROUP, 1), Predecessor::Missing);
-        assert!(sequence.enter(1, Some(10), 5));
-        assert_eq!(sequence.record_forwarded(1, 77, 5), Some(3));
+        send_order.enter(3, Some(30), 1);
         assert_eq!(
-            sequence.assign_partition(3, GROUP, 5),
+            send_order.assign_partition(3, GROUP, 1),
+            Predecessor::Missing
+        );
+        assert!(send_order.enter(1, Some(10), 5));
+        assert_eq!(send_order.record_forwarded(1, 77, 5), Some(3));
+        assert_eq!(
+            send_order.assign_partition(3, GROUP, 5),
             Predecessor::Forwarded(77)
         );
     }
 
     #[test]
     fn a_renumbered_send_does_not_wait_for_itself() {
-        let mut sequence = after_a_refusal();
-        sequence.enter(2, Some(10), 1);
-        assert_eq!(sequence.assign_partition(2, GROUP, 1), Predecessor::Nothing);
+        let mut send_order = after_a_refusal();
+        send_order.enter(2, Some(10), 1);
+        assert_eq!(
+            send_order.assign_partition(2, GROUP, 1),
+            Predecessor::Nothing
+        );
     }
 
     #[test]
-    fn a_repeat_is_awaited_for_a_time_in_which_it_can_arrive() {
-        let mut sequence = after_a_refusal();
-        sequence.enter(2, Some(20), 1);
-        sequence.record_congestion(50);
+    fn congestion_extends_the_wait_for_a_retry() {
+        let mut send_order = after_a_refusal();
+        send_order.enter(2, Some(20), 1);
+        send_order.record_congestion(50);
         assert_eq!(
-            sequence.assign_partition(2, GROUP, 49 + REPEAT_TICKS),
+            send_order.assign_partition(2, GROUP, 49 + RETRY_WAIT_TICKS),
             Predecessor::Missing
         );
         assert_eq!(
-            sequence.assign_partition(2, GROUP, 50 + REPEAT_TICKS),
+            send_order.assign_partition(2, GROUP, 50 + RETRY_WAIT_TICKS),
             Predecessor::Nothing
         );
     }

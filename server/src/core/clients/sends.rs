@@ -14,8 +14,8 @@ use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning
 
 use super::pending::Wait;
 use super::send_order::Predecessor;
-use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Refusal, Served, Step, has_topology, routed};
+use super::session::{Bound, Protocol, Request, RequestInfo};
+use super::step::{Refusal, Served, Step, header_for_plane, require_topology};
 use super::{audit_events, resolve};
 
 /// How long a send waits for its partition to open on this node.
@@ -28,7 +28,7 @@ pub(crate) fn send_target<'a>(
     stream: &Identifier<'_>,
     topic: &Identifier<'_>,
 ) -> Result<(u32, &'a Topic), ErrorCode> {
-    has_topology(metadata)?;
+    require_topology(metadata)?;
     let state = metadata.state();
     let found = state.streams().topic(stream, topic);
     let (stream, topic) = found.map_err(|_| ErrorCode::ResourceNotFound)?;
@@ -66,18 +66,20 @@ impl Sends {
         let group = self
             .destination(step, &mut request, bound)
             .map_err(|code| {
-                audit_events::refused(step, &request.origin, &request.frame, code.into())
+                audit_events::refused(step, &request.info, &request.frame, code.into())
             })?;
-        let origin = &request.origin;
-        let id = origin.connection;
-        let number = origin.header.request().0;
-        let limit = step.tick + origin.wait_ticks();
+        let info = &request.info;
+        let id = info.connection;
+        let number = info.header.request().0;
+        let limit = step.tick + info.wait_ticks();
         let deadline = *request.deadline.get_or_insert(limit);
         let session = step.sessions.get_mut(id);
         // The partition accepts this send only if it has accepted the one that it `follows`.
-        let follows = match session
-            .map(|session| session.sequence.assign_partition(number, group, step.tick))
-        {
+        let follows = match session.map(|session| {
+            session
+                .send_order
+                .assign_partition(number, group, step.tick)
+        }) {
             Some(Predecessor::Missing) => {
                 keep_early(step, request, group);
                 return Ok(());
@@ -85,13 +87,13 @@ impl Sends {
             Some(Predecessor::Forwarded(token)) => Some(token),
             Some(Predecessor::Nothing) | None => None,
         };
-        if !step.space.take(request.frame.body().len()) {
+        if !step.disk_space.try_reserve(request.frame.body().len()) {
             return Err(ErrorCode::TransientNotAccepted.into());
         }
         // The connection's reader gave the frame away, so this moves it without a copy.
         let mut frame = request.frame.into_message().into_unique();
-        let mut header = routed(origin, bound, group);
-        if origin.protocol == Protocol::V12
+        let mut header = header_for_plane(info, bound, group);
+        if info.protocol == Protocol::V12
             && let Some(producer) = take_producer(frame.body_mut()).map_err(Refusal::Status)?
         {
             // The producer identity reaches the partition in the checksum field.
@@ -99,12 +101,12 @@ impl Sends {
         }
         frame.set_header(&header);
         let wait_ticks = deadline.saturating_sub(step.tick);
-        let token = submit_partition(step, *origin, group, frame, |preconditions| {
+        let token = submit_partition(step, *info, group, frame, |preconditions| {
             preconditions.open_ticks = OPEN_TICKS;
             preconditions.wait_ticks = wait_ticks;
             preconditions.follows = follows;
         });
-        if let Some(token) = token.filter(|_| origin.is_in_sequence) {
+        if let Some(token) = token.filter(|_| info.is_in_send_order) {
             step.sessions.record_forwarded(id, number, token, step.tick);
         }
         Ok(())
@@ -117,7 +119,7 @@ impl Sends {
         bound: Bound,
     ) -> Result<GroupId, ErrorCode> {
         // Protocol 0.11 has one error code for everything that is not found.
-        let is_v12 = request.origin.protocol == Protocol::V12;
+        let is_v12 = request.info.protocol == Protocol::V12;
         let for_protocol = |code| {
             if is_v12 {
                 code
@@ -127,7 +129,7 @@ impl Sends {
         };
         let (wanted, _) = SendMessages::decode_metadata(request.frame.body())
             .map_err(|it| for_protocol(it.code()))?;
-        request.origin.messages = wanted.messages_count;
+        request.info.message_count = wanted.messages_count;
         let (stream, topic) =
             match send_target(step.metadata, bound.user.id, &wanted.stream, &wanted.topic) {
                 Err(code @ ErrorCode::ResourceNotFound) => {
@@ -145,10 +147,10 @@ impl Sends {
             // A retry must reach the partition of its first attempt, so the request number chooses
             // it.
             Partitioning::Balanced if is_v12 => {
-                nth((request.origin.header.request().0 as u32).checked_rem(count))
+                nth((request.info.header.request().0 as u32).checked_rem(count))
             }
             Partitioning::Balanced => {
-                let earlier = earlier_partition(step, &request.origin);
+                let earlier = earlier_partition(step, &request.info);
                 earlier.and_then(|id| topic.partition(id)).or_else(|| {
                     let turn = self.balance.entry((stream, topic.id)).or_insert(0);
                     let index = turn.checked_rem(count);
@@ -183,17 +185,17 @@ impl Sends {
 
 /// Buffers a send until the one before it has reached the partition, or refuses it.
 fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
-    let_connection_proceed(step, &mut request.origin);
-    let origin = request.origin;
-    if request.is_late(step.tick) || refuses_sends(step, group) {
-        step.refuse(&origin, ErrorCode::TransientNotAccepted);
-    } else if !(origin.is_in_sequence && step.sessions.early().keep(request, step.out)) {
-        let code = if origin.is_unadmitted() {
+    let_connection_proceed(step, &mut request.info);
+    let info = request.info;
+    if request.is_past_deadline(step.tick) || refuses_sends(step, group) {
+        step.refuse(&info, ErrorCode::TransientNotAccepted);
+    } else if !(info.is_in_send_order && step.sessions.early_sends().keep(request, step.out)) {
+        let code = if info.was_never_accepted() {
             ErrorCode::TransientNotAccepted
         } else {
             ErrorCode::TransientNotCommitted
         };
-        step.refuse(&origin, code);
+        step.refuse(&info, code);
     }
 }
 
@@ -203,9 +205,9 @@ fn refuses_sends(step: &Step<'_>, group: GroupId) -> bool {
     plane.is_some_and(|plane| plane.turns_sends_away(group))
 }
 
-fn let_connection_proceed(step: &mut Step<'_>, origin: &mut Origin) {
-    if std::mem::take(&mut origin.is_ordered) {
-        step.sessions.proceed(origin.connection);
+fn let_connection_proceed(step: &mut Step<'_>, info: &mut RequestInfo) {
+    if std::mem::take(&mut info.blocks_connection) {
+        step.sessions.proceed(info.connection);
     }
 }
 
@@ -213,31 +215,31 @@ fn let_connection_proceed(step: &mut Step<'_>, origin: &mut Origin) {
 /// token, or `None` if it was refused.
 pub(super) fn submit_partition(
     step: &mut Step<'_>,
-    mut origin: Origin,
+    mut info: RequestInfo,
     group: GroupId,
     request: FrameBuffer,
     adjust: impl FnOnce(&mut Terms),
 ) -> Option<u64> {
-    let_connection_proceed(step, &mut origin);
-    let preconditions = resolve::preconditions(step, &origin, group, origin.context(), 0);
+    let_connection_proceed(step, &mut info);
+    let preconditions = resolve::preconditions(step, &info, group, info.context(), 0);
     let mut preconditions = preconditions
-        .map_err(|status| step.refuse_with(&origin, status))
+        .map_err(|status| step.refuse_with(&info, status))
         .ok()?;
-    preconditions.is_unadmitted = origin.is_unadmitted();
+    preconditions.is_unadmitted = info.was_never_accepted();
     adjust(&mut preconditions);
     let input = |token| Input::Submit {
         token,
         group,
         request,
     };
-    Some(step.send_to_partition(Wait::Partition(origin, group), group, preconditions, input))
+    Some(step.send_to_partition(Wait::Partition(info, group), group, preconditions, input))
 }
 
 /// Returns the partition that the retry of a balanced send must keep, because an earlier attempt
 /// may be stored there or later sends wait for it.
-fn earlier_partition(step: &Step<'_>, origin: &Origin) -> Option<u32> {
-    let sequence = &step.sessions.get(origin.connection)?.sequence;
-    let group = sequence.group_of(origin.header.request().0)?;
-    let may_move = origin.is_unadmitted() && refuses_sends(step, group);
+fn earlier_partition(step: &Step<'_>, info: &RequestInfo) -> Option<u32> {
+    let send_order = &step.sessions.get(info.connection)?.send_order;
+    let group = send_order.group_of(info.header.request().0)?;
+    let may_move = info.was_never_accepted() && refuses_sends(step, group);
     Some(group.unpack().filter(|_| !may_move)?.partition)
 }

@@ -18,8 +18,8 @@ use super::assignment_history::Connected;
 use super::attempts::{Attempts, WriteOutcome};
 use super::claims::Claims;
 use super::early_sends::EarlySends;
-pub(super) use super::request::{Origin, Protocol, Request};
-use super::send_order::{SendOrder, content_of};
+pub(super) use super::request::{Protocol, Request, RequestInfo};
+use super::send_order::{SendOrder, content_hash};
 use super::v12_logins::V12Logins;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
@@ -28,7 +28,7 @@ const QUEUE_MAX: usize = 1024;
 /// Bytes of replies after which the driver must confirm that the client reads them.
 const PAUSE_BYTES: usize = 1 << 20;
 /// The most connections of one 0.12 session to one node. A further one closes the oldest.
-pub(super) const LINKS_MAX: usize = 8;
+pub(super) const SESSION_CONNECTIONS_MAX: usize = 8;
 /// The most refused writes that a 0.12 connection remembers.
 const REFUSALS_MAX: usize = 256;
 
@@ -77,7 +77,7 @@ pub(super) struct Session {
     /// What became of the earlier attempts of each write.
     pub(super) attempts: Attempts,
     /// Keeps the sends in order across retries.
-    pub(super) sequence: SendOrder,
+    pub(super) send_order: SendOrder,
     /// The ops and incarnations that the client has named and this node does not know yet.
     pub(super) claims: Claims,
     pub(super) has_read_roster: bool,
@@ -86,12 +86,12 @@ pub(super) struct Session {
     unanswered: usize,
     /// The reads that have waited for messages and are ready to poll. They are served before
     /// `queue`.
-    woken: VecDeque<u64>,
+    woken_reads: VecDeque<u64>,
     queue: VecDeque<Typed<RequestHeader>>,
     /// A request that blocks the connection is in progress.
     is_busy: bool,
     /// Bytes of replies since the last pause.
-    unconfirmed: usize,
+    unread_reply_bytes: usize,
 }
 
 impl Session {
@@ -102,7 +102,7 @@ impl Session {
             && header.code() == ClientCode::Ping.as_u32()
             && self.bound.is_some()
             && self.protocol() == Protocol::V11
-            && self.unconfirmed < PAUSE_BYTES
+            && self.unread_reply_bytes < PAUSE_BYTES
     }
 
     /// Whether a header names the connection's present login. The client id may differ, since a
@@ -114,31 +114,31 @@ impl Session {
 
     /// Records that a write of the current login is dispatched, possibly not for the first time.
     pub(super) fn record_write(&mut self, request: &mut Request, applied: Op, tick: u64) {
-        let origin = &mut request.origin;
-        let number = origin.header.request().0;
+        let info = &mut request.info;
+        let number = info.header.request().0;
         if !self.queue.is_empty() {
-            self.sequence.record_congestion(tick);
+            self.send_order.record_congestion(tick);
         }
-        if origin.attempt.is_none() {
-            origin.attempt = Some(self.attempts.begin(number, applied));
-            origin.is_in_sequence = origin.protocol == Protocol::V11
-                && origin.header.operation() == Operation::SendMessages
+        if info.attempt.is_none() {
+            info.attempt = Some(self.attempts.begin(number, applied));
+            info.is_in_send_order = info.protocol == Protocol::V11
+                && info.header.operation() == Operation::SendMessages
                 && self
-                    .sequence
-                    .enter(number, content_of(request.frame.body()), tick);
+                    .send_order
+                    .enter(number, content_hash(request.frame.body()), tick);
         }
     }
 
-    fn end_write(&mut self, origin: &Origin, reply: &ClientFrame, tick: u64) {
-        let number = origin.header.request().0;
-        if let Some(attempt) = origin.attempt
-            && origin.protocol != Protocol::V12
-            && self.has_login_of(&origin.header)
+    fn end_write(&mut self, info: &RequestInfo, reply: &ClientFrame, tick: u64) {
+        let number = info.header.request().0;
+        if let Some(attempt) = info.attempt
+            && info.protocol != Protocol::V12
+            && self.has_login_of(&info.header)
         {
             let outcome = WriteOutcome::of(reply);
             self.attempts.end(number, attempt, outcome);
-            if origin.is_in_sequence {
-                self.sequence.end(number, outcome, tick);
+            if info.is_in_send_order {
+                self.send_order.end(number, outcome, tick);
             }
         }
     }
@@ -169,10 +169,10 @@ impl Session {
 
     /// Sends a frame, and pauses the connection once it may have too much to write.
     pub(super) fn send(&mut self, id: ConnectionId, frame: ClientFrame, out: &mut Vec<Output>) {
-        let was_paused = self.unconfirmed >= PAUSE_BYTES;
-        self.unconfirmed += frame.size();
+        let was_paused = self.unread_reply_bytes >= PAUSE_BYTES;
+        self.unread_reply_bytes += frame.size();
         out.push(Output::Reply(id, frame));
-        if !was_paused && self.unconfirmed >= PAUSE_BYTES {
+        if !was_paused && self.unread_reply_bytes >= PAUSE_BYTES {
             out.push(Output::Pause(id));
         }
     }
@@ -196,7 +196,7 @@ pub(super) enum Turn {
 
 /// Returns the client id that stands for a connection itself. Apache Iggy combines a shard number
 /// with the connection number (spec chapter 07 section 2.1), and here the shard is always 0.
-pub(super) fn transport_id(id: ConnectionId) -> ClientId {
+pub(super) fn connection_as_client(id: ConnectionId) -> ClientId {
     ClientId(u128::from(id))
 }
 
@@ -212,7 +212,7 @@ pub(in crate::core) struct Sessions {
     ready: VecDeque<ConnectionId>,
     /// Requests that wait for metadata, and the op at which they were last dispatched.
     queued: (Vec<Request>, Op),
-    early: EarlySends,
+    early_sends: EarlySends,
     /// The access tokens with which 0.12 sessions have logged in at this node.
     pub(super) v12_logins: V12Logins,
     /// The requests that are dispatched next, whatever their connection is doing.
@@ -225,7 +225,7 @@ impl Sessions {
     /// `early_bytes` limits the memory of all early sends.
     pub(in crate::core) fn new(early_bytes: usize) -> Self {
         Self {
-            early: EarlySends::new(early_bytes),
+            early_sends: EarlySends::new(early_bytes),
             ..Self::default()
         }
     }
@@ -244,15 +244,15 @@ impl Sessions {
             refused: VecDeque::new(),
             last_frozen_request: None,
             attempts: Attempts::default(),
-            sequence: SendOrder::default(),
+            send_order: SendOrder::default(),
             claims: Claims::default(),
             has_read_roster: false,
             is_closing: false,
             unanswered: 0,
-            woken: VecDeque::new(),
+            woken_reads: VecDeque::new(),
             queue: VecDeque::new(),
             is_busy: false,
-            unconfirmed: 0,
+            unread_reply_bytes: 0,
         };
         self.sessions.insert(id, session);
     }
@@ -271,9 +271,7 @@ impl Sessions {
 
     /// Forgets a connection, and returns the session that it was bound to.
     pub(super) fn close(&mut self, id: ConnectionId) -> Option<Bound> {
-        self.queued
-            .0
-            .retain(|queued| queued.origin.connection != id);
+        self.queued.0.retain(|queued| queued.info.connection != id);
         let bound = self.unbind(id);
         self.sessions.remove(&id);
         bound
@@ -304,7 +302,7 @@ impl Sessions {
         self.get(id).is_some_and(|session| session.unanswered > 0)
     }
 
-    pub(super) fn unheard_since(&self, client: ClientId) -> Option<u64> {
+    pub(super) fn last_heard_at(&self, client: ClientId) -> Option<u64> {
         self.leases.get(&client).copied()
     }
 
@@ -320,8 +318,8 @@ impl Sessions {
         self.is_draining
     }
 
-    pub(super) fn early(&mut self) -> &mut EarlySends {
-        &mut self.early
+    pub(super) fn early_sends(&mut self) -> &mut EarlySends {
+        &mut self.early_sends
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
@@ -329,7 +327,7 @@ impl Sessions {
     }
 
     /// Returns the connections that have a socket of their own, oldest first.
-    pub(super) fn sockets(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
+    pub(super) fn with_sockets(&self) -> impl Iterator<Item = (ConnectionId, &Session)> {
         self.all()
             .filter(|(_, session)| session.transport != TransportKind::Http)
     }
@@ -347,19 +345,19 @@ impl Sessions {
     }
 
     /// Binds a connection after a login. A 0.11 client bound elsewhere is unbound there.
-    pub(super) fn bind(&mut self, origin: &Origin, bound: Bound) {
-        let id = origin.connection;
-        if let Some(older) = self.bound_on(bound.client) {
+    pub(super) fn bind(&mut self, info: &RequestInfo, bound: Bound) {
+        let id = info.connection;
+        if let Some(older) = self.v11_connection_of(bound.client) {
             self.unbind(older);
         }
         if let Some(session) = self.sessions.get_mut(&id) {
             session.bound = Some(bound);
-            session.sequence = SendOrder::default();
+            session.send_order = SendOrder::default();
             session.attached = None;
             session.watermark = session.watermark.max(Op(bound.epoch));
             if v12::is_key(bound.client) {
                 session.token = None;
-                session.bind_number = session.bind_number.max(origin.header.request().0);
+                session.bind_number = session.bind_number.max(info.header.request().0);
             }
             self.by_client.insert((bound.client, id));
         }
@@ -377,7 +375,7 @@ impl Sessions {
     /// Unbinds the connection of `client` if its session is older than `epoch`, because the
     /// committed log has ended that session.
     pub(super) fn unbind_before(&mut self, client: ClientId, epoch: u64) {
-        if let Some(connection) = self.bound_on(client)
+        if let Some(connection) = self.v11_connection_of(client)
             && self
                 .bound(connection)
                 .is_some_and(|bound| bound.epoch < epoch)
@@ -395,7 +393,7 @@ impl Sessions {
     }
 
     /// Returns the only connection of a 0.11 client.
-    pub(super) fn bound_on(&self, client: ClientId) -> Option<ConnectionId> {
+    pub(super) fn v11_connection_of(&self, client: ClientId) -> Option<ConnectionId> {
         let oldest = self.connections_of(client).next();
         oldest.filter(|_| !v12::is_key(client))
     }
@@ -414,14 +412,14 @@ impl Sessions {
     /// Gives a waiting read the next turn of its connection.
     pub(super) fn wake(&mut self, id: ConnectionId, read: u64) {
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.woken.push_back(read);
+            session.woken_reads.push_back(read);
             self.ready.push_back(id);
         }
     }
 
     pub(super) fn cancel_turn(&mut self, id: ConnectionId, read: u64) {
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.woken.retain(|it| *it != read);
+            session.woken_reads.retain(|it| *it != read);
         }
     }
 
@@ -441,7 +439,7 @@ impl Sessions {
         }
         if session.is_busy && session.may_skip_queue(frame.header()) {
             let mut request = Request::new(id, frame);
-            request.origin.is_ordered = false;
+            request.info.blocks_connection = false;
             self.due.push_back(request);
             return None;
         }
@@ -456,14 +454,14 @@ impl Sessions {
         id: ConnectionId,
         frame: Typed<RequestHeader>,
         tick: u64,
-    ) -> Option<Origin> {
+    ) -> Option<RequestInfo> {
         let session = self.sessions.get_mut(&id)?;
         session.last_active = tick;
         session.unanswered += 1;
-        Some(Origin {
-            is_ordered: false,
+        Some(RequestInfo {
+            blocks_connection: false,
             protocol: session.protocol(),
-            ..Request::new(id, frame).origin
+            ..Request::new(id, frame).info
         })
     }
 
@@ -484,9 +482,9 @@ impl Sessions {
         while let Some(id) = self.ready.pop_front() {
             if let Some(session) = self.sessions.get_mut(&id)
                 && !session.is_busy
-                && session.unconfirmed < PAUSE_BYTES
+                && session.unread_reply_bytes < PAUSE_BYTES
                 && let Some(turn) =
-                    session.woken.pop_front().map(Turn::Read).or_else(|| {
+                    session.woken_reads.pop_front().map(Turn::Read).or_else(|| {
                         Some(Turn::Request(Request::new(id, session.queue.pop_front()?)))
                     })
             {
@@ -501,7 +499,7 @@ impl Sessions {
     pub(super) fn proceed(&mut self, id: ConnectionId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.is_busy = false;
-            let is_idle = session.queue.is_empty() && session.woken.is_empty();
+            let is_idle = session.queue.is_empty() && session.woken_reads.is_empty();
             self.ready.extend((!is_idle).then_some(id));
         }
     }
@@ -509,7 +507,7 @@ impl Sessions {
     /// Resumes a paused connection, whose client has read its replies.
     pub(super) fn resume(&mut self, id: ConnectionId) {
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.unconfirmed = 0;
+            session.unread_reply_bytes = 0;
             self.ready.push_back(id);
         }
     }
@@ -523,7 +521,7 @@ impl Sessions {
     /// their deadlines.
     pub(super) fn retry_queued(&mut self) {
         self.due.extend(self.queued.0.drain(..));
-        self.due.extend(self.early.take_all());
+        self.due.extend(self.early_sends.take_all());
     }
 
     /// Records that a send has reached its partition, and releases the early send that waits for
@@ -536,35 +534,35 @@ impl Sessions {
         tick: u64,
     ) {
         if let Some(session) = self.sessions.get_mut(&id)
-            && let Some(next) = session.sequence.record_forwarded(number, token, tick)
+            && let Some(next) = session.send_order.record_forwarded(number, token, tick)
         {
-            self.due.extend(self.early.take(id, next));
+            self.due.extend(self.early_sends.take(id, next));
         }
     }
 
     /// Ends a request, with its reply if it gets one.
     pub(super) fn finish(
         &mut self,
-        origin: &Origin,
+        info: &RequestInfo,
         reply: Option<ClientFrame>,
         tick: u64,
         out: &mut Vec<Output>,
     ) {
-        let id = origin.connection;
-        self.early.on_request_ended(origin);
+        let id = info.connection;
+        self.early_sends.on_request_ended(info);
         let Some(session) = self.sessions.get_mut(&id) else {
-            return out.push(Output::Release(id, origin.size));
+            return out.push(Output::Release(id, info.size));
         };
         if let Some(frame) = reply {
-            session.end_write(origin, &frame, tick);
+            session.end_write(info, &frame, tick);
             session.send(id, frame, out);
         }
-        out.push(Output::Release(id, origin.size));
+        out.push(Output::Release(id, info.size));
         session.unanswered = session.unanswered.saturating_sub(1);
         if session.is_closing && session.unanswered == 0 {
             self.close(id);
             out.push(Output::Close(id));
-        } else if origin.is_ordered {
+        } else if info.blocks_connection {
             self.proceed(id);
         }
     }

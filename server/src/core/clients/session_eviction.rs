@@ -14,13 +14,13 @@ use biplane_wire::ClientId;
 use super::assignment_history::Connected;
 use super::members;
 use super::step::Step;
-use crate::core::monitor::Notice;
+use crate::core::monitor::OperatorWarning;
 
 /// How long a 0.12 client can be without a connection to the primary before a full table treats it
 /// as gone.
 const GONE_TICKS: u64 = ticks_from_secs(1);
 /// Sessions whose clients are gone are evicted in bulk, up to one in this many sessions at once.
-const SWEEP_SHARE: usize = 16;
+const BULK_EVICTION_DIVISOR: usize = 16;
 /// How long the warning stays after an eviction.
 const WARNING_TICKS: u64 = ticks_from_secs(60);
 
@@ -51,9 +51,9 @@ impl SessionEviction {
         self.evicted
     }
 
-    pub(in crate::core) fn warning(&self, now: u64) -> Option<Notice> {
+    pub(in crate::core) fn warning(&self, now: u64) -> Option<OperatorWarning> {
         let (_, user) = self.last.filter(|(tick, _)| now < tick + WARNING_TICKS)?;
-        Some(Notice::new(
+        Some(OperatorWarning::new(
             "sessions_full",
             format!("the table of sessions is full, and user {user} has the most"),
             "have that user's clients keep their connections and log out, or raise \
@@ -68,11 +68,11 @@ impl SessionEviction {
         if wanted == 0 || !step.metadata.replica().is_primary() {
             return;
         }
-        let (candidates, leaving) = candidates(step);
+        let (candidates, ending) = candidates(step);
         let gone = candidates.partition_point(|candidate| !candidate.may_be_alive);
         // Logouts that are already in progress will free their slots anyway.
-        let needed = (wanted as usize).saturating_sub(leaving);
-        let count = needed.max(gone.min(candidates.len().div_ceil(SWEEP_SHARE)));
+        let needed = (wanted as usize).saturating_sub(ending);
+        let count = needed.max(gone.min(candidates.len().div_ceil(BULK_EVICTION_DIVISOR)));
         if let Some(most) = candidates
             .iter()
             .min_by_key(|candidate| candidate.sessions_of_user)
@@ -81,7 +81,7 @@ impl SessionEviction {
         }
         for Candidate { client, epoch, .. } in candidates.into_iter().take(count) {
             self.evicted += 1;
-            members::send_stale_eviction(step, client);
+            members::notify_evicted_client(step, client);
             step.end_session(client, epoch);
         }
     }
@@ -108,10 +108,10 @@ fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
     let mut candidates: Vec<Candidate> = staying()
         .map(|session| {
             let is_connected_here = step.sessions.connected(session.client) == Connected::Here;
-            let unheard_since = step.sessions.unheard_since(session.client);
+            let last_heard_at = step.sessions.last_heard_at(session.client);
             Candidate {
                 may_be_alive: is_connected_here
-                    || unheard_since.is_none_or(|since| step.tick < since + GONE_TICKS),
+                    || last_heard_at.is_none_or(|since| step.tick < since + GONE_TICKS),
                 sessions_of_user: Reverse(counts[&session.user_id]),
                 is_connected_here,
                 latest_commit: session.latest_commit(),
@@ -122,6 +122,6 @@ fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
         })
         .collect();
     candidates.sort_unstable();
-    let leaving = all().count() - candidates.len();
-    (candidates, leaving)
+    let ending = all().count() - candidates.len();
+    (candidates, ending)
 }

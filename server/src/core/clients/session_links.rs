@@ -15,9 +15,9 @@ use biplane_wire::{ClientId, EvictionReason};
 
 use super::credentials::account_of;
 use super::reply;
-use super::session::{Bound, LINKS_MAX, Origin, Protocol};
+use super::session::{Bound, Protocol, RequestInfo, SESSION_CONNECTIONS_MAX};
 use super::step::Step;
-use super::waiting_reads::Reads;
+use super::waiting_reads::WaitingReads;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 use crate::core::shard;
 
@@ -36,7 +36,7 @@ fn digest(context: &str, secret: Secret<'_>, subject: u128) -> u128 {
 
 /// Derives the key of a session. It consists of the tag that marks keys, a 72-bit hash of the
 /// secret and the client id, and a 32-bit hash of the secret and the user.
-pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> ClientId {
+pub(super) fn session_key(client: ClientId, secret: Secret<'_>, user: Account) -> ClientId {
     let account = u128::from(user.id) << 64 | u128::from(user.created_at);
     let of_client = digest("biplane 2026 session key, client", secret, client.0) >> 24;
     let of_user = digest("biplane 2026 session key, user", secret, account);
@@ -46,7 +46,7 @@ pub(super) fn key(client: ClientId, secret: Secret<'_>, user: Account) -> Client
 /// Finds the session whose secret a bind presents. The bind does not name the user, so this scans
 /// the keys that differ only in the user's bits.
 pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<Bound> {
-    let key_of = |user| key(wanted.client, wanted.secret, user);
+    let key_of = |user| session_key(wanted.client, wanted.secret, user);
     let any = key_of(Account::ROOT).0;
     let users = step.metadata.state().users().by_id();
     let keys = ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS);
@@ -59,24 +59,29 @@ pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<
 
 /// Makes the connection of a login or bind a link of its session. Closes the oldest link if the
 /// session has too many.
-pub(super) fn link(step: &mut Step<'_>, reads: &mut Reads, origin: &Origin, bound: Bound) {
-    unlink(step, reads, origin.connection);
+pub(super) fn link(
+    step: &mut Step<'_>,
+    reads: &mut WaitingReads,
+    info: &RequestInfo,
+    bound: Bound,
+) {
+    unlink(step, reads, info.connection);
     let links = step.sessions.connections_of(bound.client);
-    let oldest = links.rev().nth(LINKS_MAX - 1);
+    let oldest = links.rev().nth(SESSION_CONNECTIONS_MAX - 1);
     if let Some(oldest) = oldest {
         disconnect(step, reads, oldest);
     }
-    step.sessions.bind(origin, bound);
+    step.sessions.bind(info, bound);
 }
 
 /// Removes the session from a connection and ends its waiting reads. The connection stays open.
-pub(super) fn unlink(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+pub(super) fn unlink(step: &mut Step<'_>, reads: &mut WaitingReads, id: ConnectionId) {
     reads.end_waiting_reads(step, id, None);
     step.sessions.unbind(id);
 }
 
 /// Closes a connection at once.
-pub(super) fn disconnect(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+pub(super) fn disconnect(step: &mut Step<'_>, reads: &mut WaitingReads, id: ConnectionId) {
     if step.sessions.get(id).is_some() {
         step.out.push(Output::Close(id));
         on_closed(step, reads, id);
@@ -84,12 +89,12 @@ pub(super) fn disconnect(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionI
 }
 
 /// Cleans up after a closed connection. A 0.11 session ends with its connection.
-pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut WaitingReads, id: ConnectionId) {
     // The memory budget no longer counts the writes of a closed connection, so they are withdrawn
     // from their partitions.
     if step.sessions.has_unanswered(id) {
         for (group, tokens) in step.pending.forwarded_writes(id) {
-            step.send_to_shard(shard::Input::Withdraw(group, tokens));
+            step.send_to_shard(shard::Input::CancelWrites(group, tokens));
         }
     }
     let bound = step.sessions.close(id);
@@ -101,7 +106,7 @@ pub(super) fn on_closed(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId
 
 /// Closes a link so that the client reconnects. It first answers the admitted writes, so that none
 /// has an unknown outcome.
-pub(super) fn renew_link(step: &mut Step<'_>, reads: &mut Reads, id: ConnectionId) {
+pub(super) fn force_reconnect(step: &mut Step<'_>, reads: &mut WaitingReads, id: ConnectionId) {
     if let Some(session) = step.sessions.get_mut(id) {
         session.is_closing = true;
         reads.end_waiting_reads(step, id, None);
@@ -121,21 +126,25 @@ pub(super) fn check_leases(step: &mut Step<'_>) {
     let lease = step.policy.heartbeat_ticks * 6 / 5;
     let sessions = metadata.sessions(v12::KEYS).map(|it| (it.client, it.epoch));
     let mut leases = BTreeMap::new();
-    for (key, epoch) in sessions {
+    for (session_key, epoch) in sessions {
         let must_send_requests = step.policy.evicts_silent_members
-            && metadata.state().memberships_of(key).next().is_some();
-        let links = step.sessions.connections_of(key);
+            && metadata
+                .state()
+                .memberships_of(session_key)
+                .next()
+                .is_some();
+        let links = step.sessions.connections_of(session_key);
         let links = links.filter_map(|id| step.sessions.get(id));
         let last_request = links.map(|link| link.last_active).max();
         if last_request.is_some() && !must_send_requests {
             continue;
         }
-        let since = step.sessions.unheard_since(key);
+        let since = step.sessions.last_heard_at(session_key);
         let heard = since.map_or(now, |tick| last_request.unwrap_or(0).max(tick));
         if now - heard > lease {
-            step.end_session(key, epoch)
+            step.end_session(session_key, epoch)
         } else {
-            _ = leases.insert(key, heard)
+            _ = leases.insert(session_key, heard)
         }
     }
     step.sessions.set_leases(leases);
@@ -144,29 +153,23 @@ pub(super) fn check_leases(step: &mut Step<'_>) {
 /// Replies with an eviction that names the request's client.
 pub(super) fn evict_client(
     step: &mut Step<'_>,
-    reads: &mut Reads,
-    origin: &Origin,
+    reads: &mut WaitingReads,
+    info: &RequestInfo,
     why: EvictionReason,
 ) {
-    let frame = reply::eviction(
-        step.metadata,
-        step.policy,
-        origin.header.client(),
-        why,
-        None,
-    );
-    send_eviction(step, reads, origin, frame);
+    let frame = reply::eviction(step.metadata, step.policy, info.header.client(), why, None);
+    send_eviction(step, reads, info, frame);
 }
 
 /// Sends an eviction. It also closes a 0.12 connection, which ends the reads that wait on it.
 pub(super) fn send_eviction(
     step: &mut Step<'_>,
-    reads: &mut Reads,
-    origin: &Origin,
+    reads: &mut WaitingReads,
+    info: &RequestInfo,
     frame: ClientFrame,
 ) {
-    step.finish(origin, Some(frame));
-    if origin.protocol == Protocol::V12 {
-        disconnect(step, reads, origin.connection);
+    step.finish(info, Some(frame));
+    if info.protocol == Protocol::V12 {
+        disconnect(step, reads, info.connection);
     }
 }

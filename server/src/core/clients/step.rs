@@ -19,7 +19,7 @@ use super::admission::Admission;
 use super::codec;
 use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
-use super::session::{Bound, Origin, Protocol, Request, Sessions, transport_id};
+use super::session::{Bound, Protocol, Request, RequestInfo, Sessions, connection_as_client};
 use crate::core::agreement::{Agreement, Feature};
 use crate::core::audit::Audit;
 use crate::core::disk_space::DiskSpace;
@@ -99,14 +99,14 @@ pub(in crate::core) struct Step<'a> {
     pub(in crate::core) pending: &'a mut Pending,
     pub(in crate::core) traffic: &'a mut Traffic,
     pub(in crate::core) audit: &'a mut Audit,
-    pub(in crate::core) space: &'a mut DiskSpace,
+    pub(in crate::core) disk_space: &'a mut DiskSpace,
     pub(in crate::core) work: &'a mut VecDeque<Work>,
     pub(in crate::core) out: &'a mut Vec<Output>,
 }
 
 /// Fails with `TransientNotAccepted` while the metadata is being recovered. It is incomplete then,
 /// and would yield "not found", "invalid credentials" or a login with root's initial password.
-pub(super) fn has_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
+pub(super) fn require_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     if metadata.is_recovering() {
         Err(ErrorCode::TransientNotAccepted)
     } else {
@@ -115,7 +115,7 @@ pub(super) fn has_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
 }
 
 /// Fails with `TransientNotAccepted` until it is known which partitions exist.
-pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
+pub(super) fn require_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     if metadata.is_topology_settled() {
         Ok(())
     } else {
@@ -124,18 +124,22 @@ pub(super) fn has_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
 }
 
 /// Builds the header for a plane, with the connection's identity in place of what the client wrote.
-pub(super) fn routed(origin: &Origin, bound: Bound, group: GroupId) -> RoutedRequestHeader {
-    let mut header = origin.header;
+pub(super) fn header_for_plane(
+    info: &RequestInfo,
+    bound: Bound,
+    group: GroupId,
+) -> RoutedRequestHeader {
+    let mut header = info.header;
     Context::default().put(&mut header);
     // A partition reads this field as the id of an idempotent producer, not as a checksum.
-    if origin.protocol == Protocol::V12 && !group.is_metadata() {
+    if info.protocol == Protocol::V12 && !group.is_metadata() {
         header.set_request_checksum(Checksum::ZERO);
     }
-    let mut routed = RoutedRequestHeader::promote(&header, group);
-    routed.set_client(bound.client);
-    routed.set_session(bound.epoch);
-    routed.set_user_id(bound.user.id);
-    routed
+    let mut header_for_plane = RoutedRequestHeader::promote(&header, group);
+    header_for_plane.set_client(bound.client);
+    header_for_plane.set_session(bound.epoch);
+    header_for_plane.set_user_id(bound.user.id);
+    header_for_plane
 }
 
 impl Step<'_> {
@@ -146,9 +150,13 @@ impl Step<'_> {
 
     /// Fails with `refusal` unless the cluster's feature level includes `feature`. Just after the
     /// node's start, an undecided level gives a transient error instead.
-    pub(super) fn require(&self, feature: Feature, refusal: ErrorCode) -> Result<(), ErrorCode> {
+    pub(super) fn require_feature(
+        &self,
+        feature: Feature,
+        refusal: ErrorCode,
+    ) -> Result<(), ErrorCode> {
         let uptime = self.wall_micros.abs_diff(self.started_micros);
-        match self.agreement.gate(feature) {
+        match self.agreement.feature_gate(feature) {
             FeatureGate::Open => Ok(()),
             FeatureGate::Undecided if uptime < LEVEL_DISCOVERY_MICROS => {
                 Err(ErrorCode::TransientNotAccepted)
@@ -159,43 +167,43 @@ impl Step<'_> {
 
     /// Returns `op` and `commit` for a reply. The reply to a read has the session's epoch as its
     /// op.
-    pub(super) fn position(&self, origin: &Origin) -> ReplyPosition {
-        let is_read = origin.header.operation() == Operation::NonReplicated;
+    pub(super) fn reply_position(&self, info: &RequestInfo) -> ReplyPosition {
+        let is_read = info.header.operation() == Operation::NonReplicated;
         ReplyPosition {
-            op: if is_read { origin.header.session() } else { 0 },
+            op: if is_read { info.header.session() } else { 0 },
             commit: self.metadata.commit_min(),
         }
     }
 
-    pub(super) fn reply(&mut self, origin: &Origin, frame: ClientFrame) {
-        self.end(origin, frame, false);
+    pub(super) fn reply(&mut self, info: &RequestInfo, frame: ClientFrame) {
+        self.end(info, frame, false);
     }
 
     /// Passes on a plane's reply to a write.
-    pub(super) fn pass_on(&mut self, origin: &Origin, reply: Message, is_committed: bool) {
-        self.end(origin, ClientFrame::Message(reply), is_committed);
+    pub(super) fn pass_on(&mut self, info: &RequestInfo, reply: Message, is_committed: bool) {
+        self.end(info, ClientFrame::Message(reply), is_committed);
     }
 
-    fn end(&mut self, origin: &Origin, mut frame: ClientFrame, is_committed: bool) {
-        if origin.protocol == Protocol::V12 {
+    fn end(&mut self, info: &RequestInfo, mut frame: ClientFrame, is_committed: bool) {
+        if info.protocol == Protocol::V12 {
             if !is_committed
                 && let ClientFrame::Message(reply) = &frame
                 && !matches!(
-                    origin.header.operation(),
+                    info.header.operation(),
                     Operation::NonReplicated | Operation::Register | Operation::Logout
                 )
             {
-                self.record_refusal(origin, codec::refusal_of(reply));
+                self.record_refusal(info, codec::refusal_of(reply));
             }
-            frame = codec::to_v12(self.metadata, self.policy, origin, frame, is_committed);
+            frame = codec::to_v12(self.metadata, self.policy, info, frame, is_committed);
         }
-        self.finish(origin, Some(frame));
+        self.finish(info, Some(frame));
     }
 
     /// Ends a 0.12 session that retries a write which was refused with a permanent error. A client
     /// retries a write with an unknown outcome until it commits, and sends nothing after it. Only a
     /// new session unblocks it (spec chapter 12 section 12.3).
-    fn record_refusal(&mut self, origin: &Origin, code: u32) {
+    fn record_refusal(&mut self, info: &RequestInfo, code: u32) {
         use ErrorCode as E;
         let blocks_nothing = code == status::HISTORY_UNAVAILABLE
             || matches!(
@@ -210,9 +218,9 @@ impl Step<'_> {
                         | E::PartitionNotFound
                 )
             );
-        let request = origin.header.request().0;
+        let request = info.header.request().0;
         if !blocks_nothing
-            && let Some(session) = self.sessions.get_mut(origin.connection)
+            && let Some(session) = self.sessions.get_mut(info.connection)
             && session.repeats_refused(request)
             && let Some(bound) = session.bound
         {
@@ -225,37 +233,37 @@ impl Step<'_> {
     }
 
     /// Ends a request, with a reply that needs no conversion or without one.
-    pub(super) fn finish(&mut self, origin: &Origin, reply: Option<ClientFrame>) {
-        self.sessions.finish(origin, reply, self.tick, self.out);
+    pub(super) fn finish(&mut self, info: &RequestInfo, reply: Option<ClientFrame>) {
+        self.sessions.finish(info, reply, self.tick, self.out);
     }
 
-    pub(super) fn succeed(&mut self, origin: &Origin, body: &[u8]) {
-        let header = &origin.header;
-        let frame = reply::success(header, header.client(), self.position(origin), body);
-        self.reply(origin, frame);
+    pub(super) fn succeed(&mut self, info: &RequestInfo, body: &[u8]) {
+        let header = &info.header;
+        let frame = reply::success(header, header.client(), self.reply_position(info), body);
+        self.reply(info, frame);
     }
 
     /// Replies with a status. It names the request's client for reads, else the connection.
-    pub(super) fn refuse(&mut self, origin: &Origin, code: ErrorCode) {
-        self.refuse_with(origin, code.as_u32());
+    pub(super) fn refuse(&mut self, info: &RequestInfo, code: ErrorCode) {
+        self.refuse_with(info, code.as_u32());
     }
 
     /// Like [`Self::refuse`], with a status of either protocol.
-    pub(super) fn refuse_with(&mut self, origin: &Origin, status: u32) {
-        let client = match origin.header.operation() {
-            Operation::NonReplicated => origin.header.client(),
-            _ => transport_id(origin.connection),
+    pub(super) fn refuse_with(&mut self, info: &RequestInfo, status: u32) {
+        let client = match info.header.operation() {
+            Operation::NonReplicated => info.header.client(),
+            _ => connection_as_client(info.connection),
         };
-        let frame = reply::status(&origin.header, client, self.position(origin), status);
-        self.reply(origin, frame);
+        let frame = reply::status(&info.header, client, self.reply_position(info), status);
+        self.reply(info, frame);
     }
 
     /// Replies with an error code at the start of the body, where the replies of `operation` have
     /// it.
-    pub(super) fn reject(&mut self, origin: &Origin, operation: Operation, code: ErrorCode) {
+    pub(super) fn reject(&mut self, info: &RequestInfo, operation: Operation, code: ErrorCode) {
         let commit = self.metadata.commit_min();
-        let frame = reply::rejection(&origin.header, operation, commit, code);
-        self.reply(origin, frame);
+        let frame = reply::rejection(&info.header, operation, commit, code);
+        self.reply(info, frame);
     }
 
     /// Unbinds a connection, and sends it an eviction that answers no request.
@@ -264,7 +272,13 @@ impl Step<'_> {
         id: ConnectionId,
         reason: EvictionReason,
     ) -> Option<Bound> {
-        let frame = reply::eviction(self.metadata, self.policy, transport_id(id), reason, None);
+        let frame = reply::eviction(
+            self.metadata,
+            self.policy,
+            connection_as_client(id),
+            reason,
+            None,
+        );
         self.sessions.get_mut(id)?.send(id, frame, self.out);
         self.sessions.unbind(id)
     }
@@ -287,46 +301,46 @@ impl Step<'_> {
         if self.tick < *request.deadline.get_or_insert(limit) {
             self.sessions.queue_until_metadata(request)
         } else {
-            self.refuse(&request.origin, ErrorCode::TransientNotAccepted)
+            self.refuse(&request.info, ErrorCode::TransientNotAccepted)
         }
     }
 
     /// Dispatches the request again with the result of `job`.
     pub(super) fn run_job(&mut self, request: Request, job: Job) {
-        let token = self.pending.add(Wait::Parked(request));
+        let token = self.pending.add(Wait::Suspended(request));
         self.out.push(Output::Job(token, job));
     }
 
     /// Dispatches the request again with the shard's answer.
     pub(super) fn ask_shard(&mut self, request: Request, question: Question) {
-        let token = self.pending.add(Wait::Parked(request));
+        let token = self.pending.add(Wait::Suspended(request));
         self.send_to_shard(shard::Input::Ask(token, question));
     }
 
     /// Returns whether this node may answer a read now. If not, the read is suspended, and
     /// dispatched again once the replica has caught up or the read barrier has timed out. `recency`
     /// says which acknowledged writes the read must see.
-    pub(super) fn pass_barrier(
+    pub(super) fn pass_read_barrier(
         &mut self,
         request: &Request,
         group: GroupId,
         recency: Recency,
     ) -> Result<bool, ErrorCode> {
-        if let Some(Answer::ReadBarrier(end)) = request.answer
+        if let Some(Answer::ReadBarrier(end)) = request.shard_answer
             && end.group == group
         {
             let passed = end.is_open.then_some(true);
             return passed.ok_or(ErrorCode::TransientNotAccepted);
         }
-        let origin = request.origin;
+        let info = request.info;
         let is_for_primary =
-            origin.protocol == Protocol::V12 || self.policy.identity.replica_count() == 1;
+            info.protocol == Protocol::V12 || self.policy.identity.replica_count() == 1;
         let plane = self.shards.plane_of(group);
         if is_for_primary || plane.is_some_and(|plane| !plane.needs_read_barrier(group, recency)) {
             return Ok(true);
         }
-        let parked = Request::new(origin.connection, request.frame.clone());
-        let token = self.pending.add(Wait::Parked(parked));
+        let suspended = Request::new(info.connection, request.frame.clone());
+        let token = self.pending.add(Wait::Suspended(suspended));
         let barrier = shard::Input::ReadBarrier(token, group, recency);
         self.send_to_shard(barrier);
         Ok(false)

@@ -15,7 +15,7 @@ use biplane_wire::response::{
 use biplane_wire::{ClientCode, Codec as _, Counted, ErrorCode, Text32};
 
 use super::credentials::user_of;
-use super::session::{Origin, Session};
+use super::session::{RequestInfo, Session};
 use super::step::Step;
 use crate::config::Member;
 use crate::core::io::{Account, ConnectionId, Job, JobResult};
@@ -53,13 +53,13 @@ pub(super) fn shown_id(id: ConnectionId) -> u32 {
 pub(super) fn node_record<'a>(
     step: &Step<'a>,
     member: &'a Member,
-    origin: &Origin,
+    info: &RequestInfo,
     role: NodeRole,
 ) -> NodeRecord<'a> {
-    let session = step.sessions.get(origin.connection);
+    let session = step.sessions.get(info.connection);
     let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
     // Behind a load balancer, clients get its address for every node, if it has this transport.
-    let (host, ports) = match (&step.policy.front, session) {
+    let (host, ports) = match (&step.policy.shared_address, session) {
         (Some(front), Some(session)) if front.carries(session.transport) => {
             (front.host.as_str(), front.ports)
         }
@@ -79,7 +79,7 @@ pub(super) fn node_record<'a>(
 
 /// Returns the body of the reply to `GetClusterMetadata`. It lists every node, and names the
 /// metadata primary as the leader.
-pub(super) fn cluster_metadata(step: &Step<'_>, origin: &Origin) -> Vec<u8> {
+pub(super) fn cluster_metadata(step: &Step<'_>, info: &RequestInfo) -> Vec<u8> {
     let leader = metadata_leader(step.metadata);
     let role = |member: &Member| {
         if leader == Some(member.replica) {
@@ -88,7 +88,7 @@ pub(super) fn cluster_metadata(step: &Step<'_>, origin: &Origin) -> Vec<u8> {
             NodeRole::Backup
         }
     };
-    let record = |member| node_record(step, member, origin, role(member));
+    let record = |member| node_record(step, member, info, role(member));
     let nodes = Counted(step.policy.identity.roster.iter().map(record).collect());
     let name = Text32(&step.policy.identity.cluster_name);
     ClusterMetadata { name, nodes }.encode()
@@ -126,7 +126,7 @@ pub(super) fn client_details(step: &Step<'_>, connection: ConnectionId) -> Vec<u
 
 pub(super) fn read_client(step: &Step<'_>, body: &[u8], user: u32) -> Result<Vec<u8>, ErrorCode> {
     let wanted = GetClient::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
-    let mut ids = step.sessions.sockets().map(|(id, _)| id);
+    let mut ids = step.sessions.with_sockets().map(|(id, _)| id);
     let Some(id) = ids.find(|id| shown_id(*id) == wanted.client_id) else {
         return Ok(Vec::new());
     };
@@ -137,7 +137,7 @@ pub(super) fn read_client(step: &Step<'_>, body: &[u8], user: u32) -> Result<Vec
 pub(super) fn read_clients(step: &Step<'_>, user: u32) -> Result<Vec<u8>, ErrorCode> {
     may_read_servers(step.metadata, user)?;
     let mut body = Vec::new();
-    for (id, session) in step.sessions.sockets() {
+    for (id, session) in step.sessions.with_sockets() {
         let address = session.address.to_string();
         let groups = memberships(step.metadata, session).len();
         client_record(id, session, &address, groups).write(&mut body);
@@ -173,7 +173,7 @@ pub(super) fn stats(
     let Some(JobResult::Host(host)) = result else {
         return Err(ErrorCode::TransientNotAccepted);
     };
-    let connections = step.sessions.sockets().count() as u64;
+    let connections = step.sessions.with_sockets().count() as u64;
     let totals = Totals::of(step.metadata, partitions, connections);
     let stats = Stats {
         process_id: host.process_id,

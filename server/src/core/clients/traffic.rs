@@ -2,7 +2,7 @@
 
 use biplane_partition_plane::Output as Partition;
 
-use super::pending::{Forwarded, Wait};
+use super::pending::{PartitionAndStartTime, Wait};
 use super::step::Step;
 
 /// Records the number of messages and the latency of a successful send or poll. `wait` is the
@@ -10,11 +10,11 @@ use super::step::Step;
 pub(super) fn count_traffic(
     step: &mut Step<'_>,
     wait: &Wait,
-    (group, since): Forwarded,
+    (group, since): PartitionAndStartTime,
     reply: &Partition,
 ) {
     let sent = match wait {
-        Wait::Partition(origin, _) => origin.messages,
+        Wait::Partition(info, _) => info.message_count,
         _ => 0,
     };
     let streams = step.metadata.state().streams();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use biplane_wire::ReplicaId;
 
 /// The most epochs in one node report. If there are more, they are listed in turns.
-const NAMED_MAX: usize = 512;
+const EPOCHS_PER_REPORT_MAX: usize = 512;
 /// The number of report intervals that a turn lasts, so that every peer gets a report within it.
 const TURN_REPORTS: u64 = 2;
 
@@ -38,8 +38,8 @@ impl UnlocatedMembers {
     }
 
     /// Returns the epochs that this node's reports list now.
-    pub(in crate::core) fn named(&self, report_interval: u64, now: u64) -> &[u64] {
-        let mut turns = self.here.chunks(NAMED_MAX);
+    pub(in crate::core) fn epochs_to_report(&self, report_interval: u64, now: u64) -> &[u64] {
+        let mut turns = self.here.chunks(EPOCHS_PER_REPORT_MAX);
         let turn = now / (TURN_REPORTS * report_interval) % turns.len().max(1) as u64;
         turns.nth(turn as usize).unwrap_or_default()
     }
@@ -62,9 +62,9 @@ mod tests {
     #[test]
     fn members_beyond_the_limit_of_a_report_take_turns() {
         let mut unlocated = UnlocatedMembers::default();
-        assert!(unlocated.named(1, 0).is_empty());
+        assert!(unlocated.epochs_to_report(1, 0).is_empty());
         (0..1_100).for_each(|epoch| unlocated.add_here(epoch));
-        let named = (0..3).flat_map(|turn| unlocated.named(1, turn * TURN_REPORTS));
+        let named = (0..3).flat_map(|turn| unlocated.epochs_to_report(1, turn * TURN_REPORTS));
         assert!(named.copied().eq(0..1_100));
     }
 }

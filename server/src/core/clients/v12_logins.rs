@@ -74,8 +74,9 @@ impl V12Logins {
                     None => now < login.uncertain_until,
                 };
             };
-            let is_revoked =
-                |mark| metadata.is_token_revoked(session.user_id, mark, |client| client == key);
+            let is_revoked = |fingerprint| {
+                metadata.is_token_revoked(session.user_id, fingerprint, |client| client == key)
+            };
             if login.token.is_some_and(is_revoked) {
                 revoked.push((key, session.epoch));
             }

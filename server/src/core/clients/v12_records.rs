@@ -20,7 +20,7 @@ use crate::core::setup::Policy;
 
 /// Converts `payload`, which is the 0.11 reply to `request`. The request is a read with this code,
 /// or the creation of the resource that this code reads.
-pub(super) fn new_records(
+pub(super) fn convert_records(
     metadata: &MetadataPlane,
     policy: &Policy,
     code: ClientCode,

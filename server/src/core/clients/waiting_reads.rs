@@ -25,15 +25,15 @@ use biplane_wire::{
     Consumer, ConsumerKind, ErrorCode, Identifier, OptionalPartition, RequestNumber,
 };
 
-use super::credentials::{is_alive, user_of};
-use super::groups::Groups;
+use super::credentials::{is_session_alive, user_of};
+use super::groups::ConsumerGroups;
 use super::pending::Wait;
-use super::polls::{self, OPEN_TICKS};
+use super::polls::{self, PARTITION_OPEN_TICKS};
 use super::read_state::{PartialReply, Phase, Read, ReadRequest, Targets, WaitSlot, decode};
 use super::reply;
 use super::resolve::{self, Ownership, resolve};
-use super::session::{Bound, Origin, Protocol, Request};
-use super::step::{Served, Step, has_metadata};
+use super::session::{Bound, Protocol, Request, RequestInfo};
+use super::step::{Served, Step, require_metadata};
 use crate::core::fair_share::FairShare;
 use crate::core::io::{ConnectionId, Output};
 use crate::core::shard;
@@ -52,7 +52,7 @@ const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
 /// All unanswered reads of a node, by number.
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct WaitingReads {
     all: BTreeMap<u64, Box<Read>>,
     by_connection: BTreeSet<(ConnectionId, u64)>,
     /// Each read's `wake_at` and `deadline`, with its number.
@@ -65,7 +65,7 @@ pub(super) struct Reads {
     reply_bytes_max: usize,
 }
 
-impl Reads {
+impl WaitingReads {
     pub(super) fn new(bytes_max: usize, reply_bytes_max: usize) -> Self {
         Self {
             memory: FairShare::new(bytes_max),
@@ -82,28 +82,28 @@ impl Reads {
     pub(super) fn begin(
         &mut self,
         step: &mut Step<'_>,
-        groups: &mut Groups,
+        groups: &mut ConsumerGroups,
         request: &Request,
         bound: Bound,
     ) -> Served {
-        let (origin, id) = (request.origin, request.origin.connection);
+        let (info, id) = (request.info, request.info.connection);
         let ReadRequest {
             named,
             mut demand,
             limits,
             targets,
-        } = decode(&origin, request.frame.body())?;
+        } = decode(&info, request.frame.body())?;
         let wait = limits.wait_micros.div_ceil(TICK_MICROS).min(WAIT_TICKS_MAX);
         // A fetch is the read that names several partitions.
         let is_watched = demand.is_fetch || wait > 0;
         let named = by_ids(step.metadata, &named, bound)?;
-        if let Some(limit) = polls::relay_limit(step.policy, &origin, demand.auto_commit) {
+        if let Some(limit) = polls::relay_limit(step.policy, &info, demand.auto_commit) {
             demand.bytes_max = demand.bytes_max.min(limit);
-        } else if origin.protocol == Protocol::Http
+        } else if info.protocol == Protocol::Http
             && let [only] = &targets[..]
             && let partition = Some(only.partition)
             && let Ok(target) = resolve(step.metadata, &named, bound.user.id, None, partition)
-            && !step.pass_barrier(request, target.group, Recency::Arrival)?
+            && !step.pass_read_barrier(request, target.group, Recency::Arrival)?
         {
             return Ok(());
         }
@@ -121,7 +121,7 @@ impl Reads {
         let number = self.last;
         let mut read = Box::new(Read {
             number,
-            origin,
+            info,
             bound,
             named,
             demand,
@@ -141,7 +141,7 @@ impl Reads {
         self.timers
             .extend([(read.wake_at, number), (read.deadline, number)]);
         if slot != WaitSlot::Lacking {
-            let size = std::mem::take(&mut read.origin.size);
+            let size = std::mem::take(&mut read.info.size);
             step.out.push(Output::Release(id, size));
         }
         for index in 0..read.targets.all.len() {
@@ -164,7 +164,7 @@ impl Reads {
 
     /// Checks whether a read's hidden targets can be polled again. This needs a timer, since no
     /// watch reports a handover that ends by a timeout or because the member has left.
-    fn recheck_hidden(&mut self, step: &mut Step<'_>, groups: &mut Groups, number: u64) {
+    fn recheck_hidden(&mut self, step: &mut Step<'_>, groups: &mut ConsumerGroups, number: u64) {
         let Some(mut read) = self.all.remove(&number) else {
             return;
         };
@@ -185,8 +185,8 @@ impl Reads {
     /// Keeps a read until it is due, and lets its connection go on.
     fn wait(&mut self, step: &mut Step<'_>, mut read: Box<Read>) {
         let number = read.number;
-        (read.phase, read.origin.is_ordered) = (Phase::Waiting, false);
-        step.sessions.proceed(read.origin.connection);
+        (read.phase, read.info.blocks_connection) = (Phase::Waiting, false);
+        step.sessions.proceed(read.info.connection);
         if !read.targets.hidden.is_empty() {
             self.with_hidden_targets.insert(number);
         }
@@ -202,7 +202,7 @@ impl Reads {
             && read.targets.is_due(min_count)
         {
             read.phase = Phase::Woken;
-            step.sessions.wake(read.origin.connection, number);
+            step.sessions.wake(read.info.connection, number);
         }
     }
 
@@ -214,7 +214,7 @@ impl Reads {
         }
     }
 
-    pub(super) fn on_tick(&mut self, step: &mut Step<'_>, groups: &mut Groups) {
+    pub(super) fn on_tick(&mut self, step: &mut Step<'_>, groups: &mut ConsumerGroups) {
         if step.tick.is_multiple_of(HIDDEN_CHECK_TICKS) {
             for number in std::mem::take(&mut self.with_hidden_targets) {
                 self.recheck_hidden(step, groups, number);
@@ -237,16 +237,16 @@ impl Reads {
     pub(super) fn on_turn(
         &mut self,
         step: &mut Step<'_>,
-        groups: &mut Groups,
+        groups: &mut ConsumerGroups,
         number: u64,
-    ) -> Option<Origin> {
+    ) -> Option<RequestInfo> {
         let read = self.all.remove(&number);
         let mut read = read.expect("an ended read gives its turn up");
-        (read.phase, read.origin.is_ordered) = (Phase::Polling, true);
-        let has_session = read.origin.protocol == Protocol::V12 && !step.metadata.is_recovering();
-        if has_session && !is_alive(step, read.bound) {
+        (read.phase, read.info.blocks_connection) = (Phase::Polling, true);
+        let has_session = read.info.protocol == Protocol::V12 && !step.metadata.is_recovering();
+        if has_session && !is_session_alive(step, read.bound) {
             self.forget(step, &read);
-            return Some(read.origin);
+            return Some(read.info);
         }
         self.poll_targets(step, groups, read);
         None
@@ -256,7 +256,7 @@ impl Reads {
     pub(super) fn on_polled(
         &mut self,
         step: &mut Step<'_>,
-        groups: &mut Groups,
+        groups: &mut ConsumerGroups,
         number: u64,
         polled: Option<PollReply>,
     ) {
@@ -271,8 +271,13 @@ impl Reads {
     }
 
     /// Polls the next target that has messages, or replies.
-    fn poll_targets(&mut self, step: &mut Step<'_>, groups: &mut Groups, mut read: Box<Read>) {
-        let (demand, id) = (read.demand, read.origin.connection);
+    fn poll_targets(
+        &mut self,
+        step: &mut Step<'_>,
+        groups: &mut ConsumerGroups,
+        mut read: Box<Read>,
+    ) {
+        let (demand, id) = (read.demand, read.info.connection);
         // A poll might store an offset for messages that no client receives.
         if step.sessions.get(id).is_none() {
             return self.forget(step, &read);
@@ -327,33 +332,34 @@ impl Reads {
         let mut reply = std::mem::take(&mut read.reply);
         // The reply can be empty, if retention, a gap or another reader has taken what the watch
         // saw. The read then waits again.
-        let is_renewed = read.origin.protocol == Protocol::V12 && step.sessions.is_closing(id);
-        let is_ending = is_renewed || step.sessions.is_draining() || step.admission().is_closed();
+        let must_reconnect = read.info.protocol == Protocol::V12 && step.sessions.is_closing(id);
+        let is_ending =
+            must_reconnect || step.sessions.is_draining() || step.admission().is_frozen();
         let may_wait = step.tick < read.wake_at && !is_ending;
         if may_wait && reply.is_empty() && !read.targets.has_error() {
             return self.wait(step, read);
         }
         self.forget(step, &read);
         if read.slot == WaitSlot::Lacking && reply.is_empty() {
-            return step.refuse_with(&read.origin, status::TOO_MANY_WAITING);
+            return step.refuse_with(&read.info, status::TOO_MANY_WAITING);
         }
         if demand.is_fetch {
             reply.leave_out(&read.targets.hidden);
         }
-        let origin = &read.origin;
+        let info = &read.info;
         match reply.into_body(demand.is_fetch) {
             Ok((body, length)) => {
-                let frame = reply::parts(&origin.header, step.position(origin), body, length);
-                step.reply(origin, frame);
+                let frame = reply::parts(&info.header, step.reply_position(info), body, length);
+                step.reply(info, frame);
             }
-            Err(status) => step.refuse_with(origin, status),
+            Err(status) => step.refuse_with(info, status),
         }
     }
 
     /// Handles `CancelDeferredRequest`, which gets no reply.
-    pub(super) fn cancel(&mut self, step: &mut Step<'_>, origin: &Origin) {
-        self.end_waiting_reads(step, origin.connection, Some(origin.header.request()));
-        step.finish(origin, None);
+    pub(super) fn cancel(&mut self, step: &mut Step<'_>, info: &RequestInfo) {
+        self.end_waiting_reads(step, info.connection, Some(info.header.request()));
+        step.finish(info, None);
     }
 
     /// Refuses the reads that wait on a connection, or `only` that request.
@@ -364,7 +370,7 @@ impl Reads {
         only: Option<RequestNumber>,
     ) {
         for number in self.of(id).collect::<Vec<_>>() {
-            let request = self.all.get(&number).map(|it| it.origin.header.request());
+            let request = self.all.get(&number).map(|it| it.info.header.request());
             if only.is_none() || only == request {
                 self.give_up(step, number);
             }
@@ -382,9 +388,9 @@ impl Reads {
     fn give_up(&mut self, step: &mut Step<'_>, number: u64) {
         let waits = (self.all.get(&number)).is_some_and(|it| it.phase != Phase::Polling);
         if waits && let Some(read) = self.all.remove(&number) {
-            step.sessions.cancel_turn(read.origin.connection, number);
+            step.sessions.cancel_turn(read.info.connection, number);
             self.forget(step, &read);
-            step.refuse_with(&read.origin, TRY_AGAIN);
+            step.refuse_with(&read.info, TRY_AGAIN);
         }
     }
 
@@ -393,7 +399,7 @@ impl Reads {
         if let WaitSlot::Taken(cost) = read.slot {
             self.memory.give_back(read.bound.user.id, cost);
         }
-        self.by_connection.remove(&(read.origin.connection, number));
+        self.by_connection.remove(&(read.info.connection, number));
         self.timers.remove(&(read.wake_at, number));
         self.timers.remove(&(read.deadline, number));
         for group in read.targets.watched.keys() {
@@ -424,13 +430,13 @@ fn by_ids(
 /// preconditions of its poll, and the context for the reply.
 fn check_target(
     step: &mut Step<'_>,
-    groups: &mut Groups,
+    groups: &mut ConsumerGroups,
     read: &Read,
     index: usize,
 ) -> Result<(resolve::Target, Terms, Context), u32> {
     let (bound, asked) = (read.bound, &read.targets.all[index]);
     // An outvoted node has another encryption key than the cluster.
-    if step.agreement.is_outvoted() || has_metadata(step.metadata).is_err() {
+    if step.agreement.cluster_uses_other_key() || require_metadata(step.metadata).is_err() {
         // After `TransientNotAccepted` for one target of a fetch, the client would stay on this
         // node.
         return Err(if read.demand.is_fetch {
@@ -447,24 +453,29 @@ fn check_target(
     groups.refresh_assignments(step);
     let in_flight = groups.in_flight();
     let is_assigned = target.ownership == Ownership::Full
-        || in_flight.delays_notice(target.cursor(), bound.client, step.tick)
+        || in_flight.hides_reassignment(target.cursor(), bound.client, step.tick)
             && read.demand.is_fetch;
-    if !is_assigned || !target.has_generation(asked.context, bound) {
+    if !is_assigned || !target.has_valid_owner_generation(asked.context, bound) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
     }
     // A member that names its assignment (the owner generation) has a read position from it.
     let has_position = asked
         .context
         .is_some_and(|context| context.owner_generation != 0);
-    let mut preconditions =
-        match resolve::preconditions(step, &read.origin, target.group, asked.context, OPEN_TICKS) {
-            // After `HISTORY_UNAVAILABLE` a member would stop reading the partition but still own
-            // it. The status below makes it drop its position instead.
-            Err(status::HISTORY_UNAVAILABLE) if has_position => {
-                return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
-            }
-            preconditions => preconditions?,
-        };
+    let mut preconditions = match resolve::preconditions(
+        step,
+        &read.info,
+        target.group,
+        asked.context,
+        PARTITION_OPEN_TICKS,
+    ) {
+        // After `HISTORY_UNAVAILABLE` a member would stop reading the partition but still own
+        // it. The status below makes it drop its position instead.
+        Err(status::HISTORY_UNAVAILABLE) if has_position => {
+            return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
+        }
+        preconditions => preconditions?,
+    };
     // Over HTTP any node serves reads, but only the primary can store an offset.
     preconditions.needs_primary |= read.demand.auto_commit;
     let partition = step.metadata.state().streams().partition(target.group);
@@ -477,9 +488,9 @@ fn check_target(
 
 /// Whether a target that has passed its checks must look empty, because its partition is being
 /// handed over.
-fn is_hidden(groups: &Groups, read: &Read, index: usize, target: resolve::Target) -> bool {
+fn is_hidden(groups: &ConsumerGroups, read: &Read, index: usize, target: resolve::Target) -> bool {
     let strategy = read.targets.all[index].strategy;
     let in_flight = groups.in_flight();
     target.ownership != Ownership::Full
-        || in_flight.blocks(target.cursor(), read.bound.client, strategy)
+        || in_flight.is_in_flight_elsewhere(target.cursor(), read.bound.client, strategy)
 }

@@ -13,9 +13,9 @@ use super::sync_rate::{SyncRate, SyncTotals};
 
 /// The syncs that a stop needs for a partition with deferred ops: its segment, an offset file and
 /// its folder, its checkpoints, and the end file of its segment manifest.
-const HOLDER_SYNCS: u64 = 5;
+const SYNCS_PER_DEFERRAL: u64 = 5;
 /// This many partitions may defer their flushes, however slow the disk is.
-const HOLDERS_MIN: usize = 16;
+const DEFERRALS_MIN: usize = 16;
 
 /// The write backlog as it is reported to operators.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -34,7 +34,7 @@ pub(crate) struct DiskReport {
 pub(in crate::core) struct Backlog {
     rule: DiskRule,
     sync_rate: SyncRate,
-    arrears: Arrears,
+    unsynced: Arrears,
     pace: DiskPace,
     /// The ticks in which the disk did not keep up, or the rule's grant was empty.
     behind_ticks: u64,
@@ -47,7 +47,7 @@ impl Backlog {
         Self {
             rule,
             sync_rate: SyncRate::default(),
-            arrears: Arrears::default(),
+            unsynced: Arrears::default(),
             pace: DiskPace::KeepsUp,
             behind_ticks: 0,
             failure: None,
@@ -68,10 +68,11 @@ impl Backlog {
 
     /// Returns how many partitions may defer their flushes: as many as a stop can sync in half of
     /// `stop_ticks`. The handover of the primaries may take the other half.
-    pub(in crate::core) fn holders_max(&self, stop_ticks: u64) -> usize {
+    pub(in crate::core) fn deferrals_max(&self, stop_ticks: u64) -> usize {
         let micros = stop_ticks.saturating_mul(TICK_MICROS) / 2;
         let syncs = self.sync_rate.per_second().saturating_mul(micros) / 1_000_000;
-        usize::try_from(syncs / HOLDER_SYNCS).map_or(usize::MAX, |most| most.max(HOLDERS_MIN))
+        usize::try_from(syncs / SYNCS_PER_DEFERRAL)
+            .map_or(usize::MAX, |most| most.max(DEFERRALS_MIN))
     }
 
     /// Returns the disk error that explains why the oldest data is not on disk. A disk that merely
@@ -81,7 +82,7 @@ impl Backlog {
     }
 
     /// Remembers the error of a failed disk request, unless it is a read or the disk is full.
-    pub(in crate::core) fn note_completion(&mut self, done: &DiskCompletion) {
+    pub(in crate::core) fn on_completion(&mut self, done: &DiskCompletion) {
         if let Err(error) = &done.result
             && error.verb != DiskVerb::Read
             && error.kind != DiskErrorKind::NoSpace
@@ -91,24 +92,24 @@ impl Backlog {
     }
 
     /// Runs the disk rule. `unsynced` is the write backlog of the previous tick.
-    pub(in crate::core) fn on_tick(&mut self, arrears: Arrears, is_disk_full: bool) {
-        self.arrears = arrears;
+    pub(in crate::core) fn on_tick(&mut self, unsynced: Arrears, is_disk_full: bool) {
+        self.unsynced = unsynced;
         // A failure that is older than all unsynced data no longer explains the backlog.
         self.failure.take_if(|(_, age)| {
             *age += 1;
-            *age > arrears.unsynced_ticks + 1
+            *age > unsynced.unsynced_ticks + 1
         });
         self.sync_rate.on_tick();
         self.rule.set_sync_rate(self.sync_rate.per_second());
-        self.pace = self.rule.on_tick(arrears, is_disk_full);
+        self.pace = self.rule.on_tick(unsynced, is_disk_full);
         self.behind_ticks += u64::from(self.pace != DiskPace::KeepsUp || self.grant().is_empty());
     }
 
     pub(in crate::core) fn report(&self) -> DiskReport {
         DiskReport {
-            unwritten_micros: self.arrears.unwritten_ticks * TICK_MICROS,
-            unsynced_micros: self.arrears.unsynced_ticks * TICK_MICROS,
-            unsynced_bytes: self.arrears.unsynced_bytes,
+            unwritten_micros: self.unsynced.unwritten_ticks * TICK_MICROS,
+            unsynced_micros: self.unsynced.unsynced_ticks * TICK_MICROS,
+            unsynced_bytes: self.unsynced.unsynced_bytes,
             behind_micros: self.behind_ticks * TICK_MICROS,
         }
     }
@@ -118,7 +119,7 @@ impl Backlog {
             unwritten_ticks,
             unsynced_ticks,
             ..
-        } = self.arrears;
+        } = self.unsynced;
         assert!(
             self.pace == DiskPace::KeepsUp || unwritten_ticks.max(unsynced_ticks) > 0,
             "a disk is behind only while data waits for it"

@@ -13,8 +13,8 @@ use biplane_journal::DiskPath;
 #[must_use]
 pub fn holds_messages(path: &DiskPath) -> bool {
     let path = path.as_str();
-    let marks = [".log", ".index", "/prepares-", ".staging", ".tail"];
-    path.starts_with("streams/") && marks.iter().any(|mark| path.contains(mark))
+    let patterns = [".log", ".index", "/prepares-", ".staging", ".tail"];
+    path.starts_with("streams/") && patterns.iter().any(|mark| path.contains(mark))
 }
 
 /// Returns the bytes of a released `reserve` that must stay free when a request makes this file

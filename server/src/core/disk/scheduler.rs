@@ -51,9 +51,9 @@ enum Class {
     /// Requests of class `Sync` while they run as one shared sync.
     Shared,
     /// Reads of polls, peers and the scrub that may need the disk.
-    Cold,
+    UncachedRead,
     /// Background reads and unsynced background writes, such as the staging of a state transfer.
-    Spool,
+    Background,
 }
 
 impl Class {
@@ -64,21 +64,22 @@ impl Class {
         Self::Other,
         Self::Sync,
         Self::Shared,
-        Self::Cold,
-        Self::Spool,
+        Self::UncachedRead,
+        Self::Background,
     ];
 
     fn is_bulk(self) -> bool {
-        matches!(self, Self::Cold | Self::Spool)
+        matches!(self, Self::UncachedRead | Self::Background)
     }
 
     fn of(request: &DiskRequest) -> Self {
         let queue = request.queue;
         // The group commit is the writer of the redo files. On its other queues it copies their
         // writes to the prepare logs, which no client waits for.
-        let is_retiring = GroupCommit::owns(queue) && !GroupCommit::is_urgent(queue);
+        let is_redo_write_back = GroupCommit::owns(queue) && !GroupCommit::is_urgent(queue);
         let purpose = QueueClass::of(queue);
-        if !is_retiring && (purpose == QueueClass::Shared || !QueueClass::is_of_plane(queue)) {
+        if !is_redo_write_back && (purpose == QueueClass::Shared || !QueueClass::is_of_plane(queue))
+        {
             return Self::Urgent;
         }
         match &request.op {
@@ -92,9 +93,9 @@ impl Class {
             | DiskOp::SyncDir { .. }
             | DiskOp::Replace { .. }
             | DiskOp::CreateDirs { .. } => Self::Sync,
-            DiskOp::Write { .. } => Self::Spool,
-            DiskOp::Read { .. } if purpose == QueueClass::Background => Self::Spool,
-            DiskOp::Read { .. } if QueueClass::is_of_readers(queue) => Self::Cold,
+            DiskOp::Write { .. } => Self::Background,
+            DiskOp::Read { .. } if purpose == QueueClass::Background => Self::Background,
+            DiskOp::Read { .. } if QueueClass::is_of_readers(queue) => Self::UncachedRead,
             DiskOp::Read { .. }
             | DiskOp::Rename { .. }
             | DiskOp::Remove { .. }
@@ -179,7 +180,7 @@ impl Scheduler {
 
     /// Updates the cost of a shared sync from the dirty pages of all programs. Calls `dirty_bytes`
     /// only if enough syncs wait to be shared.
-    pub(crate) fn weigh_sharing(&mut self, dirty_bytes: impl FnOnce() -> u64) {
+    pub(crate) fn update_shared_sync_cost(&mut self, dirty_bytes: impl FnOnce() -> u64) {
         if self.should_share(0) {
             self.shared_sync_extra = (dirty_bytes() / SYNC_COST_BYTES) as usize;
         }
@@ -261,7 +262,7 @@ impl Scheduler {
                 Class::Write => WRITE_THREADS,
                 Class::Other => OTHER_THREADS,
                 Class::Commit | Class::Sync => self.syncs_max,
-                Class::Cold | Class::Spool => self.throttle.threads(self.now),
+                Class::UncachedRead | Class::Background => self.throttle.threads(self.now),
             };
             class_state.waiting > 0 && class_state.running < threads
         })

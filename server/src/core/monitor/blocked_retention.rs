@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use biplane_partition_plane::{ConsumerKey, Hold, PartitionPlane};
 use biplane_vsr::constants::ticks_from_secs;
 
-use super::Notice;
+use super::OperatorWarning;
 use super::planes::Planes;
 
 /// The most consumers that get a warning. Those that pin the most bytes come first.
@@ -32,7 +32,7 @@ impl Planes<'_> {
     }
 
     /// Returns a warning for each of the consumers that pin the most bytes of a topic.
-    pub(super) fn retention_warnings(self) -> Vec<Notice> {
+    pub(super) fn retention_warnings(self) -> Vec<OperatorWarning> {
         let mut bytes: BTreeMap<_, u64> = BTreeMap::new();
         for pin in self.retention_pins() {
             if let Some(at) = pin.group.unpack() {
@@ -58,7 +58,7 @@ impl Planes<'_> {
                  `biplane release {} {} --{flag} {id}` frees them",
                 stream.name, topic.name, stream.id, topic.id
             );
-            Some(Notice::new("retention_blocked", message, ADVICE))
+            Some(OperatorWarning::new("retention_blocked", message, ADVICE))
         };
         let warnings = consumers.into_iter().filter_map(warning);
         warnings.take(CONSUMERS_NAMED_MAX).collect()

@@ -57,9 +57,9 @@ impl CatchUp {
     }
 
     /// Returns the figures of the running transfer or repair, if there is one.
-    pub(crate) fn work(&self) -> Option<Work> {
+    pub(crate) fn work(&self) -> Option<CatchUpWork> {
         let mut work = match (self.transfer, self.repair) {
-            (Some(it), _) => Work {
+            (Some(it), _) => CatchUpWork {
                 kind: "transfer",
                 peer: it.peer.0,
                 phase: format!(
@@ -72,7 +72,7 @@ impl CatchUp {
                 per_second: it.bytes_per_second(),
                 seconds_left: None,
             },
-            (None, Some(it)) => Work {
+            (None, Some(it)) => CatchUpWork {
                 kind: "repair",
                 peer: it.peer.0,
                 phase: format!("operations {} to {}", it.from, it.to),
@@ -92,7 +92,7 @@ impl CatchUp {
 
 /// The progress of a repair or a state transfer, for the log and for reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Work {
+pub(crate) struct CatchUpWork {
     /// `repair` or `transfer`.
     pub(crate) kind: &'static str,
     /// The replica that serves it.
@@ -111,7 +111,7 @@ pub(crate) struct Work {
     pub(crate) seconds_left: Option<u64>,
 }
 
-impl fmt::Display for Work {
+impl fmt::Display for CatchUpWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             kind,
@@ -146,7 +146,7 @@ impl fmt::Display for CatchUp {
 
 /// What earlier checks have seen of one lagging group.
 #[derive(Debug)]
-struct CatchUpHistory {
+struct EarlierChecks {
     /// The tick at which the group was first seen lagging.
     since: u64,
     /// The tick at which the group last made progress.
@@ -170,13 +170,13 @@ enum Line {
 
 /// Tracks the lagging groups, and the tracing spans of their repairs and transfers.
 #[derive(Debug, Default)]
-pub(crate) struct CatchUps(BTreeMap<GroupId, CatchUpHistory>, Transfers);
+pub(crate) struct CatchUps(BTreeMap<GroupId, EarlierChecks>, Transfers);
 
 impl CatchUps {
     /// Records a check of one lagging group, and returns the line to log.
     fn check(&mut self, found: &CatchUp, now: u64) -> Line {
         let progress_counters = found.progress_counters();
-        let seen = self.0.entry(found.group).or_insert(CatchUpHistory {
+        let seen = self.0.entry(found.group).or_insert(EarlierChecks {
             since: now,
             moved: now,
             progress_counters,
@@ -222,7 +222,7 @@ impl CatchUps {
 
 /// Describes what blocks a group. A full disk takes precedence over the last error of a repair or
 /// transfer.
-fn trouble(disk_full_error: Option<&DiskError>, last: Option<&str>) -> Option<String> {
+fn blocking_error(disk_full_error: Option<&DiskError>, last: Option<&str>) -> Option<String> {
     match disk_full_error {
         Some(error) => Some(format!(
             "the disk is full, the log waits for free space: {error}"
@@ -241,7 +241,7 @@ impl Planes<'_> {
             committed: self.metadata.commit_max().0,
             repair: self.metadata.repair_progress(),
             transfer: self.metadata.transfer_progress(),
-            last_error: trouble(self.metadata.no_room(), self.metadata.trouble()),
+            last_error: blocking_error(self.metadata.no_room(), self.metadata.trouble()),
         }
     }
 
@@ -255,7 +255,7 @@ impl Planes<'_> {
             committed: status.map_or(0, |status| status.commit_max.0),
             repair: plane.repair_progress(group),
             transfer: plane.transfer_progress(group),
-            last_error: trouble(plane.no_room(group), plane.trouble(group)),
+            last_error: blocking_error(plane.no_room(group), plane.trouble(group)),
         }
     }
 

@@ -19,7 +19,7 @@ const VISITS_PER_PERIOD: u64 = 250;
 
 /// The stall times of all consumer groups.
 #[derive(Debug, Default)]
-pub(crate) struct Stalls {
+pub(crate) struct ConsumerStalls {
     /// The tick of the next sample.
     due: u64,
     /// The tick since which each group has been at a position with unread messages.
@@ -29,7 +29,7 @@ pub(crate) struct Stalls {
     seconds: BTreeMap<GroupKey, u64>,
 }
 
-impl Stalls {
+impl ConsumerStalls {
     /// Takes a sample, if one is due.
     pub(super) fn sample(&mut self, planes: Planes<'_>, now: u64) {
         if now < self.due {

@@ -11,7 +11,7 @@ use biplane_vsr::{Ignored, Status, TransferStage};
 use biplane_wire::{ErrorCode, GroupId, Op};
 use serde::Serialize;
 
-use super::catch_up::{CatchUp, Work};
+use super::catch_up::{CatchUp, CatchUpWork};
 use super::damage::DamageReport;
 use super::planes::{Planes, group_number, status_name};
 use super::readiness::Readiness;
@@ -40,7 +40,7 @@ pub(crate) struct CoreReport {
     /// Why the node is not ready.
     pub(crate) reasons: Readiness,
     /// Problems that an operator should fix, apart from readiness.
-    pub(crate) warnings: Vec<super::Notice>,
+    pub(crate) warnings: Vec<super::OperatorWarning>,
     pub(crate) view_changes: super::view_changes::ViewChanges,
     /// Whether an operator has told the node to lead no group.
     pub(crate) drained: bool,
@@ -103,7 +103,7 @@ pub(crate) struct GroupReport {
     /// `idle`, `awaiting_target`, `fetching` or `installing`.
     pub(crate) transfer: &'static str,
     /// The progress of the repair or state transfer that runs here.
-    pub(crate) work: Option<Work>,
+    pub(crate) work: Option<CatchUpWork>,
     /// Why the group cannot progress, or why its last attempt to catch up failed.
     pub(crate) trouble: Option<String>,
 }

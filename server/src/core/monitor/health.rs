@@ -10,7 +10,7 @@ use biplane_wire::View;
 use tracing::{info, warn};
 
 use super::planes::{Planes, status_name};
-use super::readiness::{Conditions, Readiness};
+use super::readiness::{NodeConditions, Readiness};
 
 /// The interval between two checks of a ready node.
 const READY_TICKS: u64 = ticks_from_millis(50);
@@ -91,7 +91,7 @@ impl ReadinessTracker {
     pub(super) fn check(
         &mut self,
         planes: Planes<'_>,
-        node: Conditions<'_>,
+        node: NodeConditions<'_>,
         tick: u64,
     ) -> Option<Health> {
         if mutated!(ReadinessLatched) && self.readiness.is_ready() {

@@ -11,7 +11,7 @@ use biplane_vsr::Unready;
 use biplane_wire::GroupId;
 use serde::Serialize;
 
-use super::Notice;
+use super::OperatorWarning;
 use super::planes::group_number;
 
 /// The most groups that are listed for one reason.
@@ -165,7 +165,7 @@ pub(crate) struct Readiness {
 
 /// The conditions of the node itself that affect readiness, apart from its groups.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Conditions<'a> {
+pub(crate) struct NodeConditions<'a> {
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,
@@ -173,7 +173,7 @@ pub(crate) struct Conditions<'a> {
     pub(crate) disk_failure: Option<&'a DiskError>,
     /// A mismatch with the peers that makes this node unusable, such as a different setting or an
     /// old copy of the data folder.
-    pub(crate) peer_mismatch: Option<&'a Notice>,
+    pub(crate) peer_mismatch: Option<&'a OperatorWarning>,
 }
 
 impl Default for Readiness {
@@ -189,7 +189,7 @@ impl Readiness {
     /// Collects the reasons of the node, the metadata group and the partitions. Partitions with the
     /// same reason share one entry.
     pub(crate) fn of(
-        node: Conditions<'_>,
+        node: NodeConditions<'_>,
         metadata: Option<Unready>,
         partitions: impl Iterator<Item = (GroupId, Unready)>,
     ) -> Self {
@@ -287,7 +287,7 @@ impl Readiness {
     }
 
     /// Whether the node has finished starting, and has opened all its groups.
-    pub(super) fn has_opened(&self) -> bool {
+    pub(super) fn has_opened_groups(&self) -> bool {
         let opens = |it: &Reason| it.cause == Cause::Starting || it.code == Unready::Opening.code();
         !self.reasons.iter().any(opens)
     }
@@ -348,7 +348,7 @@ mod tests {
     #[test]
     fn many_groups_make_few_reasons() {
         let groups = partitions(5000, Unready::Refilling).chain(partitions(1, Unready::QuorumLost));
-        let readiness = Readiness::of(Conditions::default(), None, groups);
+        let readiness = Readiness::of(NodeConditions::default(), None, groups);
         assert_eq!(
             readiness.to_string(),
             "partitions quorum_lost (1), partitions refilling (5000)"
@@ -364,16 +364,16 @@ mod tests {
 
     #[test]
     fn only_metadata_and_a_stop_keep_a_node_from_serving() {
-        let well = Conditions::default();
+        let well = NodeConditions::default();
         assert!(Readiness::of(well, None, none()).is_ready());
         assert!(!Readiness::default().for_serving().is_ready());
-        let disk_full = Conditions {
+        let disk_full = NodeConditions {
             disk_full: true,
             ..well
         };
         let degraded = Readiness::of(disk_full, None, partitions(1, Unready::NoPrimary));
         assert!(!degraded.is_ready() && degraded.for_serving().is_ready());
-        let stopping = Conditions {
+        let stopping = NodeConditions {
             stopping: true,
             ..well
         };
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn every_reason_that_needs_an_operator_names_the_command() {
         for why in [Unready::QuorumLost, Unready::DirectoryMissing] {
-            let readiness = Readiness::of(Conditions::default(), Some(why), partitions(3, why));
+            let readiness = Readiness::of(NodeConditions::default(), Some(why), partitions(3, why));
             for reason in readiness.reasons() {
                 let advice = reason.advice.as_deref().unwrap();
                 assert!(reason.needs_operator && advice.contains("biplane recover force-lead"));

@@ -16,12 +16,12 @@ pub(crate) struct ViewChanges {
 
 /// The last seen view of each group, and the counts.
 #[derive(Debug, Default)]
-pub(super) struct Views {
+pub(super) struct ViewChangeCounter {
     pub(super) last: BTreeMap<GroupId, View>,
     pub(super) changes: ViewChanges,
 }
 
-impl Views {
+impl ViewChangeCounter {
     /// Records a group's view, and counts a view change if it has risen. `created` is the first
     /// view of the group's current incarnation, and reaching it is no view change.
     pub(super) fn record(&mut self, group: GroupId, view: View, created: View) {

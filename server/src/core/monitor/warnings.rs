@@ -10,7 +10,7 @@ const LOG_TICKS: u64 = ticks_from_secs(60);
 
 /// A warning: a problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Notice {
+pub(crate) struct OperatorWarning {
     /// A stable identifier for programs.
     pub(crate) code: &'static str,
     pub(crate) message: String,
@@ -19,7 +19,7 @@ pub(crate) struct Notice {
     pub(crate) is_serious: bool,
 }
 
-impl Notice {
+impl OperatorWarning {
     pub(crate) fn new(code: &'static str, message: String, advice: &'static str) -> Self {
         Self {
             code,
@@ -40,18 +40,18 @@ impl Notice {
 #[derive(Debug, Default)]
 pub(super) struct Warnings {
     /// The warnings that the last check found.
-    found: Vec<Notice>,
+    found: Vec<OperatorWarning>,
     /// The warnings that the last two checks both found.
-    pub(super) lasting: Vec<Notice>,
+    pub(super) lasting: Vec<OperatorWarning>,
     /// The kinds of warnings that were logged within the last minute, and when.
     logged: Vec<((&'static str, &'static str), u64)>,
 }
 
 impl Warnings {
     /// Records the result of a check, and logs the lasting warnings that are due.
-    pub(super) fn update(&mut self, found: Vec<Notice>, tick: u64) {
+    pub(super) fn update(&mut self, found: Vec<OperatorWarning>, tick: u64) {
         let before = std::mem::replace(&mut self.found, found);
-        let has_lasted = |it: &&Notice| before.iter().any(|old| old.kind() == it.kind());
+        let has_lasted = |it: &&OperatorWarning| before.iter().any(|old| old.kind() == it.kind());
         self.lasting = self.found.iter().filter(has_lasted).cloned().collect();
         self.logged.retain(|(_, at)| tick < at + LOG_TICKS);
         let known = self.logged.len();

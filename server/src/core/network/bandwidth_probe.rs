@@ -83,7 +83,7 @@ impl BandwidthProbe {
 
     /// Returns the padding frames of a run, if one is due. `limit` is the rate of the saturated
     /// link that this one is compared with.
-    pub(super) fn pad(
+    pub(super) fn padding_frames(
         &mut self,
         limit: u64,
         round_trip_micros: u64,

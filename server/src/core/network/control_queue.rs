@@ -14,7 +14,7 @@ use biplane_wire::{
 
 /// The key under which a newer frame replaces a queued one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Subject {
+enum ReplacementKey {
     /// A group, and the command of one of its view change messages.
     ViewChange(GroupId, u8),
     /// The view is part of the key, so that a heartbeat cannot overtake the `StartView` of its
@@ -28,14 +28,14 @@ enum Subject {
 #[derive(Debug)]
 enum Entry {
     Frame(Message),
-    Latest(Subject),
+    Latest(ReplacementKey),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ControlQueue {
     /// The queue. Each entry has the tick at which it was first queued.
     entries: VecDeque<(u64, Entry)>,
-    latest: BTreeMap<Subject, Message>,
+    latest: BTreeMap<ReplacementKey, Message>,
 }
 
 impl ControlQueue {
@@ -49,20 +49,20 @@ impl ControlQueue {
     }
 
     /// Keeps later frames from replacing those that are queued now.
-    pub(super) fn fix_order(&mut self) {
+    pub(super) fn stop_replacing(&mut self) {
         self.entries =
             std::iter::from_fn(|| self.oldest().zip(self.pop().map(Entry::Frame))).collect();
     }
 
     /// Queues a frame, and returns the frame that it replaces.
     pub(super) fn push(&mut self, message: Message, now: u64) -> Option<Message> {
-        let Some(subject) = subject_of(&message) else {
+        let Some(key) = replacement_key(&message) else {
             self.entries.push_back((now, Entry::Frame(message)));
             return None;
         };
-        let replaced = self.latest.insert(subject, message);
+        let replaced = self.latest.insert(key, message);
         if replaced.is_none() {
-            self.entries.push_back((now, Entry::Latest(subject)));
+            self.entries.push_back((now, Entry::Latest(key)));
         }
         replaced
     }
@@ -70,12 +70,12 @@ impl ControlQueue {
     pub(super) fn pop(&mut self) -> Option<Message> {
         match self.entries.pop_front()?.1 {
             Entry::Frame(message) => Some(message),
-            Entry::Latest(subject) => self.latest.remove(&subject),
+            Entry::Latest(key) => self.latest.remove(&key),
         }
     }
 }
 
-fn subject_of(message: &Message) -> Option<Subject> {
+fn replacement_key(message: &Message) -> Option<ReplacementKey> {
     let group = match message.command() {
         Command::StartViewChange => message.header::<StartViewChangeHeader>().group(),
         Command::DoViewChange => message.header::<DoViewChangeHeader>().group(),
@@ -83,14 +83,17 @@ fn subject_of(message: &Message) -> Option<Subject> {
         Command::StartView => message.header::<StartViewHeader>().group(),
         Command::Commit => {
             let header = message.header::<CommitHeader>();
-            return Some(Subject::Heartbeat(header.group(), header.frame.view()));
+            return Some(ReplacementKey::Heartbeat(
+                header.group(),
+                header.frame.view(),
+            ));
         }
         Command::RequestStateTransfer | Command::StateTransferTarget
             if message.body().is_empty() =>
         {
-            return Some(Subject::Query(xxh3(message.header_bytes())));
+            return Some(ReplacementKey::Query(xxh3(message.header_bytes())));
         }
         _ => return None,
     };
-    Some(Subject::ViewChange(group, message.command() as u8))
+    Some(ReplacementKey::ViewChange(group, message.command() as u8))
 }

@@ -75,19 +75,19 @@ impl FairQueue {
     }
 
     /// Drops the frames of these groups, and returns their bytes.
-    pub(super) fn withdraw(&mut self, ended: &Ended) -> usize {
+    pub(super) fn drop_deleted(&mut self, deleted: &Ended) -> usize {
         let before = self.bytes;
-        self.heads.retain(|(_, group)| !ended.contains(*group));
+        self.heads.retain(|(_, group)| !deleted.contains(*group));
         self.groups.retain(|group, frames| {
-            let has_ended = ended.contains(*group);
-            if has_ended {
+            let is_deleted = deleted.contains(*group);
+            if is_deleted {
                 self.len -= frames.len();
                 self.bytes -= frames
                     .iter()
                     .map(|(_, waiting)| waiting.message.size())
                     .sum::<usize>();
             }
-            !has_ended
+            !is_deleted
         });
         before - self.bytes
     }

@@ -20,7 +20,7 @@ pub(super) struct Flow {
     frame_since: Option<u64>,
     occupied_until: u64,
     /// The tick and the byte count at which the current measuring period began.
-    second: Option<(u64, u64)>,
+    period_start: Option<(u64, u64)>,
     per_second: u64,
 }
 
@@ -42,10 +42,10 @@ impl Flow {
                 self.occupied_until = now + heartbeat_timeout;
             }
         }
-        let (began, bytes) = *self.second.get_or_insert((now, moved.bytes));
+        let (began, bytes) = *self.period_start.get_or_insert((now, moved.bytes));
         if now - began >= RATE_TICKS {
             self.per_second = moved.bytes.saturating_sub(bytes) * RATE_TICKS / (now - began);
-            self.second = Some((now, moved.bytes));
+            self.period_start = Some((now, moved.bytes));
         }
     }
 
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_long_frame_excuses_silence_and_only_for_a_timeout_after_its_last_byte() {
+    fn only_a_long_frame_occupies_a_link_and_only_for_a_timeout_after_its_last_byte() {
         assert!(!after(999, 100).is_occupied(999));
         let stuck = after(999, 2_000);
         assert!(stuck.is_occupied(998 + TIMEOUT) && !stuck.is_occupied(999 + TIMEOUT));

@@ -25,7 +25,7 @@ pub(super) enum RingPath {
     /// The lowest rate of the saturated links on the path, and the sum of their waits in ticks.
     Open { limit: Option<u64>, waited: u64 },
     /// A node on the path is silent.
-    Cut,
+    Broken,
 }
 
 impl RingPath {
@@ -41,7 +41,7 @@ impl RingPath {
                 limit: limit.into_iter().chain(outbound.limit).min(),
                 waited: waited + u64::from(outbound.waits.live),
             },
-            Self::Cut => Self::Cut,
+            Self::Broken => Self::Broken,
         }
     }
 }
@@ -56,9 +56,9 @@ pub(super) struct Link {
     backlog_ticks: u32,
     /// The recent peaks of the time in the queue: of prepares, of repair and state transfer frames,
     /// and of control frames such as heartbeats.
-    live: Peak,
-    catch_up: Peak,
-    crowded: Peak,
+    prepare_wait: Peak,
+    catch_up_wait: Peak,
+    control_wait: Peak,
     saturation: Saturation,
     is_shortcut: bool,
 }
@@ -76,9 +76,9 @@ impl Link {
         self.received.record(load.received, heartbeat_timeout, now);
         self.queued_bytes = load.queued_bytes as u64;
         self.backlog_ticks = load.backlog_ticks;
-        self.live.record(load.waits.live, now);
-        self.catch_up.record(load.waits.catch_up, now);
-        self.crowded.record(load.crowded_ticks, now);
+        self.prepare_wait.record(load.waits.live, now);
+        self.catch_up_wait.record(load.waits.catch_up, now);
+        self.control_wait.record(load.control_wait_ticks, now);
         self.saturation.record(load, excess_micros);
         match self.saturation.limit() {
             Some(limit) => self.probe.on_saturated(limit, now),
@@ -92,25 +92,25 @@ impl Link {
     pub(super) fn outbound(&self, now: u64) -> OutboundLink {
         OutboundLink {
             waits: Waits {
-                live: self.live.at(now),
-                catch_up: self.catch_up.at(now),
+                live: self.prepare_wait.at(now),
+                catch_up: self.catch_up_wait.at(now),
             },
-            crowded: self.crowded.at(now),
+            crowded: self.control_wait.at(now),
             limit: self.saturation.limit(),
             is_shortcut: self.is_shortcut,
         }
     }
 
     /// Decides whether this link is a shortcut, compared with the `ring` path to the same peer.
-    pub(super) fn compare(&mut self, ring: RingPath, now: u64) -> bool {
+    pub(super) fn update_shortcut(&mut self, ring: RingPath, now: u64) -> bool {
         self.is_shortcut = match ring {
-            RingPath::Cut => true,
+            RingPath::Broken => true,
             RingPath::Open { limit, waited } => {
                 let rates = limit.zip(self.probe.rate(now));
                 let is_faster = rates.is_some_and(|(limit, rate)| rate / 2 >= limit);
                 // A ring link that has recovered still has its backlog, so the shortcut stays until
                 // that is gone.
-                let is_ahead = waited > 2 * u64::from(self.live.at(now)) + BEHIND_TICKS;
+                let is_ahead = waited > 2 * u64::from(self.prepare_wait.at(now)) + BEHIND_TICKS;
                 is_faster || (self.is_shortcut && is_ahead)
             }
         };
@@ -152,14 +152,14 @@ mod tests {
             let load = LinkLoad {
                 sent: Moved::new(bytes, tick.into()),
                 received: Moved::default(),
-                live_bytes: bytes,
+                prepare_bytes: bytes,
                 queued_bytes: 1,
                 waits: Waits {
                     live: tick,
                     catch_up: 0,
                 },
                 backlog_ticks: tick,
-                crowded_ticks: 0,
+                control_wait_ticks: 0,
             };
             link.record(&load, 0, 500, tick.into());
         }
@@ -174,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn a_shortcut_takes_twice_the_rate_and_lasts_until_the_ring_has_caught_up() {
+    fn a_shortcut_needs_twice_the_rate_and_lasts_until_the_ring_has_caught_up() {
         let mut link = full_for(100);
         let rings = [(RATE, 900), (RATE / 2, 0), (RATE, 900), (RATE, 128)];
         let results = rings.map(|(limit, waited)| {
-            link.compare(
+            link.update_shortcut(
                 RingPath::Open {
                     limit: Some(limit),
                     waited,

@@ -7,7 +7,7 @@
 use biplane_vsr::{Config, Delays, Quorums, Route};
 use biplane_wire::ReplicaId;
 
-use super::{OutboundLink, Reported, TICK_MICROS};
+use super::{OutboundLink, PeerLinkReport, TICK_MICROS};
 
 /// The factor by which a retransmission timer multiplies the waits. They are reported late, and
 /// leave out the buffers on the way.
@@ -21,7 +21,7 @@ const CHUNK_MICROS_MAX: u64 = 250_000;
 pub(super) struct Node<'a> {
     pub(super) id: ReplicaId,
     /// `None` for a peer that has fallen silent.
-    pub(super) reported: Option<Reported<'a>>,
+    pub(super) reported: Option<PeerLinkReport<'a>>,
 }
 
 impl Node<'_> {
@@ -30,7 +30,7 @@ impl Node<'_> {
     pub(super) fn outbound(&self, peer: ReplicaId) -> OutboundLink {
         let reported = self.reported.unwrap_or_default();
         match reported.outbound_links {
-            Some(outlets) => outlets.get(&peer.0).copied().unwrap_or_default(),
+            Some(links) => links.get(&peer.0).copied().unwrap_or_default(),
             None => OutboundLink {
                 waits: reported.waits,
                 ..OutboundLink::default()
@@ -39,18 +39,18 @@ impl Node<'_> {
     }
 
     /// Returns the microseconds that a prepare for `peer` waits at this node.
-    fn live(&self, peer: &Self) -> u64 {
+    fn prepare_wait(&self, peer: &Self) -> u64 {
         u64::from(self.outbound(peer.id).waits.live) * TICK_MICROS
     }
 
     /// Returns the microseconds that a frame of repair or state transfer for `peer` waits.
-    fn catch_up(&self, peer: &Self) -> u64 {
+    fn catch_up_wait(&self, peer: &Self) -> u64 {
         u64::from(self.outbound(peer.id).waits.catch_up) * TICK_MICROS
     }
 
     /// Returns the microseconds that a control frame for `peer` and its answer wait behind other
     /// control frames. A silent peer adds nothing, since no answer is expected.
-    fn crowded(&self, peer: &Self) -> u64 {
+    fn control_wait(&self, peer: &Self) -> u64 {
         let waits = [self.outbound(peer.id), peer.outbound(self.id)]
             .map(|outbound| u64::from(outbound.crowded));
         peer.reported
@@ -71,14 +71,14 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     let peers = &ring[1..];
     let answers = peers
         .iter()
-        .map(|peer| peer.catch_up(own))
+        .map(|peer| peer.catch_up_wait(own))
         .max()
         .unwrap_or(0);
     let mut delays = Delays::default();
     // A replica that leads, or whose primary is not connected, may ask any peer.
     let round_trips = peers
         .iter()
-        .map(|peer| peer.round_trip() + own.crowded(peer));
+        .map(|peer| peer.round_trip() + own.control_wait(peer));
     let mut without_primary = Route::default();
     without_primary.answer = ticks(MARGIN * (answers + round_trips.min().unwrap_or(0)));
     for replica in (0..config.replica_count).map(ReplicaId) {
@@ -93,9 +93,9 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     // - `crowded`: the round trip of a control frame, while such frames fill the link.
     for (position, peer) in ring.iter().enumerate().skip(1) {
         let before = &ring[position - 1];
-        let crowded = own.crowded(peer);
-        let straight = own.live(peer) + crowded + peer.round_trip();
-        let relayed = before.live(peer) + before.round_trip().max(peer.round_trip());
+        let crowded = own.control_wait(peer);
+        let straight = own.prepare_wait(peer) + crowded + peer.round_trip();
+        let relayed = before.prepare_wait(peer) + before.round_trip().max(peer.round_trip());
         let hops = u64::from(config.replica_count) - 1;
         let queues = arrivals(ring, position)
             .nth(ring.len() - position - 1)
@@ -116,7 +116,7 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         delays.live = delays.live.max(route.inbound.into());
         delays.catch_up = delays
             .catch_up
-            .max(ticks(answer + own.catch_up(peer)).into());
+            .max(ticks(answer + own.catch_up_wait(peer)).into());
         if peer.reported.is_none() {
             delays.silent.insert(peer.id);
         }
@@ -141,10 +141,12 @@ fn arrivals(ring: &[Node<'_>], position: usize) -> impl Iterator<Item = u64> {
         let before = &ring[(position + step - 1) % ring.len()];
         let node = &ring[(position + step) % ring.len()];
         *waited = if primary.outbound(node.id).is_shortcut {
-            primary.live(node)
+            primary.prepare_wait(node)
         } else {
             // Single groups may bypass the previous node, so the direct wait counts too.
-            primary.live(node).max(*waited + before.live(node))
+            primary
+                .prepare_wait(node)
+                .max(*waited + before.prepare_wait(node))
         };
         Some(*waited)
     })

@@ -34,7 +34,7 @@ pub(super) struct Saturation {
     window: Window,
     /// What the link had carried when the window began.
     sent_bytes: u64,
-    live_bytes: u64,
+    prepare_bytes: u64,
     /// Samples in bytes per second, the newest last.
     samples: Vec<u64>,
     idle_windows: u32,
@@ -53,12 +53,12 @@ impl Saturation {
         let window = std::mem::take(&mut self.window);
         let before = std::mem::replace(&mut self.sent_bytes, load.sent.bytes);
         let bytes = load.sent.bytes.saturating_sub(before);
-        let live_before = std::mem::replace(&mut self.live_bytes, load.live_bytes);
-        let live_bytes = load.live_bytes.saturating_sub(live_before);
+        let prepare_bytes_before = std::mem::replace(&mut self.prepare_bytes, load.prepare_bytes);
+        let prepare_bytes = load.prepare_bytes.saturating_sub(prepare_bytes_before);
         if window.backed_up_ticks >= BACKED_UP_TICKS_MIN {
             self.sample(bytes, window.busy_ticks);
         } else if excess_micros >= HIDDEN_QUEUE_MICROS
-            && bytes.min(live_bytes) >= HIDDEN_QUEUE_BYTES
+            && bytes.min(prepare_bytes) >= HIDDEN_QUEUE_BYTES
         {
             // Such a link is busy for half of the time at least.
             self.sample(bytes, WINDOW_TICKS / 2);

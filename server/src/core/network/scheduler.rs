@@ -75,14 +75,14 @@ pub struct LinkLoad {
     pub(super) sent: Moved,
     pub(super) received: Moved,
     /// The total bytes of all prepares that were taken for a write.
-    pub(super) live_bytes: u64,
+    pub(super) prepare_bytes: u64,
     pub(super) queued_bytes: usize,
     /// The waits of the oldest frames, or zero in a tick in which no byte was sent.
     pub(super) waits: Waits,
     /// The wait of the oldest prepare, even in a tick in which no byte was sent.
     pub(super) backlog_ticks: u32,
     /// The wait of the oldest control frame, if such frames are what fills the link.
-    pub(super) crowded_ticks: u32,
+    pub(super) control_wait_ticks: u32,
 }
 
 /// Where a frame of a partition waits.
@@ -142,7 +142,7 @@ struct Burst {
     /// Ticks in which mostly control frames were being written.
     ticks: u32,
     /// The bytes by which control frames are ahead of priority 3, capped at the size of one write.
-    lead: i64,
+    bytes_ahead: i64,
 }
 
 impl Burst {
@@ -162,14 +162,14 @@ pub struct Scheduler {
     live: FairQueue,
     catch_up: FairQueue,
     /// Bytes by which live frames are ahead of catch-up, while both wait.
-    live_lead: i64,
+    live_bytes_ahead: i64,
     /// The group whose repair response is being queued in full, regardless of the limits.
-    whole_answer: Option<GroupId>,
+    exempt_repair: Option<GroupId>,
     writing: Writing,
     /// The bytes of all frames that are not written yet.
     bytes: usize,
     sent: Moved,
-    live_bytes: u64,
+    prepare_bytes: u64,
     /// A clock that counts only the ticks in which the link was not stalled.
     clock: u64,
     stalled_ticks: u32,
@@ -187,12 +187,12 @@ impl Scheduler {
             burst: Burst::default(),
             live: FairQueue::default(),
             catch_up: FairQueue::default(),
-            live_lead: 0,
-            whole_answer: None,
+            live_bytes_ahead: 0,
+            exempt_repair: None,
             writing: Writing::default(),
             bytes: 0,
             sent: Moved::default(),
-            live_bytes: 0,
+            prepare_bytes: 0,
             clock: 0,
             stalled_ticks: 0,
         }
@@ -214,7 +214,7 @@ impl Scheduler {
             Class::ViewChange(group) if self.live.len_of(group) > 0 => Class::Live(group),
             class => class,
         };
-        let is_exempt = self.track_whole_answer(class, &message);
+        let is_exempt = self.track_exempt_repair(class, &message);
         if !is_exempt && self.has_duplicate(class, &message) {
             return Queued::Waiting;
         }
@@ -237,7 +237,7 @@ impl Scheduler {
     /// Returns whether the frame belongs to a repair response that may exceed the limits, as one
     /// large frame may. Such a response begins with `RangeEvicted`, which says that the first ops
     /// are gone. Apache Iggy can use the rest only if none of it is missing.
-    fn track_whole_answer(&mut self, class: Class, message: &Message) -> bool {
+    fn track_exempt_repair(&mut self, class: Class, message: &Message) -> bool {
         let Class::CatchUp(group) = class else {
             return false;
         };
@@ -245,12 +245,12 @@ impl Scheduler {
             let has_capacity = self.catch_up.len_of(group) == 0
                 && self.catch_up.len() < FRAMES_MAX
                 && self.catch_up.bytes() < self.bytes_max / REPAIR_SHARE;
-            self.whole_answer = has_capacity.then_some(group);
+            self.exempt_repair = has_capacity.then_some(group);
         }
-        let is_whole = self.whole_answer == Some(group);
-        self.whole_answer
+        let is_exempt = self.exempt_repair == Some(group);
+        self.exempt_repair
             .take_if(|_| message.command() == Command::RepairDone);
-        is_whole
+        is_exempt
     }
 
     fn has_duplicate(&self, class: Class, message: &Message) -> bool {
@@ -291,8 +291,8 @@ impl Scheduler {
     /// follows a deletion overtakes all but control frames, so the other frames of these partitions
     /// are dropped.
     pub fn withdraw(&mut self, ended: &Ended) {
-        self.bytes -= self.live.withdraw(ended) + self.catch_up.withdraw(ended);
-        self.control.fix_order();
+        self.bytes -= self.live.drop_deleted(ended) + self.catch_up.drop_deleted(ended);
+        self.control.stop_replacing();
     }
 
     /// Appends the frames of the next write to `batch`, which then has at most `frames_max`. Call
@@ -319,48 +319,49 @@ impl Scheduler {
         }
         let Some(since) = self.control.oldest() else {
             self.burst = Burst::default();
-            return self.take_body(u64::MAX);
+            return self.take_bulk(u64::MAX);
         };
         // Only frames that are older than the first control frame may go first, because no later
         // frame may overtake a barrier or a `StartView`.
         if self.burst.is_lasting()
-            && self.burst.lead > 0
-            && let Some(message) = self.take_body(since)
+            && self.burst.bytes_ahead > 0
+            && let Some(message) = self.take_bulk(since)
         {
-            self.burst.lead -= message.size() as i64;
+            self.burst.bytes_ahead -= message.size() as i64;
             return Some(message);
         }
         let message = self.control.pop()?;
-        self.burst.lead = (self.burst.lead + message.size() as i64).min(WRITE_BYTES as i64);
+        self.burst.bytes_ahead =
+            (self.burst.bytes_ahead + message.size() as i64).min(WRITE_BYTES as i64);
         self.writing.control_bytes += message.size();
         self.writing.control_since.get_or_insert(since);
         Some(message)
     }
 
     /// Takes the next frame of priority 3, if it was queued before the tick `before`.
-    fn take_body(&mut self, before: u64) -> Option<Message> {
-        let (waiting, kind) = self.next_body(before)?;
+    fn take_bulk(&mut self, before: u64) -> Option<Message> {
+        let (waiting, kind) = self.next_bulk(before)?;
         let since = match kind {
-            Body::Live => {
-                self.live_bytes += waiting.message.size() as u64;
+            BulkKind::Live => {
+                self.prepare_bytes += waiting.message.size() as u64;
                 &mut self.writing.live_since
             }
-            Body::CatchUp => &mut self.writing.catch_up_since,
+            BulkKind::CatchUp => &mut self.writing.catch_up_since,
         };
         *since = Some(since.map_or(waiting.since, |known| known.min(waiting.since)));
         Some(waiting.message)
     }
 
-    fn next_body(&mut self, before: u64) -> Option<(Waiting, Body)> {
+    fn next_bulk(&mut self, before: u64) -> Option<(Waiting, BulkKind)> {
         if self.live.is_empty() && self.catch_up.is_empty() {
             return None;
         }
         let is_shared = !self.live.is_empty() && !self.catch_up.is_empty();
-        let is_live_due = !self.live.is_empty() && (!is_shared || self.live_lead <= 0);
+        let is_live_due = !self.live.is_empty() && (!is_shared || self.live_bytes_ahead <= 0);
         let (queue, kind) = if is_live_due {
-            (&mut self.live, Body::Live)
+            (&mut self.live, BulkKind::Live)
         } else {
-            (&mut self.catch_up, Body::CatchUp)
+            (&mut self.catch_up, BulkKind::CatchUp)
         };
         if before < u64::MAX {
             queue.peek().filter(|next| next.since < before)?;
@@ -368,11 +369,15 @@ impl Scheduler {
         let waiting = queue.pop()?;
         let size = waiting.message.size() as i64;
         // A kind that has the link to itself makes up its deficit, but builds no credit.
-        self.live_lead = match (kind, is_shared) {
-            (Body::Live, true) => self.live_lead + size,
-            (Body::CatchUp, true) => self.live_lead - size,
-            (Body::Live, false) => self.live_lead.max((self.live_lead + size).min(0)),
-            (Body::CatchUp, false) => self.live_lead.min((self.live_lead - size).max(0)),
+        self.live_bytes_ahead = match (kind, is_shared) {
+            (BulkKind::Live, true) => self.live_bytes_ahead + size,
+            (BulkKind::CatchUp, true) => self.live_bytes_ahead - size,
+            (BulkKind::Live, false) => self
+                .live_bytes_ahead
+                .max((self.live_bytes_ahead + size).min(0)),
+            (BulkKind::CatchUp, false) => self
+                .live_bytes_ahead
+                .min((self.live_bytes_ahead - size).max(0)),
         };
         Some((waiting, kind))
     }
@@ -401,7 +406,7 @@ impl Scheduler {
         }
         let is_crowded = has_moved && (writes_control || self.burst.is_lasting());
         LinkLoad {
-            crowded_ticks: if is_crowded {
+            control_wait_ticks: if is_crowded {
                 self.waited([self.writing.control_since, self.control.oldest()])
             } else {
                 0
@@ -409,7 +414,7 @@ impl Scheduler {
             backlog_ticks: waits.live,
             sent: self.sent,
             received,
-            live_bytes: self.live_bytes,
+            prepare_bytes: self.prepare_bytes,
             queued_bytes: self.bytes,
             waits: if has_moved { waits } else { Waits::default() },
         }
@@ -441,7 +446,7 @@ impl Scheduler {
 
 /// The two kinds of frames that share the link by bytes.
 #[derive(Clone, Copy)]
-enum Body {
+enum BulkKind {
     Live,
     CatchUp,
 }

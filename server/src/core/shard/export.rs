@@ -16,7 +16,7 @@ const SURVEY_OFFSETS_MAX: usize = 100_000;
 pub(crate) const READ_BYTES_MAX: usize = 4 << 20;
 /// The bit that distinguishes the poll tokens of backup reads from those of clients, which count up
 /// from 0.
-pub(in crate::core) const TOKEN_BIT: u64 = 1 << 62;
+pub(in crate::core) const EXPORT_TOKEN_BIT: u64 = 1 << 62;
 
 #[derive(Debug)]
 pub(crate) enum Query {
@@ -61,11 +61,11 @@ pub(crate) struct SyncGoal {
 }
 
 impl SyncGoal {
-    pub(crate) fn of(lead: &PrimaryState) -> Self {
+    pub(crate) fn of(primary: &PrimaryState) -> Self {
         Self {
-            view: lead.view,
-            op: lead.applied,
-            end: lead.end,
+            view: primary.view,
+            op: primary.applied,
+            end: primary.end,
         }
     }
 }
@@ -208,7 +208,7 @@ impl Offsets {
 }
 
 /// The part of a query that the shards answer.
-pub(in crate::core) enum Task {
+pub(in crate::core) enum ExportTask {
     /// Each shard in turn fills in the status of its groups.
     Survey {
         query: SurveyQuery,
@@ -219,7 +219,7 @@ pub(in crate::core) enum Task {
     Read(ReadQuery),
 }
 
-impl Task {
+impl ExportTask {
     /// Returns the group of a read. A survey concerns all shards.
     pub(in crate::core) fn group(&self) -> Option<GroupId> {
         match self {
@@ -263,7 +263,7 @@ impl Task {
             }
             Self::Read(query) => {
                 plane.read_batches(
-                    (number | TOKEN_BIT, GroupId(query.partition.group)),
+                    (number | EXPORT_TOKEN_BIT, GroupId(query.partition.group)),
                     (View(query.view), query.partition.purge_generation),
                     (query.from, query.bytes.min(READ_BYTES_MAX)),
                     out,

@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 64 << 10;
 
 /// The buffered prepares, in order.
 #[derive(Default)]
-pub(super) struct Forwards {
+pub(super) struct ForwardBuffer {
     waiting: Vec<Output>,
     bytes: usize,
 }
@@ -29,7 +29,7 @@ pub(super) fn is_acknowledgement(output: &Output) -> bool {
     size_of(output, Command::PrepareOk).is_some()
 }
 
-impl Forwards {
+impl ForwardBuffer {
     /// Moves the forwarded prepares from `outputs` into the buffer, if `outputs` also has an
     /// acknowledgement. A backup that must sync first has none yet. It forwards at once, because
     /// the last node may then be the faster one.
@@ -78,7 +78,7 @@ mod tests {
 
     /// Forwards a prepare with a body of `bytes`, and returns the body sizes of those that are
     /// sent.
-    fn leaving(forwards: &mut Forwards, bytes: usize, is_acknowledged: bool) -> Vec<usize> {
+    fn sent_sizes(forwards: &mut ForwardBuffer, bytes: usize, is_acknowledged: bool) -> Vec<usize> {
         let prepare = Message::from_parts(PrepareHeader::new(Command::Prepare), &vec![0; bytes]);
         let ok = Message::sealed(PrepareOkHeader::new(Command::PrepareOk), &[]);
         let (frames, to) = ([Some(prepare), is_acknowledged.then_some(ok)], ReplicaId(0));
@@ -94,12 +94,12 @@ mod tests {
 
     #[test]
     fn only_small_acknowledged_prepares_wait_and_all_keep_their_order() {
-        let forwards = &mut Forwards::default();
-        assert!(leaving(forwards, 1, true).is_empty());
-        assert_eq!(leaving(forwards, 2, false), [1, 2]);
-        assert!(leaving(forwards, 3, true).is_empty());
-        assert_eq!(leaving(forwards, BYTES_MAX, true), [3, BYTES_MAX]);
-        assert!(leaving(forwards, 4, true).is_empty());
+        let forwards = &mut ForwardBuffer::default();
+        assert!(sent_sizes(forwards, 1, true).is_empty());
+        assert_eq!(sent_sizes(forwards, 2, false), [1, 2]);
+        assert!(sent_sizes(forwards, 3, true).is_empty());
+        assert_eq!(sent_sizes(forwards, BYTES_MAX, true), [3, BYTES_MAX]);
+        assert!(sent_sizes(forwards, 4, true).is_empty());
         let mut of_tick = Vec::new();
         forwards.release(&mut of_tick);
         assert_eq!(of_tick.len(), 1);

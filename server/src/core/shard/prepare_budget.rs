@@ -21,7 +21,7 @@ use biplane_wire::{FrameBuffer, GroupId, Op, Operation, ReplicaFrame, RoutedRequ
 
 use super::{Input, Output};
 use crate::core::budget::{MemoryReport, Shares};
-use crate::core::invariants::Leftover;
+use crate::core::invariants::Leak;
 
 /// How often the groups are measured while prepares of the size of the pending share arrive.
 const MEASUREMENTS: usize = 16;
@@ -31,14 +31,14 @@ const THROTTLE_TICKS_MAX: u64 = ticks_from_secs(1);
 /// A node that receives little for this long shrinks its cache to a quarter.
 const QUIET_TICKS: u64 = ticks_from_secs(3);
 /// The longest time for which one group's repair may exceed the share.
-const TURN_TICKS: u64 = ticks_from_secs(10);
+const REPAIR_TURN_TICKS: u64 = ticks_from_secs(10);
 /// The longest pipeline of a primary.
 const PIPELINE_MAX: u64 = 128;
 /// The interval between measurements while a part of the cache is, or may become, too large.
 const RELEASE_TICKS: u64 = ticks_from_millis(200);
 
 /// A part of the cache that eviction does not free.
-struct Part {
+struct CachePart {
     /// The kind of memory: `Logged` for prepares that only a prepare log keeps, `Last` for the last
     /// batch of a partition, or `ForPolls` for indexes and data that polls have read ahead.
     kept: Kept,
@@ -49,20 +49,20 @@ struct Part {
     floor: usize,
 }
 
-const PARTS: [Part; 3] = [
-    Part {
+const CACHE_PARTS: [CachePart; 3] = [
+    CachePart {
         kept: Kept::Logged,
         bytes: |memory_use| memory_use.logged,
         eighths: 3,
         floor: 64 << 10,
     },
-    Part {
+    CachePart {
         kept: Kept::Last,
         bytes: |memory_use| memory_use.last,
         eighths: 2,
         floor: 16 << 10,
     },
-    Part {
+    CachePart {
         kept: Kept::ForPolls,
         bytes: |memory_use| memory_use.for_polls,
         eighths: 2,
@@ -70,7 +70,7 @@ const PARTS: [Part; 3] = [
     },
 ];
 
-impl Part {
+impl CachePart {
     fn counted(&self, memory_use: &MemoryUse) -> usize {
         let above_floor = Some((self.bytes)(memory_use)).filter(|bytes| *bytes > self.floor);
         // Thousands of groups may each defer a small flush, so no floor applies to deferred ops.
@@ -95,9 +95,9 @@ pub(in crate::core) struct ShardMemory {
     unflushed: usize,
     cached: usize,
     /// The bytes of each of the [`CACHE_PARTS`].
-    kept: [usize; PARTS.len()],
+    kept: [usize; CACHE_PARTS.len()],
     /// The number of groups whose repair may exceed the share.
-    turns: usize,
+    repair_turns: usize,
 }
 
 impl ShardMemory {
@@ -119,7 +119,7 @@ impl ShardMemory {
             unflushed: join(self.unflushed, other.unflushed),
             cached: join(self.cached, other.cached),
             kept: [kept(0), kept(1), kept(2)],
-            turns: join(self.turns, other.turns),
+            repair_turns: join(self.repair_turns, other.repair_turns),
         }
     }
 
@@ -132,14 +132,14 @@ impl ShardMemory {
 pub(in crate::core) struct PrepareBudget {
     shares: Shares,
     shards: usize,
-    pub(in crate::core) elsewhere: ShardMemory,
+    pub(in crate::core) other_shards: ShardMemory,
     /// The groups that may keep prepares in memory.
     tracked_groups: BTreeSet<GroupId>,
     /// Bytes at the last measurement.
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
-    kept: [usize; PARTS.len()],
+    kept: [usize; CACHE_PARTS.len()],
     /// What the last measurement has chosen to release.
     surplus: Vec<(GroupId, Kept)>,
     /// Bytes admitted since the last measurement, and in this period of [`QUIET_TICKS`].
@@ -152,7 +152,7 @@ pub(in crate::core) struct PrepareBudget {
     is_disk_full: bool,
     /// The group whose repair may exceed the share, and the tick at which its turn ends at the
     /// latest.
-    turn: Option<(GroupId, u64)>,
+    repair_turn: Option<(GroupId, u64)>,
     tick: u64,
     refused: u64,
     evictions: u64,
@@ -163,19 +163,19 @@ impl PrepareBudget {
         Self {
             shares,
             shards,
-            elsewhere: ShardMemory::default(),
+            other_shards: ShardMemory::default(),
             tracked_groups: BTreeSet::new(),
             uncommitted: 0,
             unflushed: 0,
             cached: 0,
-            kept: [0; PARTS.len()],
+            kept: [0; CACHE_PARTS.len()],
             surplus: Vec::new(),
             unmeasured: 0,
             recent: 0,
             has_evicted: false,
             behind_ticks: 0,
             is_disk_full: false,
-            turn: None,
+            repair_turn: None,
             tick: 0,
             refused: 0,
             evictions: 0,
@@ -189,14 +189,17 @@ impl PrepareBudget {
             unflushed: self.unflushed,
             cached: self.cached,
             kept: self.kept,
-            turns: self.turn.is_some_and(|(_, end)| self.tick < end).into(),
+            repair_turns: self
+                .repair_turn
+                .is_some_and(|(_, end)| self.tick < end)
+                .into(),
         }
     }
 
     /// Returns the memory use of the whole node.
     #[inline]
     fn total(&self) -> ShardMemory {
-        self.memory_use().plus(self.elsewhere)
+        self.memory_use().plus(self.other_shards)
     }
 
     /// Returns whether the shard may process this input. Refusals go to `out`.
@@ -216,7 +219,7 @@ impl PrepareBudget {
                 let admits = self.admits_request(*group, request, plane);
                 if !admits {
                     plane.note_refused(*token);
-                    out.push(Output::Unavailable(*token));
+                    out.push(Output::OutOfMemory(*token));
                 }
                 admits
             }
@@ -276,7 +279,7 @@ impl PrepareBudget {
                 } else {
                     // The prepare would wait in memory above a gap. Only repair needs that, so the
                     // other half of the share is left to repair.
-                    !is_live && (pending <= share || self.has_turn(group))
+                    !is_live && (pending <= share || self.has_repair_turn(group))
                 }
             }
             _ => true,
@@ -287,13 +290,13 @@ impl PrepareBudget {
     /// Returns whether `group` may repair beyond the share. One group at a time may, so that
     /// unfinished repairs cannot fill the share for good. Its turn ends when it has applied the
     /// prepares that it has.
-    fn has_turn(&mut self, group: GroupId) -> bool {
-        let turn = self.turn.filter(|(_, end)| self.tick < *end);
-        if turn.is_none() && self.elsewhere.turns > 0 {
+    fn has_repair_turn(&mut self, group: GroupId) -> bool {
+        let turn = self.repair_turn.filter(|(_, end)| self.tick < *end);
+        if turn.is_none() && self.other_shards.repair_turns > 0 {
             return false;
         }
-        let turn = turn.unwrap_or((group, self.tick + TURN_TICKS));
-        self.turn = Some(turn);
+        let turn = turn.unwrap_or((group, self.tick + REPAIR_TURN_TICKS));
+        self.repair_turn = Some(turn);
         turn.0 == group
     }
 
@@ -321,7 +324,7 @@ impl PrepareBudget {
             self.measure(self.shares.cache, plane);
         }
         // An idle shard must also measure, to give up its cache to a busy one.
-        let must_yield_cache = self.elsewhere.cached > 0 && self.must_evict(self.shares.cache);
+        let must_yield_cache = self.other_shards.cached > 0 && self.must_evict(self.shares.cache);
         if self.total().pending() > self.shares.pending / 2 || self.is_behind() || must_yield_cache
         {
             self.measure(self.shares.cache, plane);
@@ -354,14 +357,14 @@ impl PrepareBudget {
     /// or has arrived since, may have become any part.
     fn may_keep_too_much(&self) -> bool {
         let unclassified = (self.memory_use().pending() + self.unmeasured) * self.shards;
-        let mut parts = PARTS.iter().zip(self.total().kept);
+        let mut parts = CACHE_PARTS.iter().zip(self.total().kept);
         self.has_evicted
             || parts.any(|(part, bytes)| bytes + unclassified > part.limit(&self.shares))
     }
 
     /// Whether the node caches too much, and this shard more than an equal part.
     fn must_evict(&self, cache_max: usize) -> bool {
-        let parts = PARTS.iter().zip(self.total().kept);
+        let parts = CACHE_PARTS.iter().zip(self.total().kept);
         let kept: usize = parts
             .map(|(part, bytes)| bytes.min(part.limit(&self.shares)))
             .sum();
@@ -373,7 +376,7 @@ impl PrepareBudget {
     /// the limit is left.
     fn find_surplus(&mut self, plane: &PartitionPlane) {
         self.surplus.clear();
-        for (at, part) in PARTS.iter().enumerate() {
+        for (at, part) in CACHE_PARTS.iter().enumerate() {
             let limit = part.limit(&self.shares);
             if self.total().kept[at] <= limit {
                 continue;
@@ -415,10 +418,10 @@ impl PrepareBudget {
             self.unflushed = 0;
         }
         let is_waiting = |group| plane.memory_use(group).is_some_and(|it| it.uncommitted > 0);
-        self.turn = self.turn.filter(|(group, _)| is_waiting(*group));
+        self.repair_turn = self.repair_turn.filter(|(group, _)| is_waiting(*group));
         let mut oldest = Vec::new();
         self.has_evicted = false;
-        self.kept = [0; PARTS.len()];
+        self.kept = [0; CACHE_PARTS.len()];
         self.tracked_groups.retain(|group| {
             let Some(memory_use) = plane.memory_use(*group) else {
                 return false;
@@ -426,7 +429,7 @@ impl PrepareBudget {
             self.uncommitted += memory_use.uncommitted;
             self.unflushed += memory_use.unflushed;
             self.cached += memory_use.cached;
-            for (kept, part) in self.kept.iter_mut().zip(&PARTS) {
+            for (kept, part) in self.kept.iter_mut().zip(&CACHE_PARTS) {
                 *kept += part.counted(&memory_use);
             }
             oldest.extend(
@@ -464,11 +467,11 @@ impl PrepareBudget {
             report.waiting += memory_use.waiting;
             report.pending += memory_use.uncommitted + memory_use.unflushed;
             report.cached += memory_use.cached
-                + PARTS
+                + CACHE_PARTS
                     .iter()
                     .map(|part| part.counted(&memory_use))
                     .sum::<usize>();
-            report.last += memory_use.last;
+            report.last_batches += memory_use.last;
         }
     }
 
@@ -478,14 +481,14 @@ impl PrepareBudget {
             "measured bytes have a holder"
         );
         assert!(
-            self.turn
-                .is_none_or(|(_, end)| end <= self.tick + TURN_TICKS),
+            self.repair_turn
+                .is_none_or(|(_, end)| end <= self.tick + REPAIR_TURN_TICKS),
             "the turn of a repair ends"
         );
     }
 
     /// Reports a leak only above the threshold, because a smaller sum is not measured again.
-    pub(super) fn leftover(&self) -> Leftover {
+    pub(super) fn find_leak(&self) -> Leak {
         self.is_behind().then_some("memory for unflushed messages")
     }
 }

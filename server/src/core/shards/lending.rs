@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use biplane_journal::DiskReply;
 use biplane_partition_plane as plane;
 
-use super::{Shards, Start};
+use super::{Shards, StartupPhase};
 use crate::core::budget::Shares;
 use crate::core::shard::{Input, Output, ShardDone, ShardJob};
 
@@ -46,14 +46,14 @@ pub(super) struct Queue {
     frame_bytes: usize,
     /// The number of inputs that open or close groups. They run inline, so that readiness never
     /// misses one.
-    changes: usize,
+    topology_changes: usize,
 }
 
 impl Queue {
     fn count_input(&mut self, input: &Input) {
         self.weight += weight(input);
         self.frame_bytes += frame_bytes(input);
-        self.changes += usize::from(input.changes_groups());
+        self.topology_changes += usize::from(input.changes_groups());
     }
 
     fn push_back(&mut self, input: Input) {
@@ -70,7 +70,7 @@ impl Queue {
         let input = self.inputs.pop_front()?;
         self.weight -= weight(&input);
         self.frame_bytes -= frame_bytes(&input);
-        self.changes -= usize::from(input.changes_groups());
+        self.topology_changes -= usize::from(input.changes_groups());
         Some(input)
     }
 
@@ -84,8 +84,12 @@ impl Queue {
             .iter()
             .for_each(|input| counted.count_input(input));
         assert_eq!(
-            (self.weight, self.frame_bytes, self.changes),
-            (counted.weight, counted.frame_bytes, counted.changes),
+            (self.weight, self.frame_bytes, self.topology_changes),
+            (
+                counted.weight,
+                counted.frame_bytes,
+                counted.topology_changes
+            ),
             "the sums of a queue are those of its inputs"
         );
     }
@@ -101,7 +105,7 @@ pub(super) struct Lending {
     /// More inputs may follow in this batch, so light ones wait for them.
     is_batching: bool,
     /// The core wants to read all shards, so none is lent.
-    is_recalling: bool,
+    is_paused: bool,
     pub(super) is_stopping: bool,
 }
 
@@ -112,7 +116,7 @@ impl Lending {
             weight_min: weight_min.max(1),
             frame_bytes_max: memory.map_or(usize::MAX, |shares| shares.from_peers / 2),
             is_batching: true,
-            is_recalling: false,
+            is_paused: false,
             is_stopping: false,
         }
     }
@@ -132,8 +136,10 @@ impl Shards {
 
     /// Whether every shard has been given all openings and closings of groups.
     #[inline]
-    pub(in crate::core) fn have_topology(&self) -> bool {
-        self.slots.iter().all(|slot| slot.queue.changes == 0)
+    pub(in crate::core) fn have_all_topology_changes(&self) -> bool {
+        self.slots
+            .iter()
+            .all(|slot| slot.queue.topology_changes == 0)
     }
 
     /// Makes light inputs wait for each other again. Call it after everything that the end of a
@@ -151,8 +157,8 @@ impl Shards {
 
     /// Stops or resumes lending. While `is_recalling` is true no shard is lent, so all are soon
     /// back.
-    pub(in crate::core) fn recall(&mut self, is_recalling: bool, out: &mut Vec<Output>) {
-        if std::mem::replace(&mut self.lending.is_recalling, is_recalling) && !is_recalling {
+    pub(in crate::core) fn pause_lending(&mut self, is_paused: bool, out: &mut Vec<Output>) {
+        if std::mem::replace(&mut self.lending.is_paused, is_paused) && !is_paused {
             self.drain_all_queues(out);
         }
     }
@@ -169,22 +175,22 @@ impl Shards {
     }
 
     /// Runs an input inline if the shard has nothing queued and cannot be lent, and else queues it.
-    pub(super) fn give(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
+    pub(super) fn deliver(&mut self, index: usize, input: Input, out: &mut Vec<Output>) {
         let slot = &self.slots[index];
-        if slot.shard.is_some() && slot.queue.inputs.is_empty() && !self.may_leave(index) {
-            return self.run_here(index, input, out);
+        if slot.shard.is_some() && slot.queue.inputs.is_empty() && !self.may_lend(index) {
+            return self.run_inline(index, input, out);
         }
         self.slots[index].queue.push_back(input);
         self.drain_queue(index, out);
     }
 
     #[inline]
-    fn may_leave(&self, index: usize) -> bool {
+    fn may_lend(&self, index: usize) -> bool {
         let (slot, lending) = (&self.slots[index], &self.lending);
         !index.is_multiple_of(lending.threads)
             && !lending.is_stopping
-            && self.start == Start::Done
-            && slot.queue.changes == 0
+            && self.startup == StartupPhase::Done
+            && slot.queue.topology_changes == 0
             && slot.shard.as_ref().is_some_and(|it| !it.wants_recovery())
     }
 
@@ -198,25 +204,25 @@ impl Shards {
     /// Runs or lends the queued inputs of a shard, unless they should wait for more.
     fn drain_queue(&mut self, index: usize, out: &mut Vec<Output>) {
         while self.slots[index].shard.is_some() && !self.slots[index].queue.inputs.is_empty() {
-            let mut here = 1;
-            if self.may_leave(index) {
+            let mut inline_count = 1;
+            if self.may_lend(index) {
                 if self.slots[index].queue.weight < self.lending.weight_min {
                     if self.lending.is_batching {
                         return;
                     }
-                } else if self.lending.is_recalling {
+                } else if self.lending.is_paused {
                     return;
                 } else {
                     let (count, weight) = self.lendable_prefix(index);
                     if weight >= self.lending.weight_min {
                         return self.lend(index, count, out);
                     }
-                    here = count + 1;
+                    inline_count = count + 1;
                 }
             }
-            for _ in 0..here {
+            for _ in 0..inline_count {
                 if let Some(input) = self.slots[index].queue.pop() {
-                    self.run_here(index, input, out);
+                    self.run_inline(index, input, out);
                 }
             }
         }
@@ -237,7 +243,7 @@ impl Shards {
     }
 
     fn lend(&mut self, index: usize, count: usize, out: &mut Vec<Output>) {
-        self.update_context(index);
+        self.update_time_and_memory(index);
         let slot = &mut self.slots[index];
         if let Some(shard) = slot.lend() {
             out.push(Output::Job(ShardJob {

@@ -41,7 +41,7 @@ impl Shards {
 
     /// Counts a scrub pass of the node once every shard that needed a pass has completed one.
     /// Returns how many shards are scrubbing now.
-    pub(super) fn count_passes(&mut self) -> u64 {
+    pub(super) fn count_scrub_passes(&mut self) -> u64 {
         for slot in &mut self.slots {
             if let Some(shard) = &slot.shard {
                 slot.scrub_passes.update(shard.plane());
@@ -62,7 +62,7 @@ impl Shards {
 
 impl<'a> Partitions<'a> {
     pub(in crate::core) fn planes(self) -> impl Iterator<Item = &'a PartitionPlane> {
-        self.0.present().map(|shard| shard.plane())
+        self.0.not_lent().map(|shard| shard.plane())
     }
 
     /// Returns the plane that has this group, or would have it.

@@ -8,7 +8,7 @@ use biplane_partition_plane::{self as plane, Limits, PartitionPlane, PollSource}
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 
-use crate::core::invariants::{Leftover, first_left};
+use crate::core::invariants::{Leak, first_leak};
 use crate::core::shard::{Input, Output};
 
 /// How long a poll waits for memory before it is refused. Clients then try again.
@@ -21,7 +21,7 @@ struct Waiting {
     input: Input,
 }
 
-pub(in crate::core) struct Polls {
+pub(in crate::core) struct PollAdmission {
     capacity: usize,
     reply_max: usize,
     /// What one poll may need: a reply, and the disk reads that reach beyond both its ends.
@@ -33,14 +33,14 @@ pub(in crate::core) struct Polls {
     running: BTreeMap<u64, u64>,
     waiting: VecDeque<Waiting>,
     /// The bytes of unread replies: what the driver last reported, plus the replies since.
-    pub(in crate::core) unwritten: usize,
+    pub(in crate::core) unread_reply_bytes: usize,
     tick: u64,
     pub(in crate::core) delayed: u64,
     /// The number of replies that were cut off at `reply_max`.
-    pub(in crate::core) cut: u64,
+    pub(in crate::core) truncated_replies: u64,
 }
 
-impl Polls {
+impl PollAdmission {
     pub(in crate::core) fn new(capacity: usize, limits: &Limits) -> Self {
         Self {
             capacity,
@@ -49,15 +49,15 @@ impl Polls {
             run_ticks: limits.poll_ticks_max,
             running: BTreeMap::new(),
             waiting: VecDeque::new(),
-            unwritten: 0,
+            unread_reply_bytes: 0,
             tick: 0,
             delayed: 0,
-            cut: 0,
+            truncated_replies: 0,
         }
     }
 
     fn has_capacity(&self, reservations: usize) -> bool {
-        let used = self.unwritten + self.running.len() * self.reservation;
+        let used = self.unread_reply_bytes + self.running.len() * self.reservation;
         used == 0 || used + reservations * self.reservation <= self.capacity
     }
 
@@ -85,11 +85,11 @@ impl Polls {
                 preconditions,
             } => {
                 let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
-                let is_addition = preconditions.is_addition;
+                let adds_to_reply = preconditions.is_addition;
                 let admitted = self.admit(token, group, input, source);
                 // A poll that adds to a reply must not wait, because that reply already uses
                 // memory.
-                if admitted.is_none() && is_addition {
+                if admitted.is_none() && adds_to_reply {
                     self.refuse(|poll| poll.token == token, out);
                 }
                 return admitted;
@@ -127,7 +127,7 @@ impl Polls {
             Output::Plane(plane::Output::PollReply { token, reply }) => {
                 self.answered(*token, reply.body_len);
             }
-            Output::Unavailable(token) => self.answered(*token, 0),
+            Output::OutOfMemory(token) => self.answered(*token, 0),
             _ => {}
         }
     }
@@ -176,8 +176,8 @@ impl Polls {
 
     fn answered(&mut self, token: u64, bytes: usize) {
         self.running.remove(&token);
-        self.unwritten += bytes;
-        self.cut += u64::from(bytes >= self.reply_max);
+        self.unread_reply_bytes += bytes;
+        self.truncated_replies += u64::from(bytes >= self.reply_max);
     }
 
     pub(in crate::core) fn tick(&mut self, out: &mut Vec<Output>) {
@@ -195,7 +195,7 @@ impl Polls {
 
     fn refuse(&mut self, is_due: impl Fn(&Waiting) -> bool, out: &mut Vec<Output>) {
         let due = self.waiting.iter().filter(|poll| is_due(poll));
-        out.extend(due.map(|poll| Output::Unavailable(poll.token)));
+        out.extend(due.map(|poll| Output::OutOfMemory(poll.token)));
         self.waiting.retain(|poll| !is_due(poll));
     }
 
@@ -226,10 +226,13 @@ impl Polls {
         }
     }
 
-    pub(super) fn leftover(&self) -> Leftover {
-        first_left([
+    pub(super) fn find_leak(&self) -> Leak {
+        first_leak([
             ("a waiting poll", self.waiting.len()),
-            ("memory for a reply", self.running.len() + self.unwritten),
+            (
+                "memory for a reply",
+                self.running.len() + self.unread_reply_bytes,
+            ),
         ])
     }
 }
@@ -238,41 +241,41 @@ impl Polls {
 mod tests {
     use super::*;
 
-    fn polls() -> Polls {
+    fn polls() -> PollAdmission {
         let limits = Limits {
             poll_bytes_max: 8,
             read_chunk_bytes: 1,
             ..Limits::default()
         };
-        Polls::new(30, &limits)
+        PollAdmission::new(30, &limits)
     }
 
-    fn passes(polls: &mut Polls, token: u64, source: PollSource) -> bool {
+    fn passes(polls: &mut PollAdmission, token: u64, source: PollSource) -> bool {
         polls
-            .admit(token, GroupId(1), Input::ReleaseRows, source)
+            .admit(token, GroupId(1), Input::AllowSharedFileWrites, source)
             .is_some()
     }
 
     #[test]
-    fn a_poll_waits_until_an_earlier_reply_is_read_and_the_tail_passes_it() {
+    fn a_poll_waits_until_an_earlier_reply_is_read_and_a_poll_from_memory_overtakes_it() {
         let mut polls = polls();
         let passed = [1, 2, 3].map(|token| passes(&mut polls, token, PollSource::Disk));
         assert_eq!(passed, [true, true, false]);
         assert!(passes(&mut polls, 4, PollSource::Memory));
         polls.answered(1, 9);
         assert!(polls.next().is_none(), "the reply is not written yet");
-        polls.unwritten = 0;
+        polls.unread_reply_bytes = 0;
         assert!(polls.next().is_some() && passes(&mut polls, 3, PollSource::Disk));
-        assert_eq!((polls.delayed, polls.cut), (1, 1));
+        assert_eq!((polls.delayed, polls.truncated_replies), (1, 1));
     }
 
     #[test]
     fn without_memory_only_empty_polls_pass_and_the_others_are_refused_in_time() {
         let (mut polls, mut out) = (polls(), Vec::new());
-        polls.unwritten = 30;
+        polls.unread_reply_bytes = 30;
         assert!(passes(&mut polls, 1, PollSource::Nothing));
         assert!(!passes(&mut polls, 2, PollSource::Memory));
         (0..WAIT_TICKS).for_each(|_| polls.tick(&mut out));
-        assert!(matches!(out[..], [Output::Unavailable(2)]) && !polls.is_waiting());
+        assert!(matches!(out[..], [Output::OutOfMemory(2)]) && !polls.is_waiting());
     }
 }

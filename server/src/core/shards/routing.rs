@@ -21,11 +21,13 @@ impl Answer {
                 all.extend(more);
                 Self::Stats(all)
             }
-            (Self::Stored(mut all), Self::Stored(more)) => {
+            (Self::StoredOffsets(mut all), Self::StoredOffsets(more)) => {
                 all.extend(more);
-                Self::Stored(all)
+                Self::StoredOffsets(all)
             }
-            (Self::Purged(these), Self::Purged(those)) => Self::Purged(these && those),
+            (Self::PurgeCommitted(these), Self::PurgeCommitted(those)) => {
+                Self::PurgeCommitted(these && those)
+            }
             _ => unreachable!("only lists are divided, into lists of one kind"),
         }
     }
@@ -48,45 +50,47 @@ impl Shards {
             Input::Disk(done) => self.commit.complete(done, &mut self.disk_out),
             Input::Tick(conditions) => self.tick(&conditions, out),
             Input::Plane(Peer { replica, connected }) => {
-                self.give_all(|| Input::Plane(Peer { replica, connected }), out);
+                self.deliver_to_all(|| Input::Plane(Peer { replica, connected }), out);
             }
             Input::Plane(TopologyConfirmed) => {
-                self.give_all(|| Input::Plane(TopologyConfirmed), out);
+                self.deliver_to_all(|| Input::Plane(TopologyConfirmed), out);
             }
-            Input::Plane(FlushAll) => self.give_all(|| Input::Plane(FlushAll), out),
+            Input::Plane(FlushAll) => self.deliver_to_all(|| Input::Plane(FlushAll), out),
             Input::SharedRevision(peer, revision) => {
-                self.give_all(|| Input::SharedRevision(peer, revision), out)
+                self.deliver_to_all(|| Input::SharedRevision(peer, revision), out)
             }
-            Input::History(history) => self.give_all(|| Input::History(history), out),
-            Input::Sweep(revision) => self.give_all(|| Input::Sweep(revision), out),
-            Input::Sync => self.give_all(|| Input::Sync, out),
-            Input::Gone(peer) => self.give_all(|| Input::Gone(peer), out),
+            Input::History(history) => self.deliver_to_all(|| Input::History(history), out),
+            Input::RemoveUnknownFolders(revision) => {
+                self.deliver_to_all(|| Input::RemoveUnknownFolders(revision), out)
+            }
+            Input::SyncAll => self.deliver_to_all(|| Input::SyncAll, out),
+            Input::PeerGone(peer) => self.deliver_to_all(|| Input::PeerGone(peer), out),
             Input::BeginStop(lead) => {
                 self.lending.is_stopping = true;
-                self.give_all(|| Input::BeginStop(lead), out);
+                self.deliver_to_all(|| Input::BeginStop(lead), out);
             }
             Input::ForgetConsumerGroup { stream, topic, id } => {
-                self.give_all(|| Input::ForgetConsumerGroup { stream, topic, id }, out);
+                self.deliver_to_all(|| Input::ForgetConsumerGroup { stream, topic, id }, out);
             }
             Input::Replace(all) => {
                 let parts = divide(all, count, |log| log.group);
                 for (index, part) in parts.into_iter().enumerate() {
-                    self.give(index, Input::Replace(part), out);
+                    self.deliver(index, Input::Replace(part), out);
                 }
             }
             Input::Ask(token, Question::Stats(groups)) => {
                 let parts = divide(groups, count, |group| *group);
                 self.ask_each(token, parts, Question::Stats, out);
             }
-            Input::Ask(token, Question::Stored(cursors)) => {
+            Input::Ask(token, Question::StoredOffsets(cursors)) => {
                 let parts = divide(cursors, count, |(group, _)| *group);
-                self.ask_each(token, parts, Question::Stored, out);
+                self.ask_each(token, parts, Question::StoredOffsets, out);
             }
-            Input::Ask(token, Question::Purged(groups)) => {
+            Input::Ask(token, Question::PurgeCommitted(groups)) => {
                 let parts = divide(groups, count, |group| *group);
-                self.ask_each(token, parts, Question::Purged, out);
+                self.ask_each(token, parts, Question::PurgeCommitted, out);
             }
-            for_one => self.give(self.index_for(&for_one), for_one, out),
+            for_one => self.deliver(self.index_for(&for_one), for_one, out),
         }
     }
 
@@ -98,7 +102,7 @@ impl Shards {
             Input::Recovered(recovered) => return recovered.shard,
             Input::Request { group, .. }
             | Input::Close(group)
-            | Input::Withdraw(group, _)
+            | Input::CancelWrites(group, _)
             | Input::Plane(plane::Input::ForgetOffset { group, .. })
             | Input::Watch(_, group, _)
             | Input::ReadBarrier(_, group, _)
@@ -106,7 +110,7 @@ impl Shards {
             | Input::Ask(_, Question::Primary(group) | Question::SealedEnd((group, _), _)) => {
                 Some(*group)
             }
-            Input::Create(log) | Input::Rejoin(log) | Input::Update(log) => Some(log.group),
+            Input::Create(log) | Input::OpenExisting(log) | Input::Update(log) => Some(log.group),
             Input::Plane(plane::Input::Frame { frame, .. }) => frame.route(),
             Input::Export(_, task) => task.group(),
             _ => unreachable!("every other input concerns all shards"),
@@ -114,20 +118,20 @@ impl Shards {
         group.map_or(0, |group| index_of(group, self.slots.len()))
     }
 
-    fn give_all(&mut self, input: impl Fn() -> Input, out: &mut Vec<Output>) {
+    fn deliver_to_all(&mut self, input: impl Fn() -> Input, out: &mut Vec<Output>) {
         for index in 0..self.slots.len() {
-            self.give(index, input(), out);
+            self.deliver(index, input(), out);
         }
     }
 
     fn tick(&mut self, conditions: &plane::Conditions, out: &mut Vec<Output>) {
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
-        let scrubbing = self.count_passes();
+        let scrubbing = self.count_scrub_passes();
         for index in 0..self.slots.len() {
-            let is_one = self.slots[index].scrub_passes.is_scrubbing;
+            let is_scrubbing = self.slots[index].scrub_passes.is_scrubbing;
             let mut of_shard = Box::new(*conditions);
-            of_shard.others_scrubbing = scrubbing.saturating_sub(is_one.into());
-            self.give(index, Input::Tick(of_shard), out);
+            of_shard.others_scrubbing = scrubbing.saturating_sub(is_scrubbing.into());
+            self.deliver(index, Input::Tick(of_shard), out);
         }
         self.relay_inputs(out);
         // File records say which files must exist, and depend on the feature level.
@@ -152,7 +156,7 @@ impl Shards {
         }
         for (index, part) in parts.into_iter().enumerate() {
             if !part.is_empty() || (missing, index) == (0, 0) {
-                self.give(index, Input::Ask(token, question(part)), out);
+                self.deliver(index, Input::Ask(token, question(part)), out);
             }
         }
     }

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn windows_stay_within_the_keys_and_leave_room_for_every_stream() {
+    fn windows_stay_within_the_keys_and_leave_capacity_for_every_stream() {
         let of = |keys: &str| {
             let it = Windows::new(&Config::parse(&format!("[quic]\n{keys}")).unwrap());
             (it.first, it.leased, it.max, it.streams, it.stream)

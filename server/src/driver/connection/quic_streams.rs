@@ -282,7 +282,7 @@ impl<'a> Streams<'a> {
     }
 
     fn evict(&mut self, send: SendStream, eviction: Message) {
-        self.link.client.note_queued(eviction.size());
+        self.link.client.record_queued(eviction.size());
         self.finish(send, Some(ClientFrame::Message(eviction)));
     }
 
@@ -362,7 +362,7 @@ impl Link<'_> {
         let mut rest = chunks.as_mut_slice();
         while !rest.is_empty() {
             let written = send.write_chunks(rest).await.ok()?;
-            self.note_progress(written.bytes as u64);
+            self.record_progress(written.bytes as u64);
             rest = &mut rest[written.chunks..];
         }
         Some(())
@@ -381,14 +381,14 @@ impl Link<'_> {
                 .is_none()
             {
                 let now = sent();
-                self.note_progress(now - before);
+                self.record_progress(now - before);
                 before = now;
             }
         }
         self.release(size).await;
     }
 
-    fn note_progress(self, bytes: u64) {
+    fn record_progress(self, bytes: u64) {
         self.traffic.written.fetch_add(bytes, Ordering::Relaxed);
     }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::requests::Ticket;
 use super::{ClientEvent, ListenerState, Listening, Outgoing};
 use crate::core::{ClientFrame, ClientInput, ConnectionId, EARLY_SENDS_MAX};
-use crate::driver::limits::{Client, HeldReply, Limits};
+use crate::driver::limits::{Client, Limits, ReplyMemory};
 use crate::driver::net::vectored::Slices;
 use crate::driver::os::mailbox::Bell;
 use crate::driver::os::runtime::{self, Sender};
@@ -55,7 +55,7 @@ enum Outbox {
 #[derive(Debug)]
 pub(crate) struct HttpReply {
     pub(crate) frame: ClientFrame,
-    pub(crate) held: Option<HeldReply>,
+    pub(crate) reply_memory: Option<ReplyMemory>,
 }
 
 /// The replies that wait to be written.
@@ -99,7 +99,7 @@ impl Backlog {
         if queue.is_closed || queue.frames.len() >= self.frames_max {
             return false;
         }
-        self.client.note_queued(size);
+        self.client.record_queued(size);
         queue.frames.push_back(frame);
         drop(queue);
         self.bell.ring();
@@ -117,7 +117,7 @@ impl Backlog {
 
     /// Counts what was written; true when the node is to be told.
     fn written(&self, bytes: usize) -> bool {
-        self.client.note_written(bytes);
+        self.client.record_written(bytes);
         !self.is_full() && self.wanted.swap(false, Ordering::SeqCst)
     }
 }
@@ -215,8 +215,13 @@ impl Handle {
         match &self.outbox {
             Outbox::Socket(backlog) => backlog.push(frame),
             Outbox::Http(sender, limits) => {
-                let held = limits.hold_reply(frame.size());
-                sender.try_send(HttpReply { frame, held }).is_ok()
+                let reply_memory = limits.account_reply(frame.size());
+                sender
+                    .try_send(HttpReply {
+                        frame,
+                        reply_memory,
+                    })
+                    .is_ok()
             }
         }
     }

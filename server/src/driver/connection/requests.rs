@@ -124,7 +124,7 @@ impl<'a> Requests<'a> {
                 self.state.events.send(event).await.then_some(Some(header))
             }
             Err(refusal) => {
-                self.state.refused.note(&refusal);
+                self.state.refused.record(&refusal);
                 let (connection, label) = (self.id, refusal.label());
                 warn!(connection, label, %refusal, "dropped a client frame");
                 Some(None)

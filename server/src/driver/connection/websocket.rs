@@ -254,8 +254,8 @@ impl Incoming {
         while self.unread.len() < count {
             self.buffer.copy_within(self.unread.clone(), 0);
             self.unread = 0..self.unread.len();
-            let room = &mut self.buffer[self.unread.end..];
-            self.unread.end += nonzero(self.reader.read(room).await?)?;
+            let unfilled = &mut self.buffer[self.unread.end..];
+            self.unread.end += nonzero(self.reader.read(unfilled).await?)?;
         }
         Ok(())
     }
@@ -334,21 +334,21 @@ impl Slices for Fragment<'_> {
 /// One Binary message in frames of at most `limit` bytes.
 fn fragments<'a>(slices: &'a [IoSlice<'_>], limit: usize, out: &mut Vec<Fragment<'a>>) {
     let mut left: usize = slices.iter().map(|slice| slice.len()).sum();
-    let (mut kind, mut room) = (Data::Binary, 0);
+    let (mut kind, mut unfilled) = (Data::Binary, 0);
     for slice in slices {
         let mut rest: &[u8] = slice;
         while !rest.is_empty() {
-            if room == 0 {
-                room = left.min(limit);
-                left -= room;
-                let head = head(OpCode::Data(kind), left == 0, room);
+            if unfilled == 0 {
+                unfilled = left.min(limit);
+                left -= unfilled;
+                let head = head(OpCode::Data(kind), left == 0, unfilled);
                 let payload = Vec::new();
                 out.push(Fragment { head, payload });
                 kind = Data::Continue;
             }
             let part;
-            (part, rest) = rest.split_at(room.min(rest.len()));
-            room -= part.len();
+            (part, rest) = rest.split_at(unfilled.min(rest.len()));
+            unfilled -= part.len();
             out.last_mut().expect("one was begun").payload.push(part);
         }
     }

@@ -243,7 +243,10 @@ impl Web {
         );
         let _pending = (!wait.is_zero()).then(|| Pending(self, id));
         match runtime::timeout(READ_LIMIT + wait, replies.recv()).await {
-            Some(Ok(HttpReply { frame, held })) => {
+            Some(Ok(HttpReply {
+                frame,
+                reply_memory: held,
+            })) => {
                 call.keep(held);
                 bulk::leave_loop_for(frame.size()).await;
                 match read_reply(frame).1 {

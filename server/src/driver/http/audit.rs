@@ -38,7 +38,7 @@ impl Web {
         call: &Call,
         caller: &Caller,
         detail: String,
-        verdict: AuditResult,
+        audit_result: AuditResult,
     ) {
         // The actions have the names of the client protocol, where that has one.
         let (action, names) = match endpoint {
@@ -59,7 +59,7 @@ impl Web {
                 action,
                 path,
                 detail,
-                verdict,
+                audit_result,
             }))
             .await;
     }

@@ -15,7 +15,7 @@ use trillium_http::Method;
 use super::answer::Answer;
 use super::mismatch;
 use crate::core::Account;
-use crate::driver::limits::HeldReply;
+use crate::driver::limits::ReplyMemory;
 use crate::driver::queries::question::Requester;
 
 /// A request without its body.
@@ -88,7 +88,7 @@ pub(crate) struct Call {
     /// The body.
     pub(crate) body: Vec<u8>,
     /// The memory of the reply from which the answer is made, and then of the answer.
-    pub(crate) held: Mutex<Option<HeldReply>>,
+    pub(crate) reply_memory: Mutex<Option<ReplyMemory>>,
     /// The partition that it names, once its handler has read that.
     pub(crate) partition: OnceLock<u32>,
 }
@@ -173,8 +173,8 @@ impl Call {
 
     /// Counts `held` against the budget until the request ends, in place of what counted before.
     /// The core admits polls meanwhile, and would give away memory that is uncounted for a moment.
-    pub(crate) fn keep(&self, held: Option<HeldReply>) {
-        *self.held.lock() = held;
+    pub(crate) fn keep(&self, reply_memory: Option<ReplyMemory>) {
+        *self.reply_memory.lock() = reply_memory;
     }
 
     /// The path parameter at `index`.
@@ -334,7 +334,7 @@ pub(crate) mod tests {
                 },
                 parameters: Vec::new(),
                 body: body.as_bytes().to_vec(),
-                held: Mutex::default(),
+                reply_memory: Mutex::default(),
                 partition: OnceLock::new(),
             };
             call.json::<Body>().map_err(|answer| answer.status)

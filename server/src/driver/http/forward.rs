@@ -14,7 +14,7 @@ use trillium_http::Method;
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::peer::{Handed, Handover};
-use super::route::{Endpoint, Place, Route};
+use super::route::{Endpoint, Route, ServedBy};
 use super::{Tokens, Web, audit};
 use crate::config::Member;
 use crate::core::audit::AuditResult;
@@ -42,12 +42,12 @@ fn asks_for_linearizable(head: &Head) -> bool {
 }
 
 /// A poll with auto-commit writes to its partition, although its method is GET.
-fn place_of(route: Route, head: &Head) -> Place {
+fn place_of(route: Route, head: &Head) -> ServedBy {
     match route.endpoint {
         Endpoint::Poll if matches!(head.query_parsed("auto_commit"), Ok(Some(true))) => {
-            Place::Partition
+            ServedBy::Partition
         }
-        _ => route.place,
+        _ => route.served_by,
     }
 }
 
@@ -101,13 +101,13 @@ impl Web {
             return Answer::frozen();
         }
         let get = route.method == Method::Get;
-        let is_for_primary = route.place == Place::Primary && (!get || linearizable);
+        let is_for_primary = route.served_by == ServedBy::Primary && (!get || linearizable);
         let is_behind = caller.freshness == Freshness::Behind && !is_for_primary;
         if (is_behind || caller.is_provisional) && !route.endpoint.is_diagnostic() {
             return Answer::error(ErrorCode::TransientNotAccepted);
         }
         match place_of(route, &call.head) {
-            Place::Primary if self.is_follower() && is_for_primary => {
+            ServedBy::Primary if self.is_follower() && is_for_primary => {
                 let forwards = self.forwards() && (!get || asks_for_linearizable(&call.head));
                 match (forwards, get) {
                     (true, _) => self.to_primary(route, call, caller).await,
@@ -115,9 +115,9 @@ impl Web {
                     (false, false) => Answer::error(ErrorCode::TransientNotAccepted),
                 }
             }
-            Place::Local if linearizable && self.is_follower() => self.redirect(&call.head),
-            Place::Primary | Place::Local => self.here(route, call, caller).await,
-            Place::Partition => {
+            ServedBy::Local if linearizable && self.is_follower() => self.redirect(&call.head),
+            ServedBy::Primary | ServedBy::Local => self.here(route, call, caller).await,
+            ServedBy::Partition => {
                 let answer = self.here(route, call, caller).await;
                 let asked = call.head.query_value("ack");
                 let elsewhere = answer.is_not_accepted()
@@ -317,6 +317,8 @@ pub(super) fn handed<'a>(tokens: &Tokens, call: &'a Call, target: &'a str) -> Ha
         cluster: call.head.cluster.as_deref(),
         body: &call.body,
         forwarded: true,
-        voucher: Some(tokens.vouch_for(call.head.client, call.head.authorization.as_deref())),
+        signed_client: Some(
+            tokens.sign_client_address(call.head.client, call.head.authorization.as_deref()),
+        ),
     }
 }

@@ -92,7 +92,7 @@ impl Web {
             E::Client => self.client(call, caller).await,
             E::Options => self.options(call),
             E::Snapshot => self.snapshot(call, caller).await,
-            E::BackupCompletion => self.note_backup(call, caller).await,
+            E::BackupCompletion => self.record_backup(call, caller).await,
             E::BackupMetadata => self.export(call, caller, Query::Metadata).await,
             E::BackupSurvey => self.export(call, caller, Query::Survey(call.json()?)).await,
             E::BackupBatches => self.export(call, caller, Query::Read(call.json()?)).await,

@@ -268,22 +268,27 @@ impl Tokens {
 
     /// Returns a signed statement that names the client of a request, for the node to which the
     /// request is forwarded. The signature is valid only with the same `Authorization`.
-    pub(super) fn vouch_for(&self, client: SocketAddr, authorization: Option<&str>) -> String {
-        let signature = self
-            .algorithm
-            .sign(&self.sign, voucher_text(client, authorization).as_bytes());
+    pub(super) fn sign_client_address(
+        &self,
+        client: SocketAddr,
+        authorization: Option<&str>,
+    ) -> String {
+        let signature = self.algorithm.sign(
+            &self.sign,
+            signed_client_text(client, authorization).as_bytes(),
+        );
         format!("{client} {}", Base64UrlUnpadded::encode_string(&signature))
     }
 
     /// The client that a node with our key has named.
-    pub(super) fn vouched_client(
+    pub(super) fn verify_client_address(
         &self,
-        voucher: &str,
+        signed_client: &str,
         authorization: Option<&str>,
     ) -> Option<SocketAddr> {
-        let (client, signature) = voucher.split_once(' ')?;
+        let (client, signature) = signed_client.split_once(' ')?;
         let client = client.parse().ok()?;
-        self.has_signed(&voucher_text(client, authorization), signature)
+        self.has_signed(&signed_client_text(client, authorization), signature)
             .then_some(client)
     }
 
@@ -342,7 +347,7 @@ pub(super) fn session_tag(key: &str) -> u64 {
 }
 
 /// No token begins like this, so neither signature can stand for the other.
-fn voucher_text(client: SocketAddr, authorization: Option<&str>) -> String {
+fn signed_client_text(client: SocketAddr, authorization: Option<&str>) -> String {
     format!("client {client} {}", authorization.unwrap_or_default())
 }
 

@@ -19,7 +19,7 @@ use self::streams::{Counted, Patient};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::nodes::Tunnel;
-use super::peer::VOUCHER;
+use super::peer::SIGNED_CLIENT;
 use super::route::{self, Endpoint, Found, Route};
 use super::{Web, WebSetup, trace, ui};
 use crate::core::cluster_identity;
@@ -198,13 +198,13 @@ async fn http2<T: Transport>(stream: T, on: Arc<Connection>, context: Arc<HttpCo
 /// One request to its answer.
 async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T> {
     let web = &on.web;
-    on.client.note_active();
+    on.client.record_activity();
     let mut head = head_of(&conn, on.peer);
     if head.forwarded
-        && let Some(voucher) = conn.request_headers().get_str(VOUCHER)
+        && let Some(voucher) = conn.request_headers().get_str(SIGNED_CLIENT)
         && let Some(client) = web
             .tokens
-            .vouched_client(voucher, head.authorization.as_deref())
+            .verify_client_address(voucher, head.authorization.as_deref())
     {
         head.client = client;
     }
@@ -455,7 +455,7 @@ impl Web {
             head,
             parameters,
             body,
-            held: parking_lot::Mutex::default(),
+            reply_memory: parking_lot::Mutex::default(),
             partition: std::sync::OnceLock::new(),
         };
         match admitted.caller {
@@ -463,8 +463,8 @@ impl Web {
                 let web = Arc::clone(self);
                 let served = async move {
                     let answer = web.place(route, &call, &caller).await;
-                    call.keep(web.limits.hold_reply(answer.body.len()));
-                    (answer, call.held.into_inner())
+                    call.keep(web.limits.account_reply(answer.body.len()));
+                    (answer, call.reply_memory.into_inner())
                 };
                 // The connection counts the answer before this task yields to the loop again.
                 let (answer, _held) = self.bulk.run_movable(served.boxed()).await;

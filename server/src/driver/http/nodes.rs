@@ -273,7 +273,7 @@ async fn copy(
         if count == 0 {
             return Ok(());
         }
-        client.note_active();
+        client.record_activity();
         to.write_all(&buffer[..count]).await?;
         to.flush().await?;
     }

@@ -35,7 +35,7 @@ const HEADERS_MAX: usize = 64;
 /// Headers of an answer that are forwarded.
 const RELAYED: [&str; 3] = ["retry-after", "iggy-view", "iggy-durability"];
 /// The header that names the first client of a forwarded request.
-pub(super) const VOUCHER: &str = "biplane-client";
+pub(super) const SIGNED_CLIENT: &str = "biplane-client";
 
 /// A request to forward.
 pub(crate) struct Handed<'a> {
@@ -56,7 +56,7 @@ pub(crate) struct Handed<'a> {
     /// It is a client's request that this node forwards.
     pub(crate) forwarded: bool,
     /// That client's address, with this node's signature.
-    pub(crate) voucher: Option<String>,
+    pub(crate) signed_client: Option<String>,
 }
 
 impl<'a> Handed<'a> {
@@ -71,7 +71,7 @@ impl<'a> Handed<'a> {
             cluster: None,
             body: &[],
             forwarded: false,
-            voucher: None,
+            signed_client: None,
         }
     }
 }
@@ -271,7 +271,7 @@ fn head(host: &str, request: &Handed<'_>) -> String {
         ("content-type", request.content_type),
         ("traceparent", request.traceparent),
         (cluster_identity::KEYWORD, request.cluster),
-        (VOUCHER, request.voucher.as_deref()),
+        (SIGNED_CLIENT, request.signed_client.as_deref()),
         ("content-length", Some(length.as_str())),
         ("iggy-forwarded", request.forwarded.then_some("1")),
     ] {
@@ -506,7 +506,7 @@ mod tests {
             traceparent: None,
             cluster: None,
             forwarded: true,
-            voucher: None,
+            signed_client: None,
         };
         let text = head("node", &request);
         assert!(text.starts_with("POST /streams?x=1 HTTP/1.1\r\n"), "{text}");

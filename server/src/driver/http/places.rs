@@ -9,12 +9,12 @@ use super::route::Endpoint;
 use crate::core::fair_share::FairShare;
 
 /// A user, and whether the request may last: a poll that waits, or a tunnel.
-type Holder = (u32, bool);
+type ShareKey = (u32, bool);
 
 #[derive(Clone)]
-pub(super) struct Places(Arc<Mutex<FairShare<Holder>>>);
+pub(super) struct Places(Arc<Mutex<FairShare<ShareKey>>>);
 
-pub(super) struct Taken(Places, Holder);
+pub(super) struct Taken(Places, ShareKey);
 
 impl Places {
     pub(super) fn new(count: usize) -> Self {
@@ -23,9 +23,9 @@ impl Places {
 
     pub(super) fn take(&self, endpoint: Endpoint, caller: &Caller) -> Option<Taken> {
         let may_last = matches!(endpoint, Endpoint::DeferredPoll | Endpoint::Tunnel);
-        let holder = (caller.account.id, may_last);
-        let is_taken = self.0.lock().take(holder, 1);
-        is_taken.then(|| Taken(self.clone(), holder))
+        let share_key = (caller.account.id, may_last);
+        let is_taken = self.0.lock().take(share_key, 1);
+        is_taken.then(|| Taken(self.clone(), share_key))
     }
 }
 

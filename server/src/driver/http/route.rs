@@ -5,7 +5,7 @@ use trillium_http::Method;
 
 /// Who serves a request on a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ServedBy {
     /// The follower itself.
     Local,
     /// The metadata primary, except for reads that may be a little old.
@@ -118,7 +118,7 @@ pub(crate) struct Route {
     /// What it is.
     pub(crate) endpoint: Endpoint,
     /// Who serves it.
-    pub(crate) place: Place,
+    pub(crate) served_by: ServedBy,
     /// No bearer token is needed.
     pub(crate) is_public: bool,
 }
@@ -130,17 +130,22 @@ impl Route {
         match self.endpoint {
             Poll | DeferredPoll | GetOffset => true,
             Freeze | Thaw | Lead | EvictClient | Logout => false,
-            _ => self.place != Place::Local && self.method != Method::Get,
+            _ => self.served_by != ServedBy::Local && self.method != Method::Get,
         }
     }
 }
 
-const fn route(method: Method, path: &'static str, endpoint: Endpoint, place: Place) -> Route {
+const fn route(
+    method: Method,
+    path: &'static str,
+    endpoint: Endpoint,
+    served_by: ServedBy,
+) -> Route {
     Route {
         method,
         path,
         endpoint,
-        place,
+        served_by,
         is_public: false,
     }
 }
@@ -148,13 +153,13 @@ const fn route(method: Method, path: &'static str, endpoint: Endpoint, place: Pl
 const fn public(method: Method, path: &'static str, endpoint: Endpoint) -> Route {
     Route {
         is_public: true,
-        ..route(method, path, endpoint, Place::Local)
+        ..route(method, path, endpoint, ServedBy::Local)
     }
 }
 
 use Endpoint as E;
 use Method::{Delete, Get, Post, Put};
-use Place::{Local, Partition, Primary};
+use ServedBy::{Local, Partition, Primary};
 
 const TOPICS: &str = "/streams/*/topics";
 const TOPIC: &str = "/streams/*/topics/*";

@@ -31,7 +31,7 @@ const PARTITION_LIMIT: Duration = Duration::from_secs(10);
 pub(super) const NODE_WRITES_MAX: usize = 128;
 
 /// A permit for one partition write in flight.
-struct Place {
+struct WritePermit {
     web: Arc<Web>,
     entry: Arc<Entry>,
     _of_session: Lease,
@@ -40,7 +40,7 @@ struct Place {
 
 /// Waits for a write permit. The session's share is taken first, so that no session fills the
 /// node's queue.
-async fn place(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<Place, Answer> {
+async fn write_permit(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<WritePermit, Answer> {
     let started = Instant::now();
     let Some(of_session) = runtime::timeout(HTTP_WAIT, entry.writes.take(1)).await else {
         let reason = "Too many writes of this session are in flight";
@@ -51,7 +51,7 @@ async fn place(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<Place, Answer> {
         let reason = "Too many writes are in flight on this node";
         return Err(Answer::transport(503, "server_busy", reason));
     };
-    Ok(Place {
+    Ok(WritePermit {
         web: Arc::clone(web),
         entry: Arc::clone(entry),
         _of_session: of_session,
@@ -183,7 +183,7 @@ impl Web {
     ) -> Result<PartitionWrite, Answer> {
         let entry = self.sessions.entry(caller, self.status.now_seconds())?;
         let started = Instant::now();
-        let place = place(self, &entry).await?;
+        let write_permit = write_permit(self, &entry).await?;
         let waited = started.elapsed().min(HTTP_WAIT);
         let open = self.open(&entry, call.head.client).await?;
         let Some(submitted) = open.submit(kind.after(waited), body).await else {
@@ -195,7 +195,7 @@ impl Web {
             limit: PARTITION_LIMIT.saturating_sub(waited),
             late,
             caller: caller.clone(),
-            place,
+            write_permit,
         })
     }
 
@@ -215,7 +215,7 @@ pub(crate) struct PartitionWrite {
     limit: Duration,
     late: &'static str,
     caller: Caller,
-    place: Place,
+    write_permit: WritePermit,
 }
 
 impl PartitionWrite {
@@ -228,8 +228,8 @@ impl PartitionWrite {
             Outcome::Payload(payload) => Ok(payload),
             Outcome::Code(code) => Err(Answer::error_number(code)),
             Outcome::Evicted(_) => {
-                let sessions = &self.place.web.sessions;
-                sessions.forget(&self.caller, &self.place.entry);
+                let sessions = &self.write_permit.web.sessions;
+                sessions.forget(&self.caller, &self.write_permit.entry);
                 Err(Answer::no_answer())
             }
             Outcome::Nothing => Err(Answer::transport(

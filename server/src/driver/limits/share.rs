@@ -156,7 +156,7 @@ mod tests {
     use crate::driver::os::runtime;
 
     #[test]
-    fn waiters_are_served_in_order_and_one_that_leaves_holds_up_no_other() {
+    fn waiters_are_served_in_order_and_one_that_leaves_blocks_no_other() {
         let share = Share::new(10);
         let held = share.try_take(6).unwrap();
         let (mut large, mut small) = (Box::pin(share.take(99)), Box::pin(share.take(2)));

@@ -72,7 +72,7 @@ impl Unwritten {
 #[derive(Debug, Default)]
 struct Transfer {
     /// The bytes of the budget that stay in use until the other end sends or reads them.
-    held: AtomicUsize,
+    pending_bytes: AtomicUsize,
     completed: AtomicU64,
 }
 
@@ -149,8 +149,8 @@ struct Progress {
 impl Progress {
     fn has_stalled(&mut self, transfer: &Transfer, moved: &AtomicU64) -> bool {
         let (moved, completed) = (moved.load(Relaxed), transfer.completed.load(Relaxed));
-        let is_held = transfer.held.load(Relaxed) > 0;
-        if is_held && completed == self.completed && moved - self.moved < STALL_BYTES {
+        let has_pending_bytes = transfer.pending_bytes.load(Relaxed) > 0;
+        if has_pending_bytes && completed == self.completed && moved - self.moved < STALL_BYTES {
             self.checks = self.checks.saturating_add(1);
         } else {
             *self = Self {
@@ -179,10 +179,10 @@ impl State {
 
     /// Returns the newest connection of the user who has the most connections. In a tie, that user
     /// is `arriving_user`.
-    fn surplus(&self, newcomer: u32) -> Option<Arc<Client>> {
+    fn surplus(&self, arriving_user: u32) -> Option<Arc<Client>> {
         let users = self.by_user.iter();
         let (_, numbers) =
-            users.max_by_key(|(user, numbers)| (numbers.len(), **user == newcomer))?;
+            users.max_by_key(|(user, numbers)| (numbers.len(), **user == arriving_user))?;
         Some(Arc::clone(&self.open.get(numbers.last()?)?.0))
     }
 
@@ -223,8 +223,8 @@ impl Table {
 
     /// Finds a new connection a place; `None` when all are taken by connections in use.
     pub(crate) async fn admit(self: &Arc<Self>, traffic: Arc<Traffic>) -> Option<Registration> {
-        if !self.make_room() {
-            self.note_refusal();
+        if !self.free_slot() {
+            self.record_refusal();
             return None;
         }
         let descriptor = self.descriptors.take(1).await;
@@ -257,7 +257,7 @@ impl Table {
         }
     }
 
-    fn note_refusal(&self) {
+    fn record_refusal(&self) {
         let refused = self.refused.fetch_add(1, Relaxed) + 1;
         if refused.is_power_of_two() {
             warn!(
@@ -267,7 +267,7 @@ impl Table {
         }
     }
 
-    fn make_room(&self) -> bool {
+    fn free_slot(&self) -> bool {
         let mut state = self.state.lock();
         while state.open.len() >= self.max || state.anonymous.len() >= self.anonymous_max {
             if !state.displace() {
@@ -368,7 +368,7 @@ impl Client {
     }
 
     /// The limits of anonymous connections end for good: a later logout does not bring them back.
-    pub(crate) fn note_login(&self, user: u32) {
+    pub(crate) fn on_login(&self, user: u32) {
         self.is_logged_in.store(true, Ordering::Release);
         let mut state = self.table.state.lock();
         if state.anonymous.remove(&self.number).is_none() {
@@ -381,7 +381,7 @@ impl Client {
             && let Some(surplus) = state.surplus(user)
         {
             state.close(&surplus);
-            self.table.note_refusal();
+            self.table.record_refusal();
         }
     }
 
@@ -390,7 +390,7 @@ impl Client {
     }
 
     /// A request has arrived on an anonymous connection.
-    pub(crate) fn note_active(&self) {
+    pub(crate) fn record_activity(&self) {
         self.active_at.store(self.table.now(), Relaxed);
     }
 
@@ -408,22 +408,28 @@ impl Client {
 
     /// The node now waits for the bytes of a request whose memory is taken.
     pub(crate) fn receive(&self, bytes: usize) -> Receiving<'_> {
-        self.receiving.held.fetch_add(bytes, Relaxed);
+        self.receiving.pending_bytes.fetch_add(bytes, Relaxed);
         Receiving(&self.receiving, bytes)
     }
 
     /// Bytes of replies that wait to be written.
     pub(crate) fn unwritten(&self) -> usize {
-        self.sending.held.load(Ordering::SeqCst)
+        self.sending.pending_bytes.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn note_queued(&self, bytes: usize) {
-        let old = self.sending.held.fetch_add(bytes, Ordering::SeqCst);
+    pub(crate) fn record_queued(&self, bytes: usize) {
+        let old = self
+            .sending
+            .pending_bytes
+            .fetch_add(bytes, Ordering::SeqCst);
         self.table.unwritten.change(old, old + bytes);
     }
 
-    pub(crate) fn note_written(&self, bytes: usize) {
-        let old = self.sending.held.fetch_sub(bytes, Ordering::SeqCst);
+    pub(crate) fn record_written(&self, bytes: usize) {
+        let old = self
+            .sending
+            .pending_bytes
+            .fetch_sub(bytes, Ordering::SeqCst);
         self.sending.completed.fetch_add(1, Relaxed);
         self.table.unwritten.change(old, old - bytes);
     }
@@ -437,7 +443,7 @@ impl Drop for Client {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        self.0.note_active();
+        self.0.record_activity();
         if self.0.busy.fetch_sub(1, Relaxed) == 1 {
             self.0.table.busy.fetch_sub(1, Relaxed);
         }
@@ -446,7 +452,7 @@ impl Drop for Busy {
 
 impl Drop for Receiving<'_> {
     fn drop(&mut self) {
-        self.0.held.fetch_sub(self.1, Relaxed);
+        self.0.pending_bytes.fetch_sub(self.1, Relaxed);
         self.0.completed.fetch_add(1, Relaxed);
     }
 }
@@ -476,18 +482,18 @@ mod tests {
     fn a_new_connection_displaces_an_idle_anonymous_one_and_no_other() {
         let table = table(3);
         let [user, logging_in, idle] = [(); 3].map(|()| admit(&table).unwrap());
-        user.client.note_login(0);
+        user.client.on_login(0);
         let _busy = logging_in.client.protect().unwrap();
-        let mut newcomer = Box::pin(table.admit(Arc::default()));
+        let mut arriving_user = Box::pin(table.admit(Arc::default()));
         assert!(
-            (&mut newcomer).now_or_never().is_none(),
+            (&mut arriving_user).now_or_never().is_none(),
             "the descriptor is still open"
         );
         let closed = [&user, &logging_in, &idle].map(|it| it.client.is_closed());
         assert_eq!(closed, [false, false, true]);
         drop(idle);
-        let newcomer = newcomer.now_or_never().unwrap().unwrap();
-        newcomer.client.note_login(0);
+        let arriving_user = arriving_user.now_or_never().unwrap().unwrap();
+        arriving_user.client.on_login(0);
         assert!(admit(&table).is_none());
         assert_eq!(table.counts(), (3, 1));
     }
@@ -497,7 +503,7 @@ mod tests {
         let table = table(16);
         let log_in = |user| {
             let registration = admit(&table).unwrap();
-            registration.client.note_login(user);
+            registration.client.on_login(user);
             registration
         };
         let mut greedy: Vec<_> = (0..16).map(|_| log_in(1)).collect();
@@ -525,7 +531,7 @@ mod tests {
         let all = [(); 4].map(|()| admit(&table).unwrap());
         let [_idle, steady, sender, reader] = all.each_ref().map(|it| &it.client);
         let _held = (steady.receive(9), sender.receive(9));
-        reader.note_queued(500);
+        reader.record_queued(500);
         assert_eq!(table.unwritten.bytes(), 100);
         for check in 0..=STALL_CHECKS {
             steady.traffic.read.fetch_add(STALL_BYTES, Relaxed);

@@ -154,7 +154,7 @@ impl Host {
 
     /// Records a new replica link, and starts a lookup: the peer may have dialed from a new
     /// address.
-    pub(crate) fn note_link(&self, far_end: IpAddr) -> Option<Linked> {
+    pub(crate) fn record_link(&self, far_end: IpAddr) -> Option<Linked> {
         let Self::Name(name) = self else {
             return None;
         };
@@ -355,7 +355,7 @@ mod tests {
         runtime::block_on(async {
             assert!(host.look_up().await.is_ok());
             assert!(host.look_up().await.is_err());
-            let link = host.note_link(known[0]);
+            let link = host.record_link(known[0]);
             assert_eq!(
                 host.resolve_for_request().now_or_never(),
                 Some(Ok(known.clone()))
@@ -385,7 +385,7 @@ mod tests {
         };
         let target = || runtime::block_on(host.resolve_for_request()).ok();
         answer(old);
-        let link = host.note_link(gateway);
+        let link = host.record_link(gateway);
         assert_eq!(target(), None, "the peer has dialed from elsewhere");
         answer(new);
         assert_eq!(target(), Some(vec![new]));
@@ -393,18 +393,18 @@ mod tests {
         drop(link);
         name.state.lock().fresh_until = Some(Instant::now());
         assert_eq!(target(), None, "no link, and no recent answer");
-        let _link = host.note_link(gateway);
+        let _link = host.record_link(gateway);
         assert_eq!(target(), None, "the peer may have moved behind its gateway");
         answer(new);
         assert_eq!(target(), None, "that lookup began before the link");
         answer(newest);
         assert_eq!(target(), Some(vec![newest]));
 
-        let _link = host.note_link(gateway);
+        let _link = host.record_link(gateway);
         assert_eq!(target(), None, "the former link has yet to time out");
-        let _link = host.note_link(newest);
+        let _link = host.record_link(newest);
         assert_eq!(target(), Some(vec![newest]), "the peer is where it was");
-        let _link = host.note_link(old);
+        let _link = host.record_link(old);
         answer(old);
         assert_eq!(target(), Some(vec![old]), "an earlier lookup agrees");
     }

@@ -33,7 +33,7 @@ pub(crate) struct RefusalCounts([AtomicU64; RULES.len()]);
 
 impl RefusalCounts {
     /// One more.
-    pub(crate) fn note(&self, refusal: &Refusal) {
+    pub(crate) fn record(&self, refusal: &Refusal) {
         self.0[rule(refusal)].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -84,8 +84,8 @@ mod tests {
         ];
         for (rule, refusal) in refusals.iter().enumerate() {
             let counts = RefusalCounts::default();
-            counts.note(refusal);
-            counts.note(refusal);
+            counts.record(refusal);
+            counts.record(refusal);
             for (index, (name, count)) in counts.counts().into_iter().enumerate() {
                 assert_eq!(name, RULES[index]);
                 assert_eq!(count, if index == rule { 2 } else { 0 }, "{refusal}");

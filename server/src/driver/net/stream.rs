@@ -71,9 +71,9 @@ pub(crate) struct Opening {
 
 impl Opening {
     fn saw(&mut self, bytes: &[u8]) {
-        let room = &mut self.bytes[self.seen..];
-        let count = room.len().min(bytes.len());
-        room[..count].copy_from_slice(&bytes[..count]);
+        let unfilled = &mut self.bytes[self.seen..];
+        let count = unfilled.len().min(bytes.len());
+        unfilled[..count].copy_from_slice(&bytes[..count]);
         self.seen += count;
     }
 

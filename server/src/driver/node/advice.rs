@@ -12,7 +12,7 @@ use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
-use crate::core::boot::{OrderKind, RESTORING};
+use crate::core::boot::{OrderKind, RESTORE_UNFINISHED};
 use crate::driver::net::tls::TlsError;
 use crate::driver::node::BootError;
 use crate::driver::node::encryption;
@@ -146,7 +146,7 @@ fn of_folder(error: &FolderError) -> &'static str {
         {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
         }
-        FolderError::Unusable { path, .. } if path.ends_with(RESTORING) => {
+        FolderError::Unusable { path, .. } if path.ends_with(RESTORE_UNFINISHED) => {
             "run `biplane restore` into this folder again; a standby is finished with --generation"
         }
         FolderError::Unusable { path, source }

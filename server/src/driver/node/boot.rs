@@ -91,7 +91,12 @@ struct Security {
 
 impl Node {
     /// Clients are told the ports that were really bound.
-    fn note_bound(&mut self, config: &mut Config, transport: &'static str, bound: SocketAddr) {
+    fn record_bound_address(
+        &mut self,
+        config: &mut Config,
+        transport: &'static str,
+        bound: SocketAddr,
+    ) {
         let identity = Arc::make_mut(&mut self.identity);
         config.bound(&format!("{transport}.address"), bound);
         config.bound_port(identity.replica, transport, bound.port());
@@ -144,7 +149,8 @@ impl Node {
         let frames = Arc::new(FramePool::new(shares.recycled));
         let memory: Arc<dyn Recycler> = frames.clone();
         let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
-        let runtime_folder = folder.renew(&settings.config.runtime.path, &formats::evidence())?;
+        let runtime_folder =
+            folder.renew(&settings.config.runtime.path, &formats::files_to_keep())?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,
@@ -275,7 +281,7 @@ impl Node {
         let folder = self.folder.path();
         self.quic = quic_listener::Listener::start(config, &self.identity, folder, &self.listener);
         match &self.quic {
-            Some(quic) => self.note_bound(config, "quic", quic.address),
+            Some(quic) => self.record_bound_address(config, "quic", quic.address),
             None => {
                 let identity = Arc::make_mut(&mut self.identity);
                 identity.bound(|ports| ports.quic = 0);
@@ -287,7 +293,7 @@ impl Node {
     fn listen_http(&mut self, config: &mut Config, web: WebDoor) -> Result<(), BootError> {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
-        self.note_bound(config, "http", bound);
+        self.record_bound_address(config, "http", bound);
         info!(transport = "http", address = %bound, tls = web.tls.is_some(), "accepting clients");
         let setup = WebSetup {
             config: config.http.clone(),
@@ -319,7 +325,7 @@ impl Node {
         for door in doors.0 {
             let listener = peer::bind(door.address)?;
             let bound = listener.local_addr()?;
-            self.note_bound(config, door.transport(), bound);
+            self.record_bound_address(config, door.transport(), bound);
             client.get_or_insert(bound);
             info!(transport = door.transport(), address = %bound, "accepting clients");
             let state = Arc::clone(&self.listener);

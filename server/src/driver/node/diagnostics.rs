@@ -55,7 +55,7 @@ impl Diagnostics {
                             done.store(false, Ordering::Release);
                             bytes.map_or(JobResult::Failed, JobResult::Archive)
                         }
-                        _ => JobResult::Host(Box::new(host.look())),
+                        _ => JobResult::Host(Box::new(host.sample())),
                     };
                     answers.post(Input::JobDone(token, result));
                 }

@@ -115,7 +115,7 @@ impl Node {
 
     fn turn(&mut self) {
         if let Some(disk) = &mut self.disk {
-            disk.note_waiting(self.inbox.clients.len(), self.core.tick());
+            disk.record_waiting(self.inbox.clients.len(), self.core.tick());
         }
         self.wall_micros = clock::wall_micros();
         self.step(Input::Unwritten(self.listener.limits.unwritten()));
@@ -136,7 +136,7 @@ impl Node {
         for _ in 0..self.ticks.due() {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
-            self.step(Input::DiskRoom(self.space.room()));
+            self.step(Input::DiskRoom(self.space.space_for_messages()));
             if let Some(disk) = &self.disk {
                 self.step(Input::Syncs(disk.sync_totals()));
             }
@@ -153,7 +153,7 @@ impl Node {
                 self.answer(question);
             }
         }
-        self.step(Input::DiskRoom(self.space.room()));
+        self.step(Input::DiskRoom(self.space.space_for_messages()));
         self.step(Input::EndOfBatch);
         self.listener.limits.apply(self.core.pressure());
         let status = &self.questions.status;
@@ -216,7 +216,7 @@ impl Node {
         if let Err(error) = &done.result
             && error.kind == DiskErrorKind::NoSpace
         {
-            self.space.note_failure();
+            self.space.record_failure();
             let tick = self.core.tick();
             if self
                 .full_warned
@@ -229,7 +229,7 @@ impl Node {
         let began = read_turns::is_read(&done).then(Instant::now);
         self.step(Input::Disk(done));
         if let Some(began) = began {
-            self.reads.note_spent(began.elapsed());
+            self.reads.record_spent(began.elapsed());
         }
     }
 
@@ -319,7 +319,7 @@ impl Node {
                 }
                 Output::LoggedIn(id) => {
                     if let Some(client) = connection(id).and_then(|handle| handle.client()) {
-                        client.note_login(self.core.user_on(id).unwrap_or(u32::MAX));
+                        client.on_login(self.core.user_on(id).unwrap_or(u32::MAX));
                     }
                 }
                 // A clogged connection asks to resume once it has drained.

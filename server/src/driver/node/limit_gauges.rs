@@ -63,7 +63,7 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
             .used(limits.from_peers.used())
             .reached(limits.from_peers.waits()),
         Row::new("memory_recycled", shares.recycled).used(state.frames.bytes()),
-        Row::new("memory_last_batches", None).used(held.last),
+        Row::new("memory_last_batches", None).used(held.last_batches),
         Row::new("descriptors", limits.descriptors.limit)
             .used(platform::open_descriptors())
             .reached(descriptors::shortages()),
@@ -82,7 +82,7 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
         Row::new("stall", STALL_CHECKS as usize).counted(&counts.stalled),
         Row::new("request_size", state.message_size_max as usize).counted(&counts.request_size),
         Row::new("connection_requests", REQUESTS_MAX).counted(&counts.connection_requests),
-        Row::new("poll_reply_size", shares.poll).reached(held.polls_cut),
+        Row::new("poll_reply_size", shares.poll).reached(held.polls_truncated),
         Row::new("http_connections", http.max)
             .used(open_http)
             .counted(&http.displaced),

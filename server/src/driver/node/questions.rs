@@ -11,7 +11,7 @@ use super::limit_gauges::{self, PeerQueues};
 use crate::core::audit::requests::Names;
 use crate::core::audit::{AuditEvent, AuditResult};
 use crate::core::monitor::usage::UsageQuery;
-use crate::core::monitor::{Notice, Planes};
+use crate::core::monitor::{OperatorWarning, Planes};
 use crate::core::{Identified, Input, Steering, may_read_servers, send_target, user_of};
 use crate::driver::net::tls;
 use crate::driver::os::reload;
@@ -110,21 +110,22 @@ impl Node {
                 self.step(Input::Evict(number, account, evictee));
             }
             Question::LoginRefused(shown, address) => {
-                let (actor, verdict) = shown.explain(metadata, Some(address));
+                let (actor, audit_result) = shown.explain(metadata, Some(address));
                 self.core
-                    .audit(&actor, &AuditEvent::new("login", ""), verdict);
+                    .audit(&actor, &AuditEvent::new("login", ""), audit_result);
             }
             Question::Audit {
                 by,
                 action,
                 path,
                 detail,
-                verdict,
+                audit_result,
             } => {
                 let path = Vec::from_iter(path.iter().filter_map(OwnedIdentifier::get));
-                let deed = AuditEvent::new(&action, Names(metadata.state()).path(&path));
+                let event = AuditEvent::new(&action, Names(metadata.state()).path(&path));
                 let actor = by.actor(metadata);
-                self.core.audit(&actor, &deed.with_detail(detail), verdict);
+                self.core
+                    .audit(&actor, &event.with_detail(detail), audit_result);
             }
             Question::Steer(by, steering, answer) => {
                 let objection = self.core.check_command(by.account, steering);
@@ -132,7 +133,7 @@ impl Node {
                     if !self.core.is_in_effect(steering) {
                         let actor = by.actor(metadata);
                         self.core
-                            .audit(&actor, &deed_of(steering), AuditResult::Done);
+                            .audit(&actor, &audit_event_of(steering), AuditResult::Done);
                     }
                     self.step(Input::Steer(steering));
                 }
@@ -145,8 +146,9 @@ impl Node {
                 answer,
             } => {
                 let names = stream.get().zip(topic.get());
-                let found = names
-                    .map(|(stream, topic)| crate::core::contexts(metadata, &stream, &topic, only));
+                let found = names.map(|(stream, topic)| {
+                    crate::core::partition_contexts(metadata, &stream, &topic, only)
+                });
                 let _ = answer.try_send(found.unwrap_or_default());
             }
             Question::Primaries {
@@ -190,7 +192,7 @@ impl Node {
                 let _ = answer.try_send(Usage::of(
                     self.planes(),
                     self.core.traffic(),
-                    self.core.stalls(),
+                    self.core.consumer_stalls(),
                     with_names,
                 ));
             }
@@ -202,7 +204,7 @@ impl Node {
                 let page = |()| {
                     Ok(self
                         .core
-                        .stalls()
+                        .consumer_stalls()
                         .add_to(self.planes().consumer_page(&query)?))
                 };
                 let _ = answer.try_send(may_see(account, &query).and_then(page));
@@ -239,14 +241,15 @@ impl Node {
 
     fn report(&mut self) -> NodeReport {
         let (mut core, mesh) = (self.core.report(self.planes()), self.mesh.as_ref());
-        let failed = |(code, text)| Notice::new(code, text, "correct the file before a restart");
+        let failed =
+            |(code, text)| OperatorWarning::new(code, text, "correct the file before a restart");
         core.warnings
             .extend(reload::failures().into_iter().map(failed));
         let peers = self.identity.roster.iter();
         let links: Vec<LinkReport> = peers
             .filter(|peer| peer.replica != self.identity.replica)
             .map(|peer| LinkReport {
-                figures: self.core.link_figures(peer.replica),
+                figures: self.core.link_stats(peer.replica),
                 ..LinkReport::new(
                     peer.replica,
                     &peer.name,
@@ -281,7 +284,7 @@ impl Node {
     }
 }
 
-fn deed_of(steering: Steering) -> AuditEvent {
+fn audit_event_of(steering: Steering) -> AuditEvent {
     match steering {
         Steering::Lead(node) => {
             AuditEvent::new("lead", "").with_detail(format!("replica={}", node.0))

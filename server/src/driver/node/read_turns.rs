@@ -41,7 +41,7 @@ impl ReadTurns {
         self.postponed.pop_front()
     }
 
-    pub(super) fn note_spent(&mut self, time: Duration) {
+    pub(super) fn record_spent(&mut self, time: Duration) {
         self.spent += time;
     }
 
@@ -81,7 +81,7 @@ mod tests {
         let served = |turns: &mut ReadTurns| {
             Vec::from_iter(std::iter::from_fn(|| turns.next(&inbox)).map(|done| done.token))
         };
-        turns.note_spent(READING_MAX);
+        turns.record_spent(READING_MAX);
         assert_eq!(served(&mut turns), [2]);
         assert!(turns.end_turn());
         assert_eq!(served(&mut turns), [0, 1]);

@@ -65,7 +65,7 @@ impl Collector {
         Ok(Response::from_parts(head, body.into()))
     }
 
-    fn note(&self, failure: Option<String>) {
+    fn record_outcome(&self, failure: Option<String>) {
         let (signal, mut state) = (self.signal, self.state.lock());
         (state.sending, state.has_failed) = (None, failure.is_some());
         match failure {
@@ -97,7 +97,7 @@ impl HttpClient for Collector {
         lazy(move |_| {
             self.state.lock().sending = Some(Instant::now());
             let result = self.post(request);
-            self.note(match &result {
+            self.record_outcome(match &result {
                 Ok(response) if response.status().is_success() => None,
                 Ok(response) => Some(format!("HTTP status {}", response.status())),
                 Err(error) => Some(error.to_string()),

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_frame_serves_the_next_and_goes_when_nobody_wants_it() {
+    fn the_memory_of_a_frame_serves_the_next_and_is_freed_when_unused() {
         let pool = Arc::new(FramePool::default());
         let mut deframer = Deframer::new(64 << 20).with_recycler(pool.clone());
         let first = receive(&mut deframer, &frame(1_000_000));

@@ -153,7 +153,7 @@ pub(crate) struct FlowReport {
 
 impl Flow {
     /// One more frame.
-    pub(super) fn note(&self, message: &Message) {
+    pub(super) fn record(&self, message: &Message) {
         let kind = Traffic::of(message.command()) as usize;
         self.frames[kind].fetch_add(1, Ordering::Relaxed);
         self.bytes[kind].fetch_add(message.size() as u64, Ordering::Relaxed);
@@ -249,8 +249,8 @@ mod tests {
     fn a_flow_counts_frames_and_their_bytes() {
         let flow = Flow::default();
         let header = || biplane_wire::CommitHeader::new(Command::Commit);
-        flow.note(&Message::sealed(header(), &[]));
-        flow.note(&Message::sealed(header(), &[0; 44]));
+        flow.record(&Message::sealed(header(), &[]));
+        flow.record(&Message::sealed(header(), &[0; 44]));
         let report = flow.report();
         let counted = report.iter().filter(|kind| kind.frames > 0);
         let counted: Vec<_> = counted.collect();

@@ -89,7 +89,7 @@ async fn serve(
         .iter()
         .find(|entry| entry.replica == peer);
     let far_end = socket2::SockRef::from(&socket).peer_addr().ok();
-    let _linked = entry.and_then(|entry| entry.host.note_link(far_end?.as_socket()?.ip()));
+    let _linked = entry.and_then(|entry| entry.host.record_link(far_end?.as_socket()?.ip()));
     if let Some(withheld) = shared.link_log_budget.line() {
         let key = key.map(|key| key.label());
         info!(%peer, replaced, key, withheld, "replica connected");
@@ -207,7 +207,7 @@ async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(
             Err(LinkEnd::PeerMismatch(sender))
         }
         Ok(frame) => {
-            link.inspect(|link| link.received.note(frame.message()));
+            link.inspect(|link| link.received.record(frame.message()));
             if let Some(bytes) = super::inbound_cost(&frame) {
                 let taken = shared
                     .unless_closing(shared.config.inbound_bytes.take(bytes))
@@ -223,7 +223,7 @@ async fn receive(peer: ReplicaId, message: Message, shared: &Shared) -> Result<(
             }
         }
         Err(refusal) => {
-            link.inspect(|link| link.refused.note(&refusal));
+            link.inspect(|link| link.refused.record(&refusal));
             if let Some(withheld) = shared.link_log_budget.line() {
                 let label = refusal.label();
                 warn!(%peer, label, %refusal, withheld, "dropped a frame");
@@ -254,7 +254,9 @@ async fn write(
             break;
         }
         if let Some(of_peer) = of_peer {
-            batch.iter().for_each(|message| of_peer.sent.note(message));
+            batch
+                .iter()
+                .for_each(|message| of_peer.sent.record(message));
         }
         count(&shared.counters.batches_out);
         queue.written();

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_leave_room_for_the_roster() {
+    fn unknown_hosts_leave_slots_for_the_roster() {
         let slots = Slots::new(256);
         let mut held: Vec<Slot> = std::iter::from_fn(|| slots.take(false)).collect();
         assert_eq!(held.len(), 192);

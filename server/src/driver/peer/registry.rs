@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_link_is_replaced_by_a_member_and_by_nobody_else() {
+    fn a_silent_link_is_replaced_only_by_a_member() {
         let registry = Registry::new(3);
         let (mut old, _) = register(&registry, true).expect("no link yet");
         {

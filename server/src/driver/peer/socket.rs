@@ -24,7 +24,7 @@ const RATE_TICKS: u64 = ticks_from_millis(100);
 /// Silence after which the kernel probes the other end, and again after as much.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 /// The same for a connection whose peer claims to have another one. The shortest the kernel knows.
-const PROBE_AFTER_DOUBT: Duration = Duration::from_secs(1);
+const PROBE_AFTER_DUPLICATE: Duration = Duration::from_secs(1);
 /// Connections the kernel completes before they are accepted; it lowers this to its own limit.
 const BACKLOG: i32 = 4096;
 
@@ -108,7 +108,7 @@ pub(super) fn limit_unsent(stream: &TcpStream, bytes: u32) {
 
 /// Has the kernel find out soon whether the other end still knows this connection.
 pub(super) fn probe(stream: &TcpStream) {
-    probe_after(stream, PROBE_AFTER_DOUBT);
+    probe_after(stream, PROBE_AFTER_DUPLICATE);
 }
 
 fn probe_after(stream: &TcpStream, silence: Duration) {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use biplane_wire::{ErrorCode, ReplicaId};
 use serde::Serialize;
 
-use crate::core::monitor::consumer_stalls::Stalls;
+use crate::core::monitor::consumer_stalls::ConsumerStalls;
 use crate::core::monitor::traffic::Traffic;
 use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
 use crate::core::monitor::{ClientCounts, CoreReport, Planes};
@@ -60,7 +60,7 @@ impl Usage {
     pub(crate) fn of(
         planes: Planes<'_>,
         traffic: &Traffic,
-        stalls: &Stalls,
+        stalls: &ConsumerStalls,
         with_names: bool,
     ) -> Result<Self, ErrorCode> {
         let query = UsageQuery {

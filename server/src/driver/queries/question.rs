@@ -80,7 +80,7 @@ pub(crate) enum Question {
         /// The stream, topic and group that it names, or fewer.
         path: Vec<OwnedIdentifier>,
         detail: String,
-        verdict: AuditResult,
+        audit_result: AuditResult,
     },
     /// Who is this?
     Identify {

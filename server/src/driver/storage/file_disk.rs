@@ -281,7 +281,7 @@ impl FileDisk {
     }
 
     /// A caller with many `requests` of clients waiting leaves even quick work to the threads.
-    pub(crate) fn note_waiting(&mut self, requests: usize, tick: u64) {
+    pub(crate) fn record_waiting(&mut self, requests: usize, tick: u64) {
         if requests >= CROWD_REQUESTS {
             self.busy_until = tick + CROWD_TICKS;
         }

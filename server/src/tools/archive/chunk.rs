@@ -165,7 +165,7 @@ impl ChunkBuilder {
     }
 
     /// Bytes until it is full.
-    pub(in crate::tools) fn room(&self) -> usize {
+    pub(in crate::tools) fn remaining_capacity(&self) -> usize {
         CHUNK_BYTES_MAX.saturating_sub(self.content.len())
     }
 

@@ -41,7 +41,11 @@ impl Merged {
                 break;
             };
             let name = larger.file(group);
-            if self.file.as_ref().is_none_or(|(held, _)| *held != name) {
+            if self
+                .file
+                .as_ref()
+                .is_none_or(|(cached_name, _)| *cached_name != name)
+            {
                 self.file = archive.store.read(&name)?.map(|content| (name, content));
             }
             if let Some((_, content)) = &self.file {

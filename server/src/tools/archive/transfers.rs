@@ -105,8 +105,8 @@ impl Downloads {
 
     fn begin_more(&mut self) {
         while let Some(&(group, chunk)) = self.planned.front() {
-            let held = self.begun.iter().map(|((_, begun), _)| begun.bytes);
-            let fits = held.fold(chunk.bytes, u64::saturating_add) <= AHEAD_BYTES_MAX;
+            let ahead_sizes = self.begun.iter().map(|((_, begun), _)| begun.bytes);
+            let fits = ahead_sizes.fold(chunk.bytes, u64::saturating_add) <= AHEAD_BYTES_MAX;
             if !self.begun.is_empty() && (!fits || self.begun.len() == TRANSFERS) {
                 return;
             }

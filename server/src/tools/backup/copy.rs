@@ -256,10 +256,10 @@ impl<'a> Job<'a> {
         };
         if part.first > at_start.start {
             let removed = words::offsets(&(at_start.start..part.first));
-            let held = words::messages(part.messages());
+            let message_count = words::messages(part.messages());
             self.warn(format!(
                 "{name}: retention has removed {removed} during the run; the backup has the \
-                 {held} after that"
+                 {message_count} after that"
             ));
         }
         Ok(Some(part))
@@ -448,7 +448,7 @@ impl<'a> Job<'a> {
     fn fetch(&mut self, from: u64, until: u64, part: &mut Part) -> Result<(), Interruption> {
         let mut builder = self.uploads.builder(from);
         let mut outcome = Ok(());
-        while outcome.is_ok() && builder.end() < until && builder.room() > 0 {
+        while outcome.is_ok() && builder.end() < until && builder.remaining_capacity() > 0 {
             outcome = self.fetch_page(&mut builder, until);
             self.reach(builder.end());
         }
@@ -463,7 +463,10 @@ impl<'a> Job<'a> {
     }
 
     fn fetch_page(&self, builder: &mut ChunkBuilder, until: u64) -> Result<(), Interruption> {
-        let page = self.read(builder.end(), READ_BYTES_MAX.min(builder.room()))?;
+        let page = self.read(
+            builder.end(),
+            READ_BYTES_MAX.min(builder.remaining_capacity()),
+        )?;
         let mut rest = page.as_slice();
         loop {
             let at = builder.end();
@@ -474,7 +477,7 @@ impl<'a> Job<'a> {
             (bytes, rest) = rest.split_at(header.length as usize);
             builder.append(&header, bytes);
             (self.copier.copied_bytes).fetch_add(header.length, Ordering::Relaxed);
-            if rest.is_empty() || builder.end() >= until || builder.room() == 0 {
+            if rest.is_empty() || builder.end() >= until || builder.remaining_capacity() == 0 {
                 return Ok(());
             }
         }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::BackupError;
 use super::client::{Client, Failure};
-use super::primaries::{Primary, Retry, standings};
+use super::primaries::{Primary, Retry, statuses};
 use crate::core::export::{
     Incarnation, PrimaryState, SURVEY_PARTITIONS_MAX, Survey, SurveyQuery, SurveyStatus, SyncGoal,
     SyncState,
@@ -25,7 +25,7 @@ static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
 
 /// What the answers to one survey mean for a partition.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum EndDurability {
     Durable,
     Pending,
     /// The primary or its majority is gone, and the end may be lost with it.
@@ -42,8 +42,8 @@ pub(super) fn secure(
     primaries: &mut BTreeMap<Incarnation, Primary>,
     mut changed: Vec<Incarnation>,
 ) -> Result<(), BackupError> {
-    let patience = client.timeout / 2;
-    let mut retry = Retry::new(patience);
+    let sync_timeout = client.timeout / 2;
+    let mut retry = Retry::new(sync_timeout);
     let mut obstacles = BTreeSet::new();
     loop {
         let mut pending = Vec::new();
@@ -59,11 +59,11 @@ pub(super) fn secure(
                 (0..page.len()).all(|at| is_durable(surveys, at))
             });
             for (at, partition) in page.iter().enumerate() {
-                match judge(&surveys, at, &primaries[partition]) {
-                    Verdict::Durable => retry.progressed(),
-                    Verdict::Pending => pending.push(*partition),
-                    Verdict::Outdated => outdated.push(*partition),
-                    Verdict::Impossible(reasons) => obstacles.extend(reasons),
+                match end_durability(&surveys, at, &primaries[partition]) {
+                    EndDurability::Durable => retry.progressed(),
+                    EndDurability::Pending => pending.push(*partition),
+                    EndDurability::Outdated => outdated.push(*partition),
+                    EndDurability::Impossible(reasons) => obstacles.extend(reasons),
                 }
             }
         }
@@ -81,7 +81,7 @@ pub(super) fn secure(
         }
         match retry.wait(String::new) {
             Err(BackupError::Stalled(_)) => {
-                obstacles.insert(format!("no majority has synced within {patience:?}"));
+                obstacles.insert(format!("no majority has synced within {sync_timeout:?}"));
                 break;
             }
             waited => waited?,
@@ -101,13 +101,19 @@ fn count(surveys: &[Result<Survey, Failure>], at: usize, wanted: SyncState) -> u
     surveys.iter().flatten().filter(is_wanted).count()
 }
 
-fn judge(surveys: &[Result<Survey, Failure>], at: usize, primary: &Primary) -> Verdict {
+fn end_durability(
+    surveys: &[Result<Survey, Failure>],
+    at: usize,
+    primary: &Primary,
+) -> EndDurability {
     let fixed = &primary.lead;
-    let standings = standings(surveys, |survey| &survey.partitions[at]);
-    let not_later = standings.iter().filter(|node| node.is_within(fixed.view));
+    let node_statuses = statuses(surveys, |survey| &survey.partitions[at]);
+    let not_later = node_statuses
+        .iter()
+        .filter(|node| node.is_within(fixed.view));
     // A single node stays in its view across a restart, but counts its ops anew.
     let continues = |lead: &PrimaryState| lead.applied >= fixed.applied && lead.end >= fixed.end;
-    let has_primary = match standings[primary.node] {
+    let has_primary = match node_statuses[primary.node] {
         SurveyStatus::Leads(lead) => lead.view == fixed.view && continues(lead),
         other => other.is_within(fixed.view),
     };
@@ -121,13 +127,13 @@ fn judge(surveys: &[Result<Survey, Failure>], at: usize, primary: &Primary) -> V
         Some(SyncState::Pending | SyncState::Synced) => None,
     };
     if is_durable(surveys, at) {
-        Verdict::Durable
+        EndDurability::Durable
     } else if !has_primary || not_later.count() <= surveys.len() / 2 {
-        Verdict::Outdated
+        EndDurability::Outdated
     } else if able > surveys.len() / 2 {
-        Verdict::Pending
+        EndDurability::Pending
     } else {
-        Verdict::Impossible(surveys.iter().flatten().filter_map(obstacle).collect())
+        EndDurability::Impossible(surveys.iter().flatten().filter_map(obstacle).collect())
     }
 }
 

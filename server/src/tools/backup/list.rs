@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::BackupError;
 use crate::tools::archive::{Archive, ArchiveError, Manifest};
-use crate::tools::restore::held::{Finished, Held};
+use crate::tools::restore::held::{Finished, StandbyReader};
 use crate::tools::store::{Access, Location};
 use crate::tools::words;
 
 /// Shows all that can be read, and then fails if one cannot.
 pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupError> {
-    if let Some(held) = Held::open(location, None, Finished::AsGeneration)? {
-        show(held.manifest(), held.is_final());
+    if let Some(standby) = StandbyReader::open(location, None, Finished::AsGeneration)? {
+        show(standby.manifest(), standby.is_final());
         return Ok(());
     }
     let archive = Archive::open(location, Access::List, timeout)?;

@@ -23,7 +23,7 @@ use crate::tools::words;
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How long a majority may take to confirm a freeze that one node has named.
-const FREEZE_PATIENCE: Duration = Duration::from_secs(3);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node and what it has committed.
 #[derive(Debug, Clone)]
@@ -100,17 +100,17 @@ struct Search {
 
 impl Search {
     /// Finds the primary, given one status from each node of the roster.
-    fn judge(&mut self, standings: &[&SurveyStatus]) -> Option<Primary> {
-        let leads = standings.iter().enumerate();
-        let leads = leads.filter_map(|(node, standing)| match standing {
+    fn find_primary(&mut self, statuses: &[&SurveyStatus]) -> Option<Primary> {
+        let leads = statuses.iter().enumerate();
+        let leads = leads.filter_map(|(node, status)| match status {
             SurveyStatus::Leads(lead) => Some((node, lead)),
             _ => None,
         });
         let (node, lead) = leads.max_by_key(|(_, lead)| lead.view)?;
         let seen = self.seen.filter(|(view, _)| *view == lead.view);
         let (_, head) = *self.seen.insert(seen.unwrap_or((lead.view, lead.head)));
-        let not_later = standings.iter().filter(|node| node.is_within(lead.view));
-        let is_current = not_later.count() > standings.len() / 2;
+        let not_later = statuses.iter().filter(|node| node.is_within(lead.view));
+        let is_current = not_later.count() > statuses.len() / 2;
         (is_current && lead.applied >= head.min(lead.head)).then(|| Primary {
             node,
             lead: lead.clone(),
@@ -121,7 +121,7 @@ impl Search {
 impl Client {
     /// The id of the complete freeze that a majority is under. A minority may have missed an undo.
     pub(super) fn freeze(&self) -> Option<String> {
-        let mut retry = Retry::new(FREEZE_PATIENCE);
+        let mut retry = Retry::new(FREEZE_TIMEOUT);
         loop {
             let freezes = self.freezes();
             if let Some(id) = of_majority(&freezes) {
@@ -156,7 +156,7 @@ impl Client {
         let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
         loop {
             let surveys = self.survey(&SurveyQuery::default());
-            let trouble = match search.judge(&standings(&surveys, |it| &it.metadata)) {
+            let trouble = match search.find_primary(&statuses(&surveys, |it| &it.metadata)) {
                 None => no_primary("the metadata", &surveys),
                 Some(primary) => match self.snapshot_of(&primary) {
                     Ok(found) => return Ok(found),
@@ -220,10 +220,10 @@ impl Client {
                     sync: Vec::new(),
                 });
                 for (at, partition) in page.iter().enumerate() {
-                    let standings = standings(&surveys, |it| &it.partitions[at]);
-                    let primary = open.entry(*partition).or_default().judge(&standings);
+                    let statuses = statuses(&surveys, |it| &it.partitions[at]);
+                    let primary = open.entry(*partition).or_default().find_primary(&statuses);
                     let is_gone =
-                        (standings.iter()).any(|it| matches!(it, SurveyStatus::Superseded));
+                        (statuses.iter()).any(|it| matches!(it, SurveyStatus::Superseded));
                     if is_gone || primary.is_some() {
                         found.extend(primary.filter(|_| !is_gone).map(|it| (*partition, it)));
                         open.remove(partition);
@@ -246,10 +246,10 @@ impl Client {
 pub(super) fn are_enough(surveys: &[Result<Survey, Failure>], partitions: usize) -> bool {
     let freeze = |survey: &Result<Survey, Failure>| survey.as_ref().ok()?.freeze.clone();
     let freezes: Vec<_> = surveys.iter().map(freeze).collect();
-    let has_primary = |group: Vec<&SurveyStatus>| Search::default().judge(&group).is_some();
+    let has_primary = |group: Vec<&SurveyStatus>| Search::default().find_primary(&group).is_some();
     of_majority(&freezes).is_some()
-        && has_primary(standings(surveys, |survey| &survey.metadata))
-        && (0..partitions).all(|at| has_primary(standings(surveys, |node| &node.partitions[at])))
+        && has_primary(statuses(surveys, |survey| &survey.metadata))
+        && (0..partitions).all(|at| has_primary(statuses(surveys, |node| &node.partitions[at])))
 }
 
 fn of_majority(freezes: &[Option<String>]) -> Option<&String> {
@@ -257,7 +257,7 @@ fn of_majority(freezes: &[Option<String>]) -> Option<&String> {
     ids().find(|id| ids().filter(|other| other == id).count() > freezes.len() / 2)
 }
 
-pub(super) fn standings<'a>(
+pub(super) fn statuses<'a>(
     surveys: &'a [Result<Survey, Failure>],
     pick: impl Fn(&'a Survey) -> &'a SurveyStatus,
 ) -> Vec<&'a SurveyStatus> {
@@ -289,7 +289,8 @@ mod tests {
 
     #[test]
     fn a_primary_counts_only_with_a_majority_in_no_later_view() {
-        let node = |standings: [&SurveyStatus; 3]| Some(Search::default().judge(&standings)?.node);
+        let node =
+            |statuses: [&SurveyStatus; 3]| Some(Search::default().find_primary(&statuses)?.node);
         let old = leads(3, 9, 9);
         assert_eq!(node([&old, &InView(3), &Unknown]), Some(0));
         assert_eq!(node([&old, &Unknown, &Unknown]), None);
@@ -336,9 +337,9 @@ mod tests {
     #[test]
     fn a_busy_primary_counts_once_it_has_applied_the_head_it_had_in_its_view() {
         let mut search = Search::default();
-        assert!(search.judge(&[&leads(1, 5, 8)]).is_none());
-        assert!(search.judge(&[&leads(1, 7, 11)]).is_none());
-        assert!(search.judge(&[&leads(2, 8, 12)]).is_none());
-        assert!(search.judge(&[&leads(2, 12, 20)]).is_some());
+        assert!(search.find_primary(&[&leads(1, 5, 8)]).is_none());
+        assert!(search.find_primary(&[&leads(1, 7, 11)]).is_none());
+        assert!(search.find_primary(&[&leads(2, 8, 12)]).is_none());
+        assert!(search.find_primary(&[&leads(2, 12, 20)]).is_some());
     }
 }

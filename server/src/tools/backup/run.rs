@@ -193,8 +193,8 @@ fn attempt(
         && (names_one_freeze || changes.as_ref().is_some_and(Vec::is_empty))
         && plan.checks != Checks::All
         && !plan.replace;
-    let standing = may_stay.then(|| standing_final(archive, &manifest));
-    match standing.flatten() {
+    let same_freeze = may_stay.then(|| latest_of_same_freeze(archive, &manifest));
+    match same_freeze.flatten() {
         Some(latest) => {
             manifest = latest;
             changes = Some(Vec::new());
@@ -241,7 +241,7 @@ fn copy(
 
 /// The latest generation, if it is of the same freeze. It keeps its place, since some nodes may
 /// already have been restored from it, and the others need the same.
-fn standing_final(archive: &Archive, new: &Manifest) -> Option<Manifest> {
+fn latest_of_same_freeze(archive: &Archive, new: &Manifest) -> Option<Manifest> {
     let (latest, _) = archive.read(None).ok()?;
     ((&latest.freeze, latest.keep) == (&new.freeze, new.keep)).then_some(latest)
 }

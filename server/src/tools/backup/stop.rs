@@ -9,7 +9,7 @@ use crate::driver::os::signals::Interruption;
 
 /// How long a run may take to end. To end it anywhere is safe, and only delays the next one.
 const GRACE: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What a shell shows for SIGTERM.
 const TERMINATED: i32 = 143;
 
@@ -20,7 +20,7 @@ pub(super) fn listen() -> Result<(), BackupError> {
     INTERRUPTION.get_or_init(|| interruption);
     thread::spawn(|| {
         while check().is_ok() {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         thread::sleep(GRACE);
         end()

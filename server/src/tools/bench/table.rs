@@ -23,7 +23,7 @@ struct Target {
     value: fn(&Report) -> Option<f64>,
 }
 
-fn verdict(target: &str, value: f64) -> &'static str {
+fn target_result(target: &str, value: f64) -> &'static str {
     let limit = |text: &str| text.parse::<f64>().expect("a target has a number");
     match target.split_once(' ') {
         Some((">=", least)) if value >= limit(least) => "met",
@@ -206,13 +206,13 @@ fn table(runs: &[((Workload, &str), Vec<Report>)], idle: f64, repetitions: u32) 
             target.target,
             number(median),
             all.join(", "),
-            verdict(target.target, median)
+            target_result(target.target, median)
         );
     }
-    let verdict = verdict(IDLE_MEGABYTES, idle);
+    let target_result = target_result(IDLE_MEGABYTES, idle);
     let _ = writeln!(
         out,
-        "| resident MB of an idle node, largest | {IDLE_MEGABYTES} | {idle:.0} | | {verdict} |\n\n\
+        "| resident MB of an idle node, largest | {IDLE_MEGABYTES} | {idle:.0} | | {target_result} |\n\n\
          {repetitions} repetitions; median of the sorted values."
     );
     out
@@ -236,11 +236,11 @@ mod tests {
     use crate::tools::bench::options::LoadArgs;
 
     #[test]
-    fn a_verdict_depends_on_the_side_of_the_limit() {
-        assert_eq!(verdict(">= 0.1", 0.1), "met");
-        assert_eq!(verdict(">= 0.1", 0.09), "missed");
-        assert_eq!(verdict("<= 3.0", 3.1), "missed");
-        assert_eq!(verdict("stated", 7.0), "stated");
+    fn a_target_result_depends_on_the_side_of_the_limit() {
+        assert_eq!(target_result(">= 0.1", 0.1), "met");
+        assert_eq!(target_result(">= 0.1", 0.09), "missed");
+        assert_eq!(target_result("<= 3.0", 3.1), "missed");
+        assert_eq!(target_result("stated", 7.0), "stated");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::record::{Figures, Record};
 pub use super::topology_args::TopologyArgs;
 use super::transport::Transport;
-use super::{BenchError, look_at};
+use super::{BenchError, sample_process};
 
 /// Rest before memory is measured.
 const REST: Duration = Duration::from_secs(2);
@@ -139,6 +139,8 @@ fn timed(
 }
 
 fn resident(pids: &[u32]) -> Result<Vec<f64>, BenchError> {
-    let looks = pids.iter().map(|pid| Ok(look_at(*pid)?.resident_megabytes));
-    looks.collect()
+    let resident_sizes = pids
+        .iter()
+        .map(|pid| Ok(sample_process(*pid)?.resident_megabytes));
+    resident_sizes.collect()
 }

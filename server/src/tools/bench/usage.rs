@@ -30,7 +30,7 @@ pub(super) struct Usage {
 impl Sample {
     /// Samples the resource usage of a process.
     pub(super) fn of(pid: u32) -> io::Result<Self> {
-        let system = look(ProcessesToUpdate::Some(&[Pid::from_u32(pid)]));
+        let system = sample_processes(ProcessesToUpdate::Some(&[Pid::from_u32(pid)]));
         let process = system.process(Pid::from_u32(pid));
         let process = process.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
         Ok(Self {
@@ -64,7 +64,7 @@ impl Usage {
 
 /// Child processes in the order they were started.
 pub(super) fn children(parent: u32) -> Vec<u32> {
-    let system = look(ProcessesToUpdate::All);
+    let system = sample_processes(ProcessesToUpdate::All);
     let children = system.processes().iter().filter(|(_, process)| {
         // Threads are listed beside the processes they belong to.
         process.thread_kind().is_none() && process.parent() == Some(Pid::from_u32(parent))
@@ -76,7 +76,7 @@ pub(super) fn children(parent: u32) -> Vec<u32> {
 
 /// Kills a process with SIGKILL.
 pub(super) fn kill(pid: u32) -> io::Result<()> {
-    let system = look(ProcessesToUpdate::Some(&[Pid::from_u32(pid)]));
+    let system = sample_processes(ProcessesToUpdate::Some(&[Pid::from_u32(pid)]));
     let killed = system
         .process(Pid::from_u32(pid))
         .map(sysinfo::Process::kill);
@@ -87,7 +87,7 @@ pub(super) fn kill(pid: u32) -> io::Result<()> {
     }
 }
 
-fn look(processes: ProcessesToUpdate<'_>) -> System {
+fn sample_processes(processes: ProcessesToUpdate<'_>) -> System {
     let mut system = System::new();
     let what = ProcessRefreshKind::nothing().with_cpu().with_memory();
     system.refresh_processes_specifics(processes, true, what);
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_can_be_looked_at_and_one_that_is_not_there_cannot() {
+    fn this_process_can_be_sampled_and_a_missing_one_cannot() {
         let sample = Sample::of(std::process::id()).unwrap();
         assert!(sample.resident_megabytes > 1.0);
         let mut child = Command::new("true").spawn().unwrap();

@@ -19,7 +19,7 @@ use self::backlog::Backlog;
 use self::output::{Format, Output, Written};
 use self::reader::{Reader, Stored};
 use super::Common;
-use super::place::Place;
+use super::place::TopicAddress;
 use super::values::{self, Position};
 use crate::driver::os::signals;
 use crate::tools::connect::{Attempts, Outcome, Session};
@@ -33,7 +33,7 @@ const FINISH_LIMIT: Duration = Duration::from_secs(2);
 #[derive(Args)]
 pub(super) struct ConsumeArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     /// Where to begin: start, end, an offset, an age such as 2h, a time such as
     /// 2026-01-31T09:00:00Z, or a timestamp of --json
     #[arg(
@@ -124,7 +124,7 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
                     let began = Instant::now();
                     let mut backlog = Backlog::default();
                     let mut page = reader.take(&reply, |message| match args.group {
-                        Some(_) => output.hold(message, &mut backlog),
+                        Some(_) => output.enqueue(message, &mut backlog),
                         None => output.write(message),
                     })?;
                     let written = match args.group {

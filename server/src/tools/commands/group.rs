@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::list::{self, ListArgs};
-use super::place::{Place, segment};
+use super::place::{TopicAddress, segment};
 use super::values::{self, Destination, Position};
 use super::{Common, distance, members};
 use crate::driver::os::runtime::block_on;
@@ -44,7 +44,7 @@ pub(super) struct DeleteArgs {
 #[derive(Args)]
 pub(super) struct GroupArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     /// The consumer group, by name or id
     #[arg(value_parser = values::name)]
     group: String,
@@ -80,7 +80,7 @@ struct Group {
     lag: u64,
     /// `None` from an older node.
     stalled_seconds: Option<u64>,
-    partitions: Vec<Standing>,
+    partitions: Vec<PartitionProgress>,
     /// By ids, so that a seek does not hit a group that has taken the name since.
     #[serde(skip)]
     topic_path: String,
@@ -93,12 +93,12 @@ struct Group {
 
 impl Group {
     fn has_external_offsets(&self) -> bool {
-        (self.partitions.iter()).any(|standing| standing.external_offset.is_some())
+        (self.partitions.iter()).any(|progress_of| progress_of.external_offset.is_some())
     }
 }
 
 #[derive(Serialize)]
-struct Standing {
+struct PartitionProgress {
     partition: u64,
     /// The first offset that the group has not read.
     next_offset: u64,
@@ -149,9 +149,9 @@ impl GroupArgs {
         cluster: &Cluster,
         consent: &Consent,
         group: &Group,
-        deed: &str,
+        action: &str,
     ) -> Outcome<()> {
-        consent.require_for(cluster, &group.topic_path, &group.topic_record, deed)?;
+        consent.require_for(cluster, &group.topic_path, &group.topic_record, action)?;
         match cluster.read(&group.path()) {
             Ok(now) if now["name"] == group.group => {
                 if now["members_count"] == 0 {
@@ -178,7 +178,7 @@ impl GroupArgs {
         };
         let is_meant = |row: &&Value| row["kind"] == "group" && row["id"] == record["id"];
         let row = figures.rows.iter().find(is_meant).ok_or_else(missing)?;
-        let standing = |it: &Value| {
+        let progress_of = |it: &Value| {
             let stored = it["stored_offset"].as_u64();
             let has_message = |partition: &Value| {
                 partition["id"] == it["partition"] && number(&partition["messages_count"]) > 0
@@ -194,7 +194,7 @@ impl GroupArgs {
                 && !is_read_elsewhere();
             let owns =
                 |member: &&Value| items(&member["partitions"]).any(|id| *id == it["partition"]);
-            Standing {
+            PartitionProgress {
                 partition: number(&it["partition"]),
                 next_offset: stored.map_or(0, |offset| offset + 1),
                 end_offset: if is_unused {
@@ -209,7 +209,8 @@ impl GroupArgs {
                     .map(|it| number(&it["id"])),
             }
         };
-        let mut partitions: Vec<Standing> = items(&row["partitions"]).map(standing).collect();
+        let mut partitions: Vec<PartitionProgress> =
+            items(&row["partitions"]).map(progress_of).collect();
         partitions.sort_by_key(|it| it.partition);
         Ok(Group {
             stream: row["stream"].clone(),
@@ -265,8 +266,8 @@ impl SeekArgs {
             return Err(format!("--partition: {} has no partition {id}", self.of.place).into());
         }
         let mut moves = Vec::new();
-        for standing in &group.partitions {
-            let (partition, end_offset) = (standing.partition, standing.end_offset);
+        for progress_of in &group.partitions {
+            let (partition, end_offset) = (progress_of.partition, progress_of.end_offset);
             if !self.partition.is_empty() && !self.partition.contains(&partition) {
                 continue;
             }
@@ -277,7 +278,7 @@ impl SeekArgs {
                 let offset = polled["messages"][0]["header"]["offset"].as_u64();
                 Ok(offset.unwrap_or(end_offset))
             };
-            let from = standing.next_offset;
+            let from = progress_of.next_offset;
             let position = match self.to {
                 Destination::At(position) => position,
                 Destination::By(count) => {
@@ -336,8 +337,8 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
     }
     let partitions = words::counted(moves.len() as u64, "partition");
     if !args.dry_run {
-        let deed = format!("move group {name:?} in {partitions}");
-        args.of.confirm(&cluster, &args.consent, &group, &deed)?;
+        let action = format!("move group {name:?} in {partitions}");
+        args.of.confirm(&cluster, &args.consent, &group, &action)?;
         args.apply(&cluster, &group, &moves)?;
     }
     let json = json!({
@@ -366,8 +367,8 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     }
     let name = word(&group.group);
     let unread = words::messages(group.lag);
-    let deed = format!("delete group {name} of {place}, which has {unread} to read");
-    args.of.confirm(&cluster, &args.consent, &group, &deed)?;
+    let action = format!("delete group {name} of {place}, which has {unread} to read");
+    args.of.confirm(&cluster, &args.consent, &group, &action)?;
     cluster
         .change(&group.topic_record, "DELETE", &group.path(), &Value::Null)
         .map_err(explain)?;

@@ -11,7 +11,7 @@ use crate::tools::status::usage::Reader;
 
 // A doc comment would become the help of each command that has these.
 #[derive(Clone, clap::Args)]
-pub(super) struct Place {
+pub(super) struct TopicAddress {
     /// The stream, by name or id
     #[arg(value_parser = values::name)]
     pub(super) stream: String,
@@ -30,7 +30,7 @@ pub(super) fn is_forbidden(error: &Error) -> bool {
     error.code() == Some(ErrorCode::Unauthorized)
 }
 
-impl Place {
+impl TopicAddress {
     pub(super) fn path(&self) -> String {
         format!(
             "/streams/{}/topics/{}",
@@ -48,10 +48,10 @@ impl Place {
     }
 
     /// Names the topic in an error of the cluster. `action` is what the user tried, such as "read".
-    pub(super) fn explain(&self, error: Error, deed: &str) -> Error {
+    pub(super) fn explain(&self, error: Error, action: &str) -> Error {
         use ErrorCode as E;
         match error.code() {
-            Some(E::Unauthorized) => format!("this user has no right to {deed} {self}").into(),
+            Some(E::Unauthorized) => format!("this user has no right to {action} {self}").into(),
             Some(E::PartitionNotFound) => {
                 format!("{self} has no such partition; see `biplane topic describe`").into()
             }
@@ -63,7 +63,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for TopicAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "topic {:?} in stream {:?}", self.topic, self.stream)
     }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use self::input::{Batcher, Chunk, Framing, Input, Spread};
 use self::sender::Sender;
-use super::place::Place;
+use super::place::TopicAddress;
 use super::{Common, topic, values};
 use crate::driver::os::signals::Interruption;
 use crate::tools::connect::{Cluster, Error, Outcome, Session};
@@ -37,7 +37,7 @@ const INPUT_WAIT: Duration = Duration::from_millis(100);
 #[derive(Args)]
 pub(super) struct ProduceArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     /// Read this file in place of standard input
     #[arg(long)]
     file: Option<PathBuf>,
@@ -142,8 +142,8 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     let explain = |error| args.place.explain(error, "send to");
     let mut session = Session::new(&cluster, args.place.identifiers())?;
     let partitions = args.find_topic(&cluster, &mut session).map_err(explain)?;
-    let room = cluster.list().request_size_max as usize;
-    let room = room.saturating_sub(REQUEST_OVERHEAD + headers.len());
+    let request_capacity = cluster.list().request_size_max as usize;
+    let request_capacity = request_capacity.saturating_sub(REQUEST_OVERHEAD + headers.len());
     let spread = args.spread(partitions)?;
     let partitions = Arc::new(AtomicU32::new(partitions));
     let batcher = Batcher {
@@ -158,7 +158,7 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
         partitions: Arc::clone(&partitions),
         headers,
         count_max: args.batch,
-        room,
+        request_capacity,
         message_max: args.max_size as usize,
         linger: Duration::from_micros(args.linger),
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::place::{Place, segment};
+use super::place::{TopicAddress, segment};
 use super::values;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::status::table::word;
@@ -186,7 +186,7 @@ impl Rights {
                     rights[of_stream] = is_granted.into();
                     continue;
                 };
-                let place = Place {
+                let place = TopicAddress {
                     stream: stream.clone(),
                     topic,
                 };

@@ -48,13 +48,14 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let name = stream["name"].as_str().unwrap_or_default();
     let topics = words::counted(number(&stream["topics_count"]), "topic");
     let messages = words::messages(number(&stream["messages_count"]));
-    let deed = format!("delete stream {name:?} with {topics} and {messages}");
+    let action = format!("delete stream {name:?} with {topics} and {messages}");
     members::warn(
         &cluster,
         &args.stream,
         &Vec::from_iter(items(&stream["topics"])),
     );
-    args.consent.require_for(&cluster, &path, &stream, &deed)?;
+    args.consent
+        .require_for(&cluster, &path, &stream, &action)?;
     cluster.change(&stream, "DELETE", &path, &Value::Null)?;
     let json = json!({ "stream": name, "deleted": true });
     args.common

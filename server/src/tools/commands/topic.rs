@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::list::{self, ListArgs};
-use super::place::{Place, segment};
+use super::place::{TopicAddress, segment};
 use super::values::{self, UNLIMITED};
 use super::{Common, members};
 use crate::driver::os::runtime::block_on;
@@ -70,7 +70,7 @@ pub(super) struct Shape {
 #[derive(Args)]
 pub(super) struct CreateArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     #[command(flatten)]
     shape: Shape,
     /// Succeed if the topic exists already, and leave it as it is
@@ -83,7 +83,7 @@ pub(super) struct CreateArgs {
 #[derive(Args)]
 pub(super) struct DescribeArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     #[command(flatten)]
     common: Common,
 }
@@ -91,7 +91,7 @@ pub(super) struct DescribeArgs {
 #[derive(Args)]
 pub(super) struct AlterArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     #[command(flatten)]
     limits: Limits,
     /// The new number of partitions; keys then map to other partitions
@@ -109,7 +109,7 @@ pub(super) struct AlterArgs {
 #[derive(Args)]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    place: Place,
+    place: TopicAddress,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -184,7 +184,11 @@ impl Shape {
 }
 
 /// Creates the topic and its stream. `None` if the topic exists already.
-pub(super) fn ensure(cluster: &Cluster, place: &Place, shape: &Shape) -> Outcome<Option<Value>> {
+pub(super) fn ensure(
+    cluster: &Cluster,
+    place: &TopicAddress,
+    shape: &Shape,
+) -> Outcome<Option<Value>> {
     let body = json!({
         "name": values::new_name(&place.topic)?,
         "partitions_count": shape.partitions.unwrap_or(1),
@@ -228,7 +232,7 @@ fn create(args: &CreateArgs) -> Outcome<()> {
 }
 
 /// The topic with its partitions, from a node whose counts are current.
-pub(super) fn details(cluster: &Cluster, place: &Place) -> Outcome<Value> {
+pub(super) fn details(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value> {
     let found = cluster.at_current_node(|node| {
         let topic = block_on(cluster.get(node, &place.path()))?;
         block_on(place.reader(cluster).figures_of(node, "topics?"))?.exact()?;
@@ -275,12 +279,12 @@ fn description(topic: &Value) -> String {
 }
 
 /// The topic without its counts, which a partition in trouble must not keep from being changed.
-fn record(cluster: &Cluster, place: &Place) -> Outcome<Value> {
+fn record(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value> {
     (cluster.read(&place.path())).map_err(|error| place.explain(error, "manage"))
 }
 
 /// By its id, which a new name does not change.
-fn path_of(place: &Place, topic: &Value) -> String {
+fn path_of(place: &TopicAddress, topic: &Value) -> String {
     format!("/streams/{}/topics/{}", segment(&place.stream), topic["id"])
 }
 
@@ -332,7 +336,7 @@ fn losses(topic: &Value, limits: &Limits, after: u64) -> Vec<String> {
 /// request whose answer it has lost. `is_done` tells by the topic's record that this has happened.
 fn change_once(
     cluster: &Cluster,
-    place: &Place,
+    place: &TopicAddress,
     seen: &Value,
     (method, target, body): (&'static str, &str, Value),
     is_done: impl Fn(&Value) -> bool,
@@ -383,9 +387,9 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     let after = args.partitions.map_or(before, u64::from);
     let losses = losses(&topic, &args.limits, after);
     if !losses.is_empty() {
-        let deed = format!("delete {} of {place}", losses.join(", and "));
-        args.consent.require_for(&cluster, &path, &topic, &deed)?;
-        words::complain(format_args!("this will {deed}"));
+        let action = format!("delete {} of {place}", losses.join(", and "));
+        args.consent.require_for(&cluster, &path, &topic, &action)?;
+        words::complain(format_args!("this will {action}"));
     }
     let explain = |error| place.explain(error, "manage");
     let resize = |method, target: &str, body| {
@@ -420,10 +424,10 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let topic = record(&cluster, place)?;
     let place = &named(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
-    let deed = format!("delete {place} with {messages}");
+    let action = format!("delete {place} with {messages}");
     members::warn(&cluster, &place.stream, &[&topic]);
     args.consent
-        .require_for(&cluster, &path_of(place, &topic), &topic, &deed)?;
+        .require_for(&cluster, &path_of(place, &topic), &topic, &action)?;
     let deleted = cluster.change(&topic, "DELETE", &path_of(place, &topic), &Value::Null);
     deleted.map_err(|error| place.explain(error, "manage"))?;
     let json = json!({ "stream": place.stream, "topic": topic["name"], "deleted": true });
@@ -437,9 +441,9 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     let place = &named(&args.place, &topic);
     let path = path_of(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
-    let deed = format!("delete the {messages} of {place}");
+    let action = format!("delete the {messages} of {place}");
     members::warn(&cluster, &place.stream, &[&topic]);
-    args.consent.require_for(&cluster, &path, &topic, &deed)?;
+    args.consent.require_for(&cluster, &path, &topic, &action)?;
     // Another purge while the question was open does not stand for this one.
     let latest = cluster.read(&path).ok();
     let seen = latest
@@ -465,8 +469,8 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
 }
 
 /// The user may have given an id.
-fn named(place: &Place, topic: &Value) -> Place {
-    Place {
+fn named(place: &TopicAddress, topic: &Value) -> TopicAddress {
+    TopicAddress {
         stream: place.stream.clone(),
         topic: topic["name"].as_str().unwrap_or_default().to_owned(),
     }

@@ -247,9 +247,9 @@ fn grant(args: &GrantArgs) -> Outcome<()> {
     };
     args.rights.add_to(&mut permissions, &cluster)?;
     if args.only {
-        let deed = format!("replace the rights of user {}", user["username"]);
+        let action = format!("replace the rights of user {}", user["username"]);
         args.consent
-            .require_for(&cluster, &path_of(&user), &user, &deed)?;
+            .require_for(&cluster, &path_of(&user), &user, &action)?;
         // Rights go by ids, which other topics may have taken while the question waited.
         permissions = Value::Null;
         args.rights.add_to(&mut permissions, &cluster)?;
@@ -316,9 +316,9 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.user.common.connect()?;
     let user = args.user.read(&cluster)?;
     let name = user["username"].as_str().unwrap_or_default();
-    let deed = format!("delete user {name:?} with their tokens");
+    let action = format!("delete user {name:?} with their tokens");
     args.consent
-        .require_for(&cluster, &path_of(&user), &user, &deed)?;
+        .require_for(&cluster, &path_of(&user), &user, &action)?;
     cluster.change(&user, "DELETE", &path_of(&user), &Value::Null)?;
     let json = json!({ "username": name, "deleted": true });
     args.user

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::address::Scheme;
-use super::home::{DevNote, Profile, variable};
+use super::home::{DevAddressFile, Profile, variable};
 use super::{Address, Error, Outcome};
 use crate::tools::terminal;
 
@@ -126,7 +126,7 @@ impl Access {
     }
 
     fn resolve(mut self, kept: Kept) -> Outcome<Settings> {
-        let devs = DevNote::all();
+        let devs = DevAddressFile::all();
         if self.address.is_empty() && !matches!(kept, Kept::Named(_)) {
             self.address = only_dev(&devs)?;
         }

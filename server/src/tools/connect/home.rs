@@ -111,12 +111,12 @@ impl Profile {
 
 /// The file that says where a `biplane dev` listens. It counts only while it is locked, so that no
 /// command uses the addresses of a process that was killed.
-pub(in crate::tools) struct DevNote {
+pub(in crate::tools) struct DevAddressFile {
     path: PathBuf,
     _locked: fs::File,
 }
 
-impl DevNote {
+impl DevAddressFile {
     pub(in crate::tools) fn leave(addresses: &[SocketAddr]) -> Outcome<Self> {
         let folder = folder()?.join("dev");
         files::create_dirs(&folder)?;
@@ -151,7 +151,7 @@ impl DevNote {
     }
 }
 
-impl Drop for DevNote {
+impl Drop for DevAddressFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.path);
     }

@@ -128,7 +128,7 @@ impl Web {
     pub(super) async fn resolve(&self) -> Outcome<Vec<SocketAddr>> {
         let mut seeds = Vec::new();
         for (address, host) in self.given.resolve().await? {
-            self.note_name(address, host);
+            self.record_name(address, host);
             seeds.push(address);
         }
         self.balancers.set_given(seeds.clone());
@@ -137,7 +137,7 @@ impl Web {
 
     /// Records the host name of an address. The first name is kept, which is the user's if they
     /// gave one.
-    pub(super) fn note_name(&self, address: SocketAddr, host: &str) {
+    pub(super) fn record_name(&self, address: SocketAddr, host: &str) {
         let is_name = matches!(ServerName::try_from(host), Ok(ServerName::DnsName(_)));
         self.names
             .lock()
@@ -396,7 +396,8 @@ impl Web {
     /// A ping comes first where a dead node would leave the outcome of a change unknown, or cost a
     /// long wait.
     fn opening(&self, address: SocketAddr, request: Request<'_>) -> Opening {
-        let may_wait = request.limit > READ_LIMIT && self.balancers.verdict(address) != Some(false);
+        let may_wait =
+            request.limit > READ_LIMIT && self.balancers.known_as_balancer(address) != Some(false);
         if self.balancers.may_have(address) && (may_wait || !request.is_repeatable) {
             Opening::Ping(READ_LIMIT)
         } else {

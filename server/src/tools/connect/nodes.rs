@@ -69,7 +69,7 @@ impl Cluster {
             // A load balancer may have led to another node before.
             known.ways.retain(|_, way| *way != Way::Direct(address));
             if is_own {
-                self.web.balancers.note(address, false);
+                self.web.balancers.record(address, false);
                 known.ways.insert(list.node, Way::Direct(address));
             }
             (known.entry, known.list) = (address, Arc::new(list));
@@ -92,7 +92,7 @@ impl Cluster {
             return true;
         }
         if address.port() == node.http && node.hosts.contains(&host) {
-            self.web.balancers.note(address, false);
+            self.web.balancers.record(address, false);
             return true;
         }
         self.examine(address).await == Some(false)
@@ -100,25 +100,25 @@ impl Cluster {
 
     /// Whether several nodes answer at an address; `None` if answers are missing to tell.
     pub(super) async fn examine(&self, address: SocketAddr) -> Option<bool> {
-        if let Some(is_balanced) = self.web.balancers.verdict(address) {
+        if let Some(is_balanced) = self.web.balancers.known_as_balancer(address) {
             return Some(is_balanced);
         }
         let probe = |_| self.web.public(address, "/health/node", HEALTH_LIMIT);
         let mut answers: FuturesUnordered<_> = (0..BALANCER_PROBES).map(probe).collect();
         let mut first = None;
-        let mut verdict = Some(false);
+        let mut saw_two_nodes = Some(false);
         // Two marks settle it, so a silent node behind the balancer costs no wait.
-        while verdict != Some(true)
+        while saw_two_nodes != Some(true)
             && let Some(answer) = answers.next().await
         {
             match answer.map(|(_, body)| parsed(&body)["mark"].clone()) {
                 Ok(mark) if *first.get_or_insert_with(|| mark.clone()) == mark => {}
-                Ok(_) => verdict = Some(true),
-                Err(_) => verdict = None,
+                Ok(_) => saw_two_nodes = Some(true),
+                Err(_) => saw_two_nodes = None,
             }
         }
-        self.web.balancers.note(address, verdict?);
-        verdict
+        self.web.balancers.record(address, saw_two_nodes?);
+        saw_two_nodes
     }
 
     /// An IP address of the given name, unless it may stand for several nodes. One node may have
@@ -385,7 +385,7 @@ impl Cluster {
         let probe = |(host, port): (String, u16)| {
             Box::pin(async move {
                 let address = look_up(&host, port).await.map_err(drop)?;
-                self.web.note_name(address, &host);
+                self.web.record_name(address, &host);
                 let is_node = self.is_at(node, address).await;
                 is_node.then_some(address).ok_or(())
             })

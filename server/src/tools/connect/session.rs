@@ -14,9 +14,9 @@ use super::trail::Trail;
 use super::{Cluster, Error, Outcome, frozen};
 
 /// How long a session goes on without any progress.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long it waits for a deleted topic to be created again.
-const RETURN_PATIENCE: Duration = Duration::from_secs(30);
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// A link that was idle for so long is tried before it is trusted with a write: a write that
@@ -189,7 +189,7 @@ impl<'a> Session<'a> {
     ) -> Outcome<()> {
         if error.is_missing_topic() && !self.incarnations.is_empty() {
             match self.follow() {
-                Ok(false) if attempts.began.elapsed() >= RETURN_PATIENCE => return Err(error),
+                Ok(false) if attempts.began.elapsed() >= RECREATE_TIMEOUT => return Err(error),
                 Err(error) if !error.is_passing() => return Err(error),
                 _ => {}
             }
@@ -205,13 +205,13 @@ impl<'a> Session<'a> {
         if is_frozen {
             frozen::announce();
         }
-        if attempts.began.elapsed() >= PATIENCE {
+        if attempts.began.elapsed() >= PROGRESS_TIMEOUT {
             let cause = if is_frozen {
                 frozen::NOTICE.to_owned()
             } else {
                 format!("{error}; see `biplane status`")
             };
-            return Err(format!("no progress for {PATIENCE:?}: {cause}").into());
+            return Err(format!("no progress for {PROGRESS_TIMEOUT:?}: {cause}").into());
         }
         std::thread::sleep(attempts.pause);
         attempts.pause = PAUSE_MAX.min(2 * attempts.pause);

@@ -88,7 +88,7 @@ impl Cluster {
             let found = block_on(look_up_all(host, node.tcp)).unwrap_or_default();
             found
                 .into_iter()
-                .inspect(move |address| self.web.note_name(*address, host))
+                .inspect(move |address| self.web.record_name(*address, host))
         });
         let mut tried = Vec::new();
         let mut troubles = Vec::new();

@@ -45,17 +45,17 @@ impl Balancers {
         *self.given.lock() = given;
     }
 
-    pub(super) fn note(&self, address: SocketAddr, is_balancer: bool) {
+    pub(super) fn record(&self, address: SocketAddr, is_balancer: bool) {
         self.examined.lock().insert(address, is_balancer);
     }
 
     /// Whether `address` is a balancer's; `None` until it is examined.
-    pub(super) fn verdict(&self, address: SocketAddr) -> Option<bool> {
+    pub(super) fn known_as_balancer(&self, address: SocketAddr) -> Option<bool> {
         self.examined.lock().get(&address).copied()
     }
 
     pub(super) fn has(&self, address: SocketAddr) -> bool {
-        self.verdict(address) == Some(true)
+        self.known_as_balancer(address) == Some(true)
     }
 
     /// The first given address that is known to be a balancer's.
@@ -69,7 +69,7 @@ impl Balancers {
 
     /// How often a token from a login is tried at `address` before its refusal counts.
     pub(super) fn token_turns(&self, address: SocketAddr) -> usize {
-        match self.verdict(address) {
+        match self.known_as_balancer(address) {
             _ if !self.may_have(address) => 1,
             // A balancer that had one live node may have more by now.
             Some(false) => TURNS_MAX,
@@ -79,7 +79,7 @@ impl Balancers {
 
     /// The turns of a request that begins now. None begins later than `time_max` from now.
     pub(super) fn turns(&self, address: SocketAddr, time_max: Duration) -> Turns {
-        let time = match self.verdict(address) {
+        let time = match self.known_as_balancer(address) {
             Some(true) => BALANCER_TIME,
             None if self.is_sole && self.may_have(address) => UNEXAMINED_TIME,
             _ if self.may_have(address) => BRIEF_TIME,

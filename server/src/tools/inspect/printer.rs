@@ -74,7 +74,7 @@ impl<W: Write> Printer<W> {
 
     fn frame(&mut self, place: &dyn fmt::Display, frame: FrameRef<'_>) {
         let summary = Summary::from(frame);
-        let verdict = v12::verdict(frame.header_bytes(), frame.body());
+        let verdict = v12::check_frame(frame.header_bytes(), frame.body());
         self.tally.frames += 1;
         self.tally.refused += u64::from(!verdict.is_acceptable());
         let place = place.to_string();

@@ -343,14 +343,14 @@ impl Splitter {
 }
 
 /// Checks a header on its own, without its body.
-fn header_verdict(header: &[u8; HEADER_SIZE]) -> Verdict {
-    super::v12::verdict(header, &[])
+fn check_header(header: &[u8; HEADER_SIZE]) -> Verdict {
+    super::v12::check_frame(header, &[])
 }
 
 /// Whether the checksum of a header, where its kind has one, contradicts it.
 fn is_doubtful(header: &[u8; HEADER_SIZE]) -> bool {
     matches!(
-        header_verdict(header),
+        check_header(header),
         Verdict::Broken(CheckedPart::Seal | CheckedPart::Identity)
     )
 }
@@ -380,7 +380,7 @@ fn may_start(header: &[u8; HEADER_SIZE], size_max: u32) -> bool {
         return false;
     }
     !matches!(
-        header_verdict(header),
+        check_header(header),
         Verdict::Refused(_) | Verdict::Broken(CheckedPart::Seal | CheckedPart::Identity)
     )
 }

@@ -99,7 +99,7 @@ impl Reassembly {
             if !segment.syn && segment.payload.is_empty() {
                 return; // Nothing to begin a stream with.
             }
-            self.make_room(sink);
+            self.evict(sink);
             self.streams
                 .insert(direction, Stream::start(self.size_max, &segment));
         }
@@ -134,7 +134,7 @@ impl Reassembly {
         }
     }
 
-    fn make_room(&mut self, sink: &mut Sink<'_>) {
+    fn evict(&mut self, sink: &mut Sink<'_>) {
         if self.streams.len() < DIRECTIONS_MAX {
             return;
         }
@@ -185,7 +185,7 @@ impl Stream {
             self.end = Some(end);
         }
         if start > self.next {
-            self.put_aside(start, segment.payload);
+            self.buffer_early(start, segment.payload);
             if self.early_size > EARLY_SIZE_MAX || self.early.len() > EARLY_COUNT_MAX {
                 self.jump(sink);
             }
@@ -197,7 +197,7 @@ impl Stream {
 
     /// Buffers a segment that arrived out of order. If two start at the same position, the longer
     /// one is kept.
-    fn put_aside(&mut self, start: u64, payload: &[u8]) {
+    fn buffer_early(&mut self, start: u64, payload: &[u8]) {
         if payload.is_empty() {
             return;
         }

@@ -39,14 +39,14 @@ pub(super) fn as_v11(header: &[u8; HEADER_SIZE]) -> [u8; HEADER_SIZE] {
 }
 
 /// What a receiver of either protocol would find.
-pub(super) fn verdict(header: &[u8; HEADER_SIZE], body: &[u8]) -> Verdict {
+pub(super) fn check_frame(header: &[u8; HEADER_SIZE], body: &[u8]) -> Verdict {
     match Summary::new(&as_v11(header), body).verdict() {
         Verdict::Broken(CheckedPart::Stamp)
             if has_identifier(RequestHeader::over(header), body) =>
         {
             Verdict::Unsealed
         }
-        verdict => verdict,
+        check_frame => check_frame,
     }
 }
 

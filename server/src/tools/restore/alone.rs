@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::held::Held;
+use super::held::StandbyReader;
 use super::pursuit::Pursuit;
 use super::round::Standby;
 use super::space::Budget;
@@ -43,19 +43,19 @@ pub(super) fn finish(
     mut whole: Whole,
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
-    let held = whole.manifest.generation();
+    let stored_generation = whole.manifest.generation();
     let Some(wanted) = &args.choice.generation else {
         if State::of(node)? == State::Unused {
             return Err(RestoreError::NotEmpty(node.data.clone()));
         }
         let latest = ask(location, &whole).map(|answer| answer.latest.generation());
         let latest = latest.map_or(String::new(), |name| format!("; the latest is {name}"));
-        let names = format!("; it holds {held}{latest}");
+        let names = format!("; it holds {stored_generation}{latest}");
         return Err(RestoreError::NeedsGeneration(node.data.clone(), names));
     };
-    if *wanted != held {
+    if *wanted != stored_generation {
         return from_source(node, location, args).map_err(|error| match error {
-            RestoreError::Source(_) => RestoreError::NotHeld(Box::new(error), held),
+            RestoreError::Source(_) => RestoreError::NotHeld(Box::new(error), stored_generation),
             other => other,
         });
     }
@@ -65,12 +65,12 @@ pub(super) fn finish(
         has_dropped,
     }) = &answer
     {
-        if latest.generation() == held && !whole.is(latest) {
+        if latest.generation() == stored_generation && !whole.is(latest) {
             return from_source(node, location, args);
         }
-        whole.note_latest(latest);
+        whole.record_latest(latest);
         if *has_dropped && whole.manifest.is_final() && !whole.is_final() {
-            return Err(RestoreError::Undone(held, latest.generation()));
+            return Err(RestoreError::Undone(stored_generation, latest.generation()));
         }
     }
     let latest = answer.map(|answer| answer.latest);
@@ -103,13 +103,13 @@ fn from_folder(
         return Ok(false);
     }
     if let Some((whole, latest)) = record.whole.as_mut().zip(latest) {
-        whole.note_latest(latest);
+        whole.record_latest(latest);
     }
-    let held = Held::of(&node.data, record.clone(), None)?;
+    let stored_generation = StandbyReader::of(&node.data, record.clone(), None)?;
     complete(
         standby,
         node,
-        &held.source()?,
+        &stored_generation.source()?,
         args,
         &mut Pursuit::default(),
     )?;

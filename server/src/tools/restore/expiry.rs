@@ -63,8 +63,9 @@ impl Forecast {
         };
         let names = (stream.name.to_string(), topic.name.to_string());
         let counts = self.topics.entry(names).or_default();
-        let held = (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
-        let unread_from = held.min().unwrap_or(u64::MAX);
+        let retained_from =
+            (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        let unread_from = retained_from.min().unwrap_or(u64::MAX);
         let expired = pieces.partition_point(|piece| piece.max_timestamp < cutoff);
         for (index, piece) in pieces.iter().enumerate() {
             let may_go = index + 1 < pieces.len() || topic.options.has_prompt_retention();

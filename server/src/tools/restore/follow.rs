@@ -66,15 +66,15 @@ pub(super) fn follow(
     let mut has_been_there = false;
     let mut known: Option<Archive> = None;
     loop {
-        let looked_at = Instant::now();
+        let polled_at = Instant::now();
         let archive = match known.take() {
             Some(archive) => archive.refreshed(),
             None => Archive::over(location, &*store, Access::List),
         };
-        let mut pause = (looked_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        let mut pause = (polled_at.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         has_been_there |= archive.is_ok();
         let archive = archive.map_err(RestoreError::from);
-        match archive.and_then(|archive| follower.look(known.insert(archive))) {
+        match archive.and_then(|archive| follower.poll_backup(known.insert(archive))) {
             Ok(()) => follower.trouble = None,
             // A wrong address or key must not look like a standby that works.
             Err(error) if !has_been_there && (began.elapsed() > timeout || !is_absence(&error)) => {
@@ -84,7 +84,7 @@ pub(super) fn follow(
                 if matches!(error, RestoreError::Unusable(..)) {
                     pause = PAUSE_MAX;
                 }
-                follower.note_trouble(&error);
+                follower.record_trouble(&error);
             }
             Err(error) => return Err(RestoreError::Stopped(Box::new(error))),
         }
@@ -129,7 +129,7 @@ struct Follower<'a> {
 
 impl Follower<'_> {
     /// Copies the latest generation, unless the folder has it.
-    fn look(&mut self, archive: &Archive) -> Result<(), RestoreError> {
+    fn poll_backup(&mut self, archive: &Archive) -> Result<(), RestoreError> {
         let manifest = archive.head().map_err(SourceError::from)?;
         let generation = (manifest.generation().to_string(), manifest.metadata.clone());
         let current_at = archive.current_at(&manifest)?;
@@ -152,7 +152,7 @@ impl Follower<'_> {
         history::check(&standby.target, &standby.record, source, Direction::Forward)?;
         if let Some((whole, latest)) = standby.record.whole.as_mut().zip(source.manifest()) {
             let was_final = whole.is_final();
-            whole.note_latest(latest);
+            whole.record_latest(latest);
             // The round may take long, or never end.
             if was_final && !whole.is_final() {
                 standby.commit()?;
@@ -196,7 +196,7 @@ impl Follower<'_> {
         }
     }
 
-    fn note_trouble(&mut self, error: &RestoreError) {
+    fn record_trouble(&mut self, error: &RestoreError) {
         let text = match error {
             RestoreError::Unread(text) | RestoreError::Removed(text) => text.clone(),
             RestoreError::Unusable(_, state, text, _) => format!("the backup is {state}: {text}"),

@@ -18,7 +18,7 @@ use super::record::{Holding, Record};
 use super::segments::{Damage, Folder, first_batch};
 use super::whole::Whole;
 use super::{history, target};
-use crate::core::boot::{RESTORING, UNUSED};
+use crate::core::boot::{RESTORE_UNFINISHED, RESTORE_UNUSED};
 use crate::tools::archive::Manifest;
 use crate::tools::archive::generations::Generation;
 use crate::tools::files::{FileError, Lock};
@@ -28,7 +28,7 @@ use crate::tools::store::Location;
 
 /// Why a standby's folder cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::tools) enum HeldError {
+pub(in crate::tools) enum StandbyReadError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(
@@ -46,7 +46,7 @@ pub(in crate::tools) enum HeldError {
     OtherGeneration(PathBuf, Generation, Generation),
 }
 
-impl HeldError {
+impl StandbyReadError {
     pub(in crate::tools) fn is_damage(&self) -> bool {
         matches!(self, Self::UnreadableRecord(_) | Self::Incomplete(_))
     }
@@ -60,7 +60,7 @@ pub(in crate::tools) enum Finished {
     AsNode,
 }
 
-pub(in crate::tools) struct Held {
+pub(in crate::tools) struct StandbyReader {
     root: PathBuf,
     whole: Whole,
     record: Record,
@@ -69,19 +69,19 @@ pub(in crate::tools) struct Held {
     _lock: Option<Lock>,
 }
 
-impl Held {
+impl StandbyReader {
     /// `None` if the place is a backup, the folder of a node, or anything else.
     pub(in crate::tools) fn open(
         location: &Location,
         generation: Option<&Generation>,
         finished: Finished,
-    ) -> Result<Option<Self>, HeldError> {
+    ) -> Result<Option<Self>, StandbyReadError> {
         let Some(root) = location.other_folder() else {
             return Ok(None);
         };
-        let is_unfinished = root.join(RESTORING).exists();
+        let is_unfinished = root.join(RESTORE_UNFINISHED).exists();
         let takes_finished = finished == Finished::AsGeneration || generation.is_some();
-        let is_unused = root.join(UNUSED).exists() && !target::has_served(root);
+        let is_unused = root.join(RESTORE_UNUSED).exists() && !target::has_served(root);
         if !(is_unfinished || takes_finished && is_unused) {
             return Ok(None);
         }
@@ -98,7 +98,7 @@ impl Held {
         if let Some((held, wanted)) = record.generation().zip(generation)
             && held != *wanted
         {
-            return Err(HeldError::OtherGeneration(
+            return Err(StandbyReadError::OtherGeneration(
                 root.to_owned(),
                 held,
                 wanted.clone(),
@@ -112,7 +112,7 @@ impl Held {
         root: &Path,
         mut record: Record,
         lock: Option<Lock>,
-    ) -> Result<Self, HeldError> {
+    ) -> Result<Self, StandbyReadError> {
         record.return_to_whole();
         let is_aside = |(group, holding): &(&u64, &Holding)| {
             Folder::aside(root, GroupId(**group), holding)
@@ -123,7 +123,8 @@ impl Held {
         Ok(Self {
             root: root.to_owned(),
             aside: aside.map(|(group, _)| *group).collect(),
-            whole: (record.whole.take()).ok_or_else(|| HeldError::Incomplete(root.to_owned()))?,
+            whole: (record.whole.take())
+                .ok_or_else(|| StandbyReadError::Incomplete(root.to_owned()))?,
             record,
             _lock: lock,
         })
@@ -137,7 +138,7 @@ impl Held {
         self.whole.is_final()
     }
 
-    pub(in crate::tools) fn source(&self) -> Result<Source<'_>, HeldError> {
+    pub(in crate::tools) fn source(&self) -> Result<Source<'_>, StandbyReadError> {
         let manifest = self.manifest();
         let basis = self.record.basis.as_ref();
         let metadata = basis.and_then(|basis| decode_snapshot(&basis.snapshot).ok());
@@ -150,7 +151,8 @@ impl Held {
                 manifest.generation()
             ),
             origin: Origin::Backup { manifest, later },
-            metadata: metadata.ok_or_else(|| HeldError::UnreadableRecord(self.root.clone()))?,
+            metadata: metadata
+                .ok_or_else(|| StandbyReadError::UnreadableRecord(self.root.clone()))?,
             findings: Vec::new(),
             partitions: self,
         })
@@ -254,7 +256,7 @@ fn unread(why: impl ToString) -> Finding {
     }
 }
 
-impl Partitions for Held {
+impl Partitions for StandbyReader {
     fn bytes(&self, spec: &GroupSpec) -> u64 {
         let pieces = self.record.pieces(spec.group.0);
         pieces.iter().map(|piece| piece.size).sum()

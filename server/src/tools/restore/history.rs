@@ -44,21 +44,21 @@ pub(super) fn check_metadata(
     if now != then && now.is_disjoint(then) {
         return other("a restore lies between the two");
     }
-    let Ok(held) = decode_snapshot(&basis.snapshot) else {
+    let Ok(stored_state) = decode_snapshot(&basis.snapshot) else {
         return other("this release cannot read the metadata in the folder");
     };
     let kinship = History::with_id(manifest.history).compare(History::with_id(basis.history));
     let has_messages = record.all_pieces().any(|piece| piece.size > 0);
     if kinship == Kinship::Other
-        || has_messages && !is_one_history(kinship, &source.metadata, &held)
+        || has_messages && !is_one_history(kinship, &source.metadata, &stored_state)
     {
         return other("its cluster has begun again, or has no stream or user in common with it");
     }
     let is_earlier = manifest.number < basis.number && manifest.began_at < basis.began_at;
     match (is_earlier, direction) {
         (true, Direction::Forward) => other("its latest generation is an earlier one"),
-        (true, Direction::Either) if follows(&held, &source.metadata) => Ok(true),
-        (false, _) if follows(&source.metadata, &held) => Ok(false),
+        (true, Direction::Either) if follows(&stored_state, &source.metadata) => Ok(true),
+        (false, _) if follows(&source.metadata, &stored_state) => Ok(false),
         _ => other("its streams and topics have not grown out of the same ones"),
     }
 }

@@ -61,11 +61,11 @@ pub(super) struct Standby {
 struct Want<'a> {
     spec: &'a GroupSpec,
     offsets: Range<u64>,
-    place: Place,
+    placement: SegmentPlacement,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum SegmentPlacement {
     /// They replace the segment that begins at this offset.
     Instead(u64),
     Back,
@@ -162,16 +162,19 @@ impl Standby {
             let pass = node.config.data_maintenance.messages.interval.0;
             let cuts = Cuts::of(spec, &metadata.state, pass);
             let offsets = offsets(source, spec);
-            let held = earlier.get(&spec.group.0);
-            let held = held.filter(|held| is_continued && held.is_of(spec) && !held.lacks_messages);
-            if held.is_some_and(|held| held.cuts != cuts && !held.pieces.is_empty()) {
+            let existing = earlier.get(&spec.group.0);
+            let existing = existing.filter(|existing| {
+                is_continued && existing.is_of(spec) && !existing.lacks_messages
+            });
+            if existing.is_some_and(|existing| existing.cuts != cuts && !existing.pieces.is_empty())
+            {
                 let name = words::partition(&metadata.state, spec.group);
                 words::say(format_args!(
                     "{name} has another retention, and is copied again."
                 ));
             }
-            let held = held.filter(|held| held.cuts == cuts).cloned();
-            let mut holding = held.unwrap_or_else(|| Holding::empty(spec, cuts));
+            let existing = existing.filter(|existing| existing.cuts == cuts).cloned();
+            let mut holding = existing.unwrap_or_else(|| Holding::empty(spec, cuts));
             let folder = Folder::of(self.target.root(), spec.group, &holding);
             holding.keep_only(&offsets, &folder)?;
             self.record.partitions.insert(spec.group.0, holding);
@@ -280,17 +283,20 @@ impl Standby {
                 wants.push(Want {
                     spec,
                     offsets,
-                    place,
+                    placement: place,
                 })
             };
             for (index, piece) in holding.pieces.iter().enumerate() {
                 if index == 0 && (start < holding.first || piece.start < start) {
-                    want(start..piece.next, Place::Instead(piece.start));
+                    want(start..piece.next, SegmentPlacement::Instead(piece.start));
                 } else if piece.is_damaged {
-                    want(piece.start..piece.next, Place::Instead(piece.start));
+                    want(
+                        piece.start..piece.next,
+                        SegmentPlacement::Instead(piece.start),
+                    );
                 }
             }
-            want(holding.end..end, Place::Back);
+            want(holding.end..end, SegmentPlacement::Back);
         }
         wants
     }
@@ -346,11 +352,11 @@ impl Standby {
                 self.uncommitted_bytes += header.length;
                 let holding = self.holding(group);
                 holding.lacks_messages |= has_left_out.get();
-                written = match want.place {
+                written = match want.placement {
                     // The next message, or the end, leaves a gap without bytes.
                     _ if gap::is_gap(bytes) => Ok(()),
-                    Place::Instead(_) => writer.append(&mut replacement, header, bytes),
-                    Place::Back => {
+                    SegmentPlacement::Instead(_) => writer.append(&mut replacement, header, bytes),
+                    SegmentPlacement::Back => {
                         holding.end = header.meta().next_offset();
                         writer.append(&mut holding.pieces, header, bytes)
                     }
@@ -371,16 +377,16 @@ impl Standby {
             return Err(error);
         }
         self.untidy
-            .add((want.place != Place::Back).then_some(group.0));
+            .add((want.placement != SegmentPlacement::Back).then_some(group.0));
         let holding = self.holding(group);
         holding.lacks_messages |= has_left_out.get();
-        Ok(read.map(|contents| match want.place {
-            Place::Instead(start) => {
+        Ok(read.map(|contents| match want.placement {
+            SegmentPlacement::Instead(start) => {
                 let index = holding.position(start).expect("a piece is wanted once");
                 holding.first = holding.first.min(want.offsets.start);
                 holding.pieces.splice(index..=index, replacement);
             }
-            Place::Back => {
+            SegmentPlacement::Back => {
                 holding.end = contents.end;
                 outcome.contents.insert(group, contents);
             }

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use biplane_partition_plane::REGISTRY_FILE;
 use biplane_wire::{GroupId, HEADER_SIZE};
 
-use super::held::HeldError;
+use super::held::StandbyReadError;
 use super::metadata::{JOURNAL, SUPERBLOCK, superblock_without_snapshot};
 use super::record::Record;
 use super::segments::Folder;
 use super::{Node, RestoreError};
 use crate::core::boot::formats::LEVELS_MARKER;
-use crate::core::boot::{CLEAN_STOP, Origin, RESTORING, UNUSED};
+use crate::core::boot::{CLEAN_STOP, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED};
 use crate::core::used_keys::UsedKeys;
 use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
@@ -44,7 +44,7 @@ const MARKS: [&str; 5] = [
 ];
 /// The files in which a failed start may have recorded the identity and the generation with which
 /// the restore was finished.
-const START_NOTES: [&str; 7] = [
+const START_FILES: [&str; 7] = [
     "redo.in-use",
     "commits",
     REGISTRY_FILE,
@@ -74,9 +74,9 @@ impl State {
         let runtime = &node.config.runtime.path;
         let is_older = !has(&format!("{runtime}/{LEVELS_MARKER}"));
         let has_run = is_older && (has(runtime) || has(REGISTRY_FILE)) || has_served(&node.data);
-        Ok(if has(RESTORING) {
+        Ok(if has(RESTORE_UNFINISHED) {
             Self::Unfinished
-        } else if has(UNUSED) && !has_run {
+        } else if has(RESTORE_UNUSED) && !has_run {
             Self::Unused
         } else if names.iter().all(|name| name == LOCK) {
             Self::Empty
@@ -103,11 +103,14 @@ pub(super) fn join_readers(root: &Path) -> Result<Lock, FileError> {
 }
 
 /// The record in a folder, which need not be locked.
-pub(super) fn read_record(root: &Path) -> Result<Record, HeldError> {
-    let marker = files::read(&root.join(RESTORING))?;
-    let bytes = marker.map_or_else(|| files::read(&root.join(UNUSED)), |bytes| Ok(Some(bytes)))?;
+pub(super) fn read_record(root: &Path) -> Result<Record, StandbyReadError> {
+    let marker = files::read(&root.join(RESTORE_UNFINISHED))?;
+    let bytes = marker.map_or_else(
+        || files::read(&root.join(RESTORE_UNUSED)),
+        |bytes| Ok(Some(bytes)),
+    )?;
     Record::decode(&bytes.unwrap_or_default())
-        .ok_or_else(|| HeldError::UnreadableRecord(root.to_owned()))
+        .ok_or_else(|| StandbyReadError::UnreadableRecord(root.to_owned()))
 }
 
 /// Whether another run waits for the folder.
@@ -128,7 +131,7 @@ impl Target {
     pub(super) fn lock(
         node: &Node,
         source: Option<&Path>,
-        patience: Option<Duration>,
+        follower_timeout: Option<Duration>,
     ) -> Result<Self, RestoreError> {
         let root = &node.data;
         let free_state = || match State::of(node)? {
@@ -154,7 +157,7 @@ impl Target {
             if let Some(lock) = Lock::exclusive(&root.join(LOCK))? {
                 break lock;
             }
-            if patience.is_none_or(|patience| began.elapsed() > patience) {
+            if follower_timeout.is_none_or(|follower_timeout| began.elapsed() > follower_timeout) {
                 return Err(RestoreError::InUse(root.clone()));
             }
             if free_state()? == State::Unfinished && request.is_none() {
@@ -187,10 +190,10 @@ impl Target {
     /// Keeps nodes out, and takes back what an earlier finish, or a start that failed, has written
     /// outside the partitions.
     pub(super) fn begin(&self, node: &Node) -> Result<(), FileError> {
-        let marker = self.root.join(RESTORING);
+        let marker = self.root.join(RESTORE_UNFINISHED);
         match self.state {
             State::Empty => files::write(&marker, b"")?,
-            State::Unused => fs::rename(self.root.join(UNUSED), &marker).at(&marker)?,
+            State::Unused => fs::rename(self.root.join(RESTORE_UNUSED), &marker).at(&marker)?,
             State::Unfinished | State::Taken => {}
         }
         files::sync_dir(&self.root)?;
@@ -201,7 +204,7 @@ impl Target {
         let stale = files::list(metadata)?.into_iter();
         let stale = stale.map(|name| metadata.join(name));
         (stale.chain(MARKS.map(|name| self.root.join(name))))
-            .chain(START_NOTES.map(|name| self.root.join(name)))
+            .chain(START_FILES.map(|name| self.root.join(name)))
             .chain([self.root.join(&node.config.runtime.path)])
             .filter(|path| *path != superblock)
             .try_for_each(|path| remove(&path))
@@ -222,7 +225,7 @@ impl Target {
     pub(super) fn commit(&self, record: &Record) -> Result<u64, FileError> {
         self.sync()?;
         let bytes = record.encode();
-        files::replace(&self.root.join(RESTORING), &bytes)?;
+        files::replace(&self.root.join(RESTORE_UNFINISHED), &bytes)?;
         Ok(bytes.len() as u64)
     }
 
@@ -231,7 +234,7 @@ impl Target {
         give_to_owner(&self.root, &MARKS)?;
         give_to_owner(
             &self.root,
-            &[LOCK, READERS, RESTORING, "streams", "metadata"],
+            &[LOCK, READERS, RESTORE_UNFINISHED, "streams", "metadata"],
         )
     }
 
@@ -247,14 +250,14 @@ impl Target {
         }
         self.give_back()?;
         self.sync()?;
-        let marker = self.root.join(RESTORING);
-        fs::rename(&marker, self.root.join(UNUSED)).at(&marker)?;
+        let marker = self.root.join(RESTORE_UNFINISHED);
+        fs::rename(&marker, self.root.join(RESTORE_UNUSED)).at(&marker)?;
         files::sync_dir(&self.root)
     }
 
     /// Takes back what was written. If that fails, the marker stays.
     pub(super) fn abandon(&self) -> Result<(), FileError> {
-        let marker = self.root.join(RESTORING);
+        let marker = self.root.join(RESTORE_UNFINISHED);
         files::replace(&marker, b"")?;
         for name in MARKS.iter().chain(&["streams", "metadata"]) {
             remove(&self.root.join(name))?;

@@ -45,7 +45,7 @@ impl Whole {
             == (manifest.number, manifest.began_at, &manifest.metadata)
     }
 
-    pub(super) fn note_latest(&mut self, latest: &Manifest) {
+    pub(super) fn record_latest(&mut self, latest: &Manifest) {
         if latest.cluster == self.manifest.cluster && latest.number > self.manifest.number {
             self.later = Some((latest.generation().to_string(), latest.freeze.clone()));
         }
@@ -134,7 +134,8 @@ impl Record {
         let incarnation = self.settled().get(&group).map(Holding::incarnation);
         let mark = |holdings: &mut Holdings| {
             let holding = holdings.get_mut(&group);
-            if let Some(holding) = holding.filter(|held| Some(held.incarnation()) == incarnation)
+            if let Some(holding) =
+                holding.filter(|existing| Some(existing.incarnation()) == incarnation)
                 && let Some(index) = holding.position(start)
             {
                 holding.pieces[index].is_damaged = true;

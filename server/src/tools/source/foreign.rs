@@ -25,7 +25,7 @@ impl Foreign {
     pub(in crate::tools) fn find(root: &Path, state: &MetadataState) -> BTreeMap<GroupId, Self> {
         let files = FileView::of(root);
         let history = History::with_id(stored_history_id(&files));
-        let judged = state.topology().filter_map(|spec| {
+        let classified = state.topology().filter_map(|spec| {
             let owner = FolderOwner::read(spec.group, &files)?;
             let is_same = owner.created_revision == spec.created_revision
                 && owner.created_at == spec.created_at;
@@ -43,7 +43,7 @@ impl Foreign {
             };
             Some((spec.group, foreign))
         });
-        judged.collect()
+        classified.collect()
     }
 
     pub(in crate::tools) fn words(self) -> &'static str {

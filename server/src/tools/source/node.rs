@@ -42,7 +42,7 @@ struct Node<'a> {
 pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result<T, SourceError> {
     let lock = Lock::shared(&path.join(LOCK))?;
     let _lock = lock.ok_or_else(|| SourceError::Running(path.to_owned()))?;
-    if path.join(boot::RESTORING).exists() {
+    if path.join(boot::RESTORE_UNFINISHED).exists() {
         return Err(SourceError::Unfinished(path.to_owned()));
     }
     if !["metadata", "streams"]

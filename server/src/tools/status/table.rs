@@ -14,12 +14,12 @@ use crate::tools::words;
 pub(super) fn text(status: &ClusterStatus) -> String {
     let mut out = String::new();
     if status.complete {
-        let nobody = if status.has_asked_all() {
+        let no_primary = if status.has_asked_all() {
             "none"
         } else {
             "unknown"
         };
-        let primary = printable(status.primary.as_deref().unwrap_or(nobody));
+        let primary = printable(status.primary.as_deref().unwrap_or(no_primary));
         let cluster = printable(&status.cluster);
         let _ = writeln!(out, "cluster {cluster}   metadata primary {primary}\n");
     }

@@ -10,7 +10,7 @@ use super::{Access, Entry, MANIFEST, MARKER, Store, StoreError};
 use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 use crate::tools::words;
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A shorter wait for the lock is not worth a line.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 
@@ -53,7 +53,7 @@ impl Folder {
             if began.elapsed() >= TELL_AFTER && !std::mem::replace(&mut has_told, true) {
                 words::complain(format_args!("{in_use}; waiting for {:?}", self.timeout));
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

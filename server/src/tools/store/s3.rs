@@ -14,7 +14,7 @@ use std::{fmt, thread};
 
 use self::lease::Lease;
 use self::objects::{Condition, Objects, Put};
-use self::retry::Patience;
+use self::retry::RetryPolicy;
 use self::settings::Settings;
 use super::{Access, Entry, Fetched, MANIFEST, MARKER, Store, StoreError, TRANSFERS};
 
@@ -77,10 +77,10 @@ impl Bucket {
     }
 
     /// Makes each attempt of a writer depend on its lease.
-    fn patience(&self) -> Patience<'_> {
+    fn retry_policy(&self) -> RetryPolicy<'_> {
         match &self.lease {
-            Some(lease) => Patience::While(lease),
-            None => Patience::Full,
+            Some(lease) => RetryPolicy::While(lease),
+            None => RetryPolicy::Full,
         }
     }
 }
@@ -90,7 +90,7 @@ impl Store for Bucket {
         let objects = Arc::clone(&self.objects);
         let has_marker = || {
             objects
-                .get(MARKER, Patience::Full)
+                .get(MARKER, RetryPolicy::Full)
                 .map(|found| found.is_some())
         };
         if !has_marker()? {
@@ -100,7 +100,7 @@ impl Store for Bucket {
             let may_use = is_empty || has_marker()? || objects.find(MANIFEST)?.is_some();
             match (access, may_use) {
                 (Access::Write, true) => {
-                    objects.put(MARKER, &[], Condition::None, Patience::Full)?;
+                    objects.put(MARKER, &[], Condition::None, RetryPolicy::Full)?;
                 }
                 (Access::Write, false) => return Err(StoreError::Foreign(objects.place())),
                 (Access::List | Access::Read, true) => {}
@@ -126,7 +126,7 @@ impl Store for Bucket {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
-        (self.objects).put(name, bytes, Condition::None, self.patience())?;
+        (self.objects).put(name, bytes, Condition::None, self.retry_policy())?;
         Ok(())
     }
 
@@ -142,7 +142,11 @@ impl Store for Bucket {
             None => Condition::Absent,
             Some(tag) => tag.as_deref().map_or(Condition::None, Condition::Tagged),
         };
-        if self.objects.put(name, new, condition, self.patience())? == Put::Done {
+        if self
+            .objects
+            .put(name, new, condition, self.retry_policy())?
+            == Put::Done
+        {
             return Ok(());
         }
         match self.read(name)?.as_deref() {
@@ -160,7 +164,7 @@ impl Store for Bucket {
     }
 
     fn remove(&self, names: &[String]) -> Result<(), StoreError> {
-        let remove = |name: &String| self.objects.delete(name, self.patience());
+        let remove = |name: &String| self.objects.delete(name, self.retry_policy());
         thread::scope(|scope| {
             let shares = names.chunks(names.len().div_ceil(TRANSFERS).max(1));
             let workers: Vec<_> = shares

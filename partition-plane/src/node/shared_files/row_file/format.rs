@@ -11,9 +11,9 @@ use biplane_wire::{GroupId, xxh3};
 use super::{Change, Row};
 use crate::config::spec::NodeIdentity;
 
-const HEAD: usize = 40;
-const ENTRY: usize = 32;
-const TAIL: usize = 8;
+const HEADER_BYTES: usize = 40;
+const ENTRY_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 8;
 /// The kinds of a change: it stores a row, or removes one.
 const KEEP: u8 = 1;
 const DROP: u8 = 2;
@@ -33,7 +33,7 @@ pub(super) enum FormatError {
 /// Encodes one batch, with the number `batch`.
 pub(super) fn encode<R: Row>(identity: NodeIdentity, batch: u64, changes: &[Change<R>]) -> Vec<u8> {
     assert!(changes.len() <= CHANGES_MAX, "a batch has a limit");
-    let mut out = Vec::with_capacity(HEAD + changes.len() * ENTRY + TAIL);
+    let mut out = Vec::with_capacity(HEADER_BYTES + changes.len() * ENTRY_BYTES + CHECKSUM_BYTES);
     out.extend_from_slice(R::MAGIC);
     out.extend_from_slice(&batch.to_le_bytes());
     out.extend_from_slice(&identity.cluster.0.to_le_bytes());
@@ -74,9 +74,9 @@ fn intact_batch<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     if count > CHANGES_MAX {
         return None;
     }
-    let end = HEAD + count * ENTRY;
+    let end = HEADER_BYTES + count * ENTRY_BYTES;
     (xxh3(bytes.get(..end)?) == u64_at(bytes, end)?)
-        .then(|| (number, &bytes[..HEAD], &bytes[HEAD..end]))
+        .then(|| (number, &bytes[..HEADER_BYTES], &bytes[HEADER_BYTES..end]))
 }
 
 fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
@@ -108,7 +108,7 @@ pub(super) fn decode<R: Row>(
     let (mut at, mut batch) = (0, 0);
     while at < bytes.len() {
         let damaged = FormatError::Damaged { batch, at };
-        let Some((number, head, entries)) = intact_batch::<R>(&bytes[at..]) else {
+        let Some((number, header, entries)) = intact_batch::<R>(&bytes[at..]) else {
             let follows =
                 (at + 1..bytes.len()).any(|next| intact_batch::<R>(&bytes[next..]).is_some());
             // The first batch replaces the file atomically, so it cannot be torn.
@@ -117,7 +117,7 @@ pub(super) fn decode<R: Row>(
             }
             break;
         };
-        let (cluster, members) = head[16..].split_at(16);
+        let (cluster, members) = header[16..].split_at(16);
         let own = [identity.replica.0, identity.replica_count, 0, 0];
         if cluster != identity.cluster.0.to_le_bytes() || members[..4] != own {
             return Err(FormatError::Foreign);
@@ -125,10 +125,10 @@ pub(super) fn decode<R: Row>(
         if number != batch {
             return Err(damaged);
         }
-        for entry in entries.chunks_exact(ENTRY) {
+        for entry in entries.chunks_exact(ENTRY_BYTES) {
             change(entry).ok_or(damaged.clone())?.apply(&mut rows);
         }
-        at += HEAD + entries.len() + TAIL;
+        at += HEADER_BYTES + entries.len() + CHECKSUM_BYTES;
         batch += 1;
     }
     Ok(rows)
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn later_changes_stand_and_rows_of_another_incarnation_stay() {
+    fn later_changes_win_and_rows_of_another_incarnation_stay() {
         let found = decode(&file(), OWN).unwrap();
         let views: Vec<_> = found
             .iter()
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn a_torn_last_batch_is_ignored_and_any_other_defect_is_damage() {
         let bytes = file();
-        let last = bytes.len() - (HEAD + ENTRY + TAIL);
+        let last = bytes.len() - (HEADER_BYTES + ENTRY_BYTES + CHECKSUM_BYTES);
         for cut in last..bytes.len() {
             let found = decode(&bytes[..cut], OWN).unwrap();
             assert_eq!(found.len(), 2, "cut at {cut}");
@@ -208,7 +208,7 @@ mod tests {
             let read = decode(&bytes, OWN);
             assert_eq!(read.is_ok(), at >= last, "flip at {at}: {read:?}");
         }
-        let first = HEAD + 3 * ENTRY + TAIL;
+        let first = HEADER_BYTES + 3 * ENTRY_BYTES + CHECKSUM_BYTES;
         assert!(decode(&bytes[..first - 1], OWN).is_err(), "never torn");
         assert!(decode(&bytes[first..], OWN).is_err(), "a batch is missing");
         assert!(decode(&[], OWN).unwrap().is_empty());

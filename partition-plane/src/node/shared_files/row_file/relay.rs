@@ -57,7 +57,7 @@ impl<R: Row> SharedFile<R> {
         if let Role::Writer { is_paused, .. } = &mut self.role {
             *is_paused = false;
         }
-        self.pump(now, out);
+        self.advance_writes(now, out);
     }
 
     /// Makes this plane a follower, and copies the rows that the writer has read for its groups.
@@ -89,7 +89,7 @@ impl<R: Row> SharedFile<R> {
     }
 
     /// Accepts the changes of a follower.
-    pub(crate) fn stage(&mut self, changes: Vec<Change<R>>) {
-        self.staged.extend(changes);
+    pub(crate) fn accept_relayed(&mut self, changes: Vec<Change<R>>) {
+        self.requested.extend(changes);
     }
 }

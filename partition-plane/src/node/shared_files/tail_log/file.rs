@@ -16,7 +16,7 @@ use biplane_journal::{
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
 use crate::format::paths;
-use crate::format::removal::{self, Reason};
+use crate::format::removal::{self, RemovalReason};
 use crate::format::tail_log::{self, Content, Damage, Incarnation, Name, Record};
 use crate::node::disk::queues::Queues;
 use crate::node::io::{Output, Outputs};
@@ -24,7 +24,7 @@ use crate::recovery::tail_log::log_quarantined;
 
 /// The log has three queues, so that no write waits for a sync, and neither waits for a rewrite or
 /// a removal.
-const WRITES: QueueId = Queues::SHARED.spool();
+const WRITES: QueueId = Queues::SHARED.background();
 const SYNCS: QueueId = Queues::SHARED.early_sync();
 pub(super) const MAINTENANCE: QueueId = Queues::SHARED.removal();
 pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, MAINTENANCE];
@@ -40,10 +40,10 @@ pub(crate) struct TailContext<'a> {
     pub(crate) limits: &'a Limits,
     pub(crate) options: &'a RecoveryOptions,
     /// Whether the node is stopping or frozen.
-    pub(crate) is_closed: bool,
+    pub(crate) is_closed_to_writes: bool,
     pub(crate) is_disk_full: bool,
     /// Whether the feature level allows the manifest.
-    pub(crate) has_file_records: bool,
+    pub(crate) lists_required_files: bool,
     pub(crate) tokens: &'a mut u64,
     pub(crate) out: &'a mut Outputs,
 }
@@ -100,7 +100,7 @@ pub(super) struct File {
     path: DiskPath,
     condition: Condition,
     /// Whether an earlier process wrote the file, and its removal has not begun.
-    is_inherited: bool,
+    is_from_earlier_run: bool,
     damage: Option<Damage>,
     /// Whether the file must stay unchanged, even if all its records are covered.
     is_pinned: bool,
@@ -134,7 +134,7 @@ impl File {
             name,
             path: name.path(),
             condition: Condition::Open,
-            is_inherited: false,
+            is_from_earlier_run: false,
             damage: None,
             is_pinned: false,
             is_rewrite_due: false,
@@ -158,15 +158,15 @@ impl File {
     pub(super) fn found(name: Name, content: Content) -> Self {
         let mut file = Self::new(name);
         content.records.into_iter().for_each(|it| file.keep(it));
-        file.is_inherited = true;
+        file.is_from_earlier_run = true;
         file.damage = content.damage;
         file.synced.len = content.synced_len;
         file.seal();
         file
     }
 
-    pub(super) fn is_inherited(&self) -> bool {
-        self.is_inherited
+    pub(super) fn is_from_earlier_run(&self) -> bool {
+        self.is_from_earlier_run
     }
 
     pub(super) fn is_damaged(&self) -> bool {
@@ -305,7 +305,7 @@ impl File {
         self.written_at = cx.now;
         let position = self.written.len;
         let records = std::mem::take(&mut self.buffer);
-        let batch = self.name.batch(position, self.synced.len, &records);
+        let batch = self.name.encode_batch(position, self.synced.len, &records);
         let end = FilePosition {
             records: self.appended,
             len: position + batch.len() as u64,
@@ -324,7 +324,7 @@ impl File {
     /// Syncs the empty batch that follows the last sync, once the file has been idle for a sync
     /// delay. The manifest then covers every byte of an idle file.
     fn sync_last_batch(&mut self, cx: &mut TailContext<'_>) {
-        if cx.has_file_records
+        if cx.lists_required_files
             && self.written.len > self.synced.len
             && cx.now >= self.written_at + cx.options.sync_delay_ticks
             && !self.has_failed()
@@ -359,14 +359,14 @@ impl File {
     fn rewrite(&mut self, cx: &mut TailContext<'_>) {
         self.is_rewrite_due = false;
         self.buffer = Vec::new();
-        let content = self.name.whole(self.live.values().flatten());
+        let content = self.name.encode_file(self.live.values().flatten());
         let task = Task::Rewrite {
             record_bytes: self.live_bytes,
             len: content.len() as u64,
         };
         let token = cx.submit(
             MAINTENANCE,
-            Reason::Covered.replace(self.path.clone(), content),
+            RemovalReason::Covered.replace(self.path.clone(), content),
         );
         self.task = Some((token, task));
     }
@@ -381,14 +381,14 @@ impl File {
     fn remove(&mut self, cx: &mut TailContext<'_>) {
         if self.is_idle() && self.backoff.is_over(cx.now) {
             // From here on nothing may pin the file, because the manifest must not list it again.
-            self.is_inherited = false;
+            self.is_from_earlier_run = false;
             // An interrupted rewrite may have left this temporary file.
             let draft = self.path.with_suffix(".tmp").expect("letters and a dot");
             cx.submit(MAINTENANCE, removal::discard(draft));
             let removal = if self.needs_quarantine() {
-                Reason::Damaged.move_away(self.path.clone(), self.name.fenced())
+                RemovalReason::Damaged.move_away(self.path.clone(), self.name.quarantine_path())
             } else {
-                Reason::Covered.remove_file(self.path.clone())
+                RemovalReason::Covered.remove_file(self.path.clone())
             };
             self.task = Some((cx.submit(MAINTENANCE, removal), Task::Remove));
         }
@@ -457,7 +457,7 @@ impl File {
             Task::SyncRemoval => {
                 self.condition = Condition::Removed;
                 if self.needs_quarantine() {
-                    log_quarantined(&self.name.fenced());
+                    log_quarantined(&self.name.quarantine_path());
                 }
             }
         }

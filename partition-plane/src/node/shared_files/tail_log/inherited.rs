@@ -13,11 +13,11 @@ use crate::format::tail_log::{Incarnation, Name, Record};
 use crate::recovery::tail_log::Found;
 
 #[derive(Debug, Default)]
-pub(crate) struct Inherited {
+pub(crate) struct RecoveredRecords {
     /// The records of each partition, in the order in which they were appended (by serial number).
     records: BTreeMap<Incarnation, Vec<Record>>,
     /// The partitions with records that the host has deleted.
-    gone: BTreeSet<Incarnation>,
+    deleted: BTreeSet<Incarnation>,
     /// The damaged or missing files, each with a description that begins with its path.
     damage: Vec<(DiskPath, String)>,
     quarantined: Vec<DiskPath>,
@@ -25,28 +25,28 @@ pub(crate) struct Inherited {
     unavailable: Option<String>,
 }
 
-impl Inherited {
+impl RecoveredRecords {
     pub(super) fn of(found: &Result<Found, DiskError>) -> Self {
-        let mut inherited = Self {
+        let mut recovered = Self {
             unavailable: found.as_ref().err().map(ToString::to_string),
             ..Self::default()
         };
         let Ok(found) = found else {
-            return inherited;
+            return recovered;
         };
-        inherited.quarantined.clone_from(&found.quarantined);
+        recovered.quarantined.clone_from(&found.quarantined);
         for (name, content) in &found.files {
             let describe = |damage| (name.path(), format!("{} {damage}", name.path()));
-            inherited.damage.extend(content.damage.map(describe));
+            recovered.damage.extend(content.damage.map(describe));
             for record in &content.records {
-                let own = inherited.records.entry(record.incarnation()).or_default();
+                let own = recovered.records.entry(record.incarnation()).or_default();
                 own.push(record.clone());
             }
         }
-        for own in inherited.records.values_mut() {
+        for own in recovered.records.values_mut() {
             own.sort_by_key(|record| record.serial);
         }
-        inherited
+        recovered
     }
 
     pub(super) fn highest_serial(&self) -> u64 {
@@ -88,7 +88,7 @@ impl Inherited {
     /// Hands over the records of a partition, and returns their highest serial number. The caller
     /// must cover them later.
     pub(crate) fn take(&mut self, incarnation: Incarnation) -> Option<u64> {
-        self.gone.remove(&incarnation);
+        self.deleted.remove(&incarnation);
         Some(self.records.remove(&incarnation)?.last()?.serial)
     }
 
@@ -96,14 +96,14 @@ impl Inherited {
         self.records.keys().copied().collect()
     }
 
-    pub(crate) fn mark_gone(&mut self, incarnation: Incarnation) {
+    pub(crate) fn mark_deleted(&mut self, incarnation: Incarnation) {
         if self.records.contains_key(&incarnation) {
-            self.gone.insert(incarnation);
+            self.deleted.insert(incarnation);
         }
     }
 
-    pub(crate) fn gone(&self) -> Vec<Incarnation> {
-        self.gone.iter().copied().collect()
+    pub(crate) fn deleted(&self) -> Vec<Incarnation> {
+        self.deleted.iter().copied().collect()
     }
 
     /// Returns the disk operation that copies a group's records into its folder, before that folder
@@ -111,8 +111,8 @@ impl Inherited {
     pub(crate) fn copy_to_folder(&self, group: GroupId, paths: &Paths) -> Option<DiskOp> {
         let own = self.records.range((group, 0)..=(group, u64::MAX));
         let records = own.flat_map(|(_, records)| records);
-        let name = Name::of_copy(records.clone())?;
+        let name = Name::for_copy_of(records.clone())?;
         let path = paths.file(name.path().name());
-        Some(paths::replace(path, name.whole(records)))
+        Some(paths::replace(path, name.encode_file(records)))
     }
 }

@@ -37,12 +37,12 @@ impl Quarantine {
     pub(super) fn tick(&mut self, cx: &mut TailContext<'_>) {
         if self.write.is_none()
             && self.backoff.is_over(cx.now)
-            && let Some(name) = Name::of_copy(&self.waiting)
+            && let Some(name) = Name::for_copy_of(&self.waiting)
         {
             // The name is derived from the records, so a repeated copy replaces the same file.
-            let write = paths::replace(name.fenced(), name.whole(&self.waiting));
+            let write = paths::replace(name.quarantine_path(), name.encode_file(&self.waiting));
             let token = cx.submit(MAINTENANCE, write);
-            self.write = Some((token, name.fenced(), self.waiting.len()));
+            self.write = Some((token, name.quarantine_path(), self.waiting.len()));
         }
     }
 

@@ -17,7 +17,7 @@ use super::relay::{Intake, Status, TailBatch};
 use crate::config::options::RecoveryOptions;
 use crate::format::tail_log::Name;
 use crate::node::disk::write_backlog::{GroupBacklog, PlaneBacklog};
-use crate::node::limits::deferral_budget::MEAN_BYTES_MAX;
+use crate::node::limits::deferral_budget::MEAN_DEFERRED_BYTES_MAX;
 use crate::recovery::tail_log::Found;
 
 /// A file is sealed when its size reaches the log's usual size divided by the first number, or its
@@ -28,7 +28,7 @@ const FILE_TICKS_SHARE: u64 = 4;
 /// Returns the size of the log from which half-covered files are rewritten. At twice this size the
 /// log is full. `holders_max` is the node's limit on deferring partitions.
 fn usual_bytes(options: &RecoveryOptions) -> u64 {
-    (options.holders_max * MEAN_BYTES_MAX) as u64
+    (options.holders_max * MEAN_DEFERRED_BYTES_MAX) as u64
 }
 
 /// The records of one plane's batch, which are tracked until they are synced.
@@ -150,9 +150,9 @@ impl Writer {
         let is_late =
             |unsynced: &UnsyncedBatch| cx.now >= unsynced.applied_at + options.sync_delay_ticks / 4;
         let is_sync_due =
-            self.wants_sync || cx.is_closed || self.unsynced.front().is_some_and(is_late);
+            self.wants_sync || cx.is_closed_to_writes || self.unsynced.front().is_some_and(is_late);
         self.quarantine.tick(cx);
-        self.pin_inherited();
+        self.pin_earlier_files();
         for (name, file) in &mut self.files {
             // `hold_ticks` is the longest deferral.
             if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
@@ -175,10 +175,17 @@ impl Writer {
     /// Keeps the files of earlier processes until their stranded records are quarantined. A damaged
     /// file also stays until all partitions have opened, because it tells the next start that
     /// records may be stranded.
-    fn pin_inherited(&mut self) {
-        let mut inherited = self.files.values().filter(|file| file.is_inherited());
-        let is_replaying = inherited.any(File::has_live_records);
-        for file in self.files.values_mut().filter(|file| file.is_inherited()) {
+    fn pin_earlier_files(&mut self) {
+        let mut earlier_files = self
+            .files
+            .values()
+            .filter(|file| file.is_from_earlier_run());
+        let is_replaying = earlier_files.any(File::has_live_records);
+        for file in self
+            .files
+            .values_mut()
+            .filter(|file| file.is_from_earlier_run())
+        {
             file.pin(!self.quarantine.is_empty() || file.is_damaged() && is_replaying);
         }
     }
@@ -187,7 +194,7 @@ impl Writer {
         let entry = |(name, file): (&Name, &File)| {
             let mut len = file.guaranteed_len();
             // While the feature is off, an existing manifest stays correct but gets no new entries.
-            if !cx.has_file_records {
+            if !cx.lists_required_files {
                 len = len.min(self.manifest.listed(*name));
             }
             Some((*name, len?))
@@ -223,7 +230,7 @@ impl Writer {
         });
         self.manifest.complete(done, cx);
         self.quarantine.complete(done, cx);
-        self.pin_inherited();
+        self.pin_earlier_files();
         self.update_manifest(cx);
     }
 
@@ -250,12 +257,12 @@ impl Writer {
             .unsynced
             .iter()
             .find(|unsynced| !self.check_file(File::has_written, unsynced));
-        let debt = GroupBacklog {
+        let backlog = GroupBacklog {
             unwritten_since: unwritten.map(|unsynced| unsynced.applied_at),
             unsynced_since: self.unsynced.front().map(|unsynced| unsynced.applied_at),
             ..GroupBacklog::default()
         };
-        plane_backlog.update(&mut self.reported_backlog, debt);
+        plane_backlog.update(&mut self.reported_backlog, backlog);
         if self.files.values().any(File::has_failed) {
             self.paused_until = cx.now + cx.options.sync_delay_ticks.max(1);
         }

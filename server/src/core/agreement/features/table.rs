@@ -87,12 +87,12 @@ impl Feature {
     /// Whether a folder of this level implies the feature, so that no build without it opens the
     /// folder.
     pub(in crate::core) fn is_of_level(self, level: Level) -> bool {
-        matches!(self.row().1, Requirement::Level(needed) if needed <= level)
+        matches!(self.name_and_requirement().1, Requirement::Level(needed) if needed <= level)
     }
 
     /// Returns the feature's name for operators, and its requirement.
     #[rustfmt::skip]
-    pub(super) fn row(self) -> (&'static str, Requirement) {
+    pub(super) fn name_and_requirement(self) -> (&'static str, Requirement) {
         use Requirement::{Connected, Link, Majority, Roster};
         let knows_level_1: Predicate = |report| report.build_level() >= Level(1);
         let sends_reports: Predicate = |_| true;

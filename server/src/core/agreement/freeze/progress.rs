@@ -20,7 +20,7 @@ fn has_applied_log(replica: &Replica) -> bool {
 ///
 /// Unsynced data is reported by its age in ticks, so this tick's writes are not visible yet.
 /// `Synced` therefore needs the same digest in two measurements in a row.
-pub(super) fn review(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
+pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
     let metadata = planes.metadata;
     let groups = metadata.state().topology().map(|spec| spec.group);
     let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));

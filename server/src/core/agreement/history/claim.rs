@@ -12,14 +12,14 @@ use biplane_partition_plane::{History, Kinship};
 use crate::core::agreement::peers::{Peer, Peers, Relation};
 use crate::core::agreement::report::Report;
 use crate::core::cluster_identity::ClusterIdentity;
-use crate::core::level::{Level, Record};
+use crate::core::level::{Level, LevelRecord};
 
 /// The first feature level whose builds store an origin and an identity.
 pub(super) const HISTORY_LEVEL: Level = Level(2);
 
 /// What a node knows about the history of its data.
 #[derive(Clone, Copy)]
-pub(super) struct Claim {
+pub(super) struct HistoryClaim {
     pub(super) history: History,
     /// The cluster identity in its level record, which is a proposed or a confirmed history id.
     identity: Option<ClusterIdentity>,
@@ -30,8 +30,8 @@ pub(super) struct Claim {
     level: Level,
 }
 
-impl Claim {
-    pub(super) fn new(history: History, record: &Record) -> Self {
+impl HistoryClaim {
+    pub(super) fn new(history: History, record: &LevelRecord) -> Self {
         Self {
             history,
             identity: record.identity,
@@ -54,7 +54,7 @@ impl Claim {
         // apart.
         match self.history.compare(other.history) {
             Kinship::Unknown => self.accepts(other) && other.accepts(self),
-            kinship => kinship == Kinship::Same,
+            comparison => comparison == Kinship::Same,
         }
     }
 
@@ -86,12 +86,14 @@ impl Claim {
 
 /// Returns the number of peers whose data is incompatible with that of the sender of `report`.
 pub(super) fn incompatible_peers(report: &Report, peers: &Peers) -> u8 {
-    let is_compatible =
-        |claim: Claim, peer: &Peer| match peer.any_report().and_then(Claim::of_report) {
-            Some(theirs) => claim.is_compatible(theirs),
-            None => claim.accepts_older(),
-        };
-    let claim = Claim::of_report(report);
+    let is_compatible = |claim: HistoryClaim, peer: &Peer| match peer
+        .any_report()
+        .and_then(HistoryClaim::of_report)
+    {
+        Some(theirs) => claim.is_compatible(theirs),
+        None => claim.accepts_older(),
+    };
+    let claim = HistoryClaim::of_report(report);
     let opposes =
         |peer: &Peer| peer.has_data() && claim.is_some_and(|claim| !is_compatible(claim, peer));
     peers.matching(opposes).len()
@@ -99,7 +101,7 @@ pub(super) fn incompatible_peers(report: &Report, peers: &Peers) -> u8 {
 
 /// Whether `peer` shows that this node's cluster began under an older build, so that this is no
 /// first boot.
-pub(super) fn is_established(peer: &Peer, is_node_empty: bool) -> bool {
+pub(super) fn shows_cluster_of_older_build(peer: &Peer, is_node_empty: bool) -> bool {
     let report = peer.any_report();
     let record = report.and_then(|report| report.levels.as_ref());
     peer.relation() == Relation::Same
@@ -115,23 +117,26 @@ mod tests {
     #[test]
     fn data_without_an_id_joins_a_new_cluster_only_on_evidence() {
         let with_identity = |number, is_founding| {
-            let mut record = Record::of_new_folder(3);
-            record.identity = Some(ClusterIdentity::prevailing(number, None));
+            let mut record = LevelRecord::of_new_folder(3);
+            record.identity = Some(ClusterIdentity::of_confirmed(number, None));
             record.is_founding = is_founding;
             record
         };
         let history = History::with_id(Some(7));
-        let founded = Claim::new(history, &with_identity(7, false));
-        let upgraded = Claim::new(history, &Record::of_older_build(true));
+        let started_new = HistoryClaim::new(history, &with_identity(7, false));
+        let upgraded = HistoryClaim::new(history, &LevelRecord::of_older_build(true));
         for (record, joins) in [
             (with_identity(7, false), true),
             (with_identity(8, true), true),
             (with_identity(8, false), false),
-            (Record::of_older_build(true), false),
+            (LevelRecord::of_older_build(true), false),
         ] {
-            let data = Claim::new(History::default(), &record);
+            let data = HistoryClaim::new(History::default(), &record);
             assert_eq!(
-                [founded.is_compatible(data), data.is_compatible(founded)],
+                [
+                    started_new.is_compatible(data),
+                    data.is_compatible(started_new)
+                ],
                 [joins; 2]
             );
             assert!(upgraded.is_compatible(data));
@@ -141,13 +146,13 @@ mod tests {
     #[test]
     fn two_identities_without_an_id_merge_only_at_a_first_boot() {
         let of = |number, is_founding| {
-            let mut record = Record::of_new_folder(3);
-            record.identity = Some(ClusterIdentity::prevailing(number, None));
+            let mut record = LevelRecord::of_new_folder(3);
+            record.identity = Some(ClusterIdentity::of_confirmed(number, None));
             record.is_founding = is_founding;
-            Claim::new(History::default(), &record)
+            HistoryClaim::new(History::default(), &record)
         };
         let own = of(7, false);
-        let unknown = Claim::new(History::default(), &Record::of_older_build(true));
+        let unknown = HistoryClaim::new(History::default(), &LevelRecord::of_older_build(true));
         for (other, is_compatible) in [
             (own, true),
             (of(8, true), true),

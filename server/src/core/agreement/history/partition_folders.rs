@@ -34,6 +34,6 @@ impl PartitionFolders {
             && metadata.is_topology_settled()
             && metadata.unready().is_none();
         self.is_swept |= is_due;
-        is_due.then(|| Input::Sweep(metadata.state().streams().revision()))
+        is_due.then(|| Input::RemoveUnknownFolders(metadata.state().streams().revision()))
     }
 }

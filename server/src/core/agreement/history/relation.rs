@@ -7,9 +7,9 @@
 
 use biplane_wire::ReplicaId;
 
-use super::claim::{Claim, HISTORY_LEVEL};
+use super::claim::{HISTORY_LEVEL, HistoryClaim};
 use crate::core::agreement::peers::{Peer, Relation};
-use crate::core::level::{Level, Record};
+use crate::core::level::{Level, LevelRecord};
 
 /// What this node's data folder contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +29,9 @@ pub(super) enum FolderState {
 /// The facts about this node that the decision uses.
 pub(super) struct LocalContext<'a> {
     pub(super) folder: FolderState,
-    pub(super) claim: Claim,
+    pub(super) claim: HistoryClaim,
     /// This node's level record.
-    pub(super) record: &'a Record,
+    pub(super) record: &'a LevelRecord,
     /// The setting `node.feature_level_max`.
     pub(super) level_max: Option<Level>,
 }
@@ -42,16 +42,16 @@ pub(super) enum PeerData {
     /// The peer shows neither data nor a claim: it is an empty older build, or was never heard.
     Blank,
     /// The peer has no data.
-    Empty(Claim),
+    Empty(HistoryClaim),
     /// The peer has data, and names its history.
-    Data(Claim),
+    Data(HistoryClaim),
     /// The peer has data, but runs a build below [`HISTORY_LEVEL`], which names no history.
     OlderData(ReplicaId),
 }
 
 impl PeerData {
     pub(super) fn of(peer: &Peer) -> Self {
-        match peer.any_report().and_then(Claim::of_report) {
+        match peer.any_report().and_then(HistoryClaim::of_report) {
             Some(claim) if peer.has_data() => Self::Data(claim),
             Some(claim) => Self::Empty(claim),
             None if peer.has_data() => Self::OlderData(peer.id),
@@ -117,15 +117,15 @@ mod tests {
 
     const PEER: ReplicaId = ReplicaId(1);
 
-    fn claim(id: Option<u64>, origin: Option<u64>, record: &Record) -> Claim {
+    fn claim(id: Option<u64>, origin: Option<u64>, record: &LevelRecord) -> HistoryClaim {
         let mut history = History::with_id(id);
         history.origin = origin;
-        Claim::new(history, record)
+        HistoryClaim::new(history, record)
     }
 
     /// Returns the record of a cluster in which no older build has taken part.
-    fn record_without_older_builds(level: Level) -> Record {
-        let mut record = Record::of_new_folder(3);
+    fn record_without_older_builds(level: Level) -> LevelRecord {
+        let mut record = LevelRecord::of_new_folder(3);
         record.level = level;
         record
     }
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
-        let mut upgraded = Record::of_older_build(true);
+        let mut upgraded = LevelRecord::of_older_build(true);
         upgraded.level = HISTORY_LEVEL;
         let records = [
             upgraded,
@@ -266,7 +266,7 @@ mod tests {
                 [Foreign; 3],
             ),
             (
-                Record::of_older_build(true),
+                LevelRecord::of_older_build(true),
                 None,
                 None,
                 [Same, Foreign, Same],

@@ -22,10 +22,10 @@ use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{FolderAge, Report};
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::checked_json;
-use crate::core::level::{Level, Record};
-use crate::core::monitor::Notice;
+use crate::core::level::{Level, LevelRecord};
+use crate::core::monitor::OperatorWarning;
 use crate::core::network::Moment;
-use crate::core::progress_counters::Counters;
+use crate::core::progress_counters::ProgressCounters;
 
 /// The view change timeouts for which an old copy waits for peers with newer folders. An election
 /// waits as long for absent nodes.
@@ -33,7 +33,7 @@ const AWAIT_TIMEOUTS: u64 = 12;
 
 /// What the core must do about an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::core::agreement) enum StaleFolderAction {
+pub(in crate::core::agreement) enum OldCopyAction {
     /// The cluster goes on with this folder, so the operator must learn that data may be lost.
     ReportLoss,
     /// The node must restart, and be refilled by its peers.
@@ -41,11 +41,11 @@ pub(in crate::core::agreement) enum StaleFolderAction {
 }
 
 #[derive(Debug)]
-pub(in crate::core::agreement) struct StaleFolderCheck {
+pub(in crate::core::agreement) struct OldCopyCheck {
     age: FolderAge,
     /// This folder's counter, and the highest one that each node is known to have reached.
-    counters: Counters,
-    file: SmallFile<Counters>,
+    counters: ProgressCounters,
+    file: SmallFile<ProgressCounters>,
     /// Whether the folder has been written since the own counter last rose.
     has_changed: bool,
     /// The first tick at which the file may be written again.
@@ -56,12 +56,16 @@ pub(in crate::core::agreement) struct StaleFolderCheck {
     awaits_until: u64,
 }
 
-impl StaleFolderCheck {
+impl OldCopyCheck {
     pub(super) fn read(disk: &dyn DiskView) -> Self {
-        let counters = Counters::read(disk);
+        let counters = ProgressCounters::read(disk);
         Self {
             age: FolderAge::Unjudged,
-            file: SmallFile::new(Counters::path(), FileQueue::Counters, counters.clone()),
+            file: SmallFile::new(
+                ProgressCounters::path(),
+                FileQueue::OldCopyCounters,
+                counters.clone(),
+            ),
             counters,
             has_changed: true,
             due: 0,
@@ -72,7 +76,7 @@ impl StaleFolderCheck {
 
     /// Resets the counters, when an empty node leaves the history from which it learned them.
     pub(super) fn forget(&mut self) {
-        self.counters = Counters::default();
+        self.counters = ProgressCounters::default();
     }
 
     pub(super) fn age(&self) -> FolderAge {
@@ -81,7 +85,7 @@ impl StaleFolderCheck {
 
     /// Returns the peers with newer folders, for which the first elections of this node's groups
     /// wait.
-    pub(in crate::core::agreement) fn awaited(&self, now: u64) -> ReplicaSet {
+    pub(in crate::core::agreement) fn peers_with_newer_folders(&self, now: u64) -> ReplicaSet {
         if now < self.awaits_until {
             self.newer
         } else {
@@ -90,8 +94,8 @@ impl StaleFolderCheck {
     }
 
     /// Returns the counters for the node report, with only the durable value of the own one.
-    pub(super) fn reported(&self) -> Counters {
-        Counters {
+    pub(super) fn reported(&self) -> ProgressCounters {
+        ProgressCounters {
             own: self.file.stored().own,
             ..self.counters.clone()
         }
@@ -126,11 +130,11 @@ impl StaleFolderCheck {
     pub(super) fn update(
         &mut self,
         peers: &Peers,
-        levels: &Record,
+        levels: &LevelRecord,
         metadata: &Replica,
         now: Moment,
         out: &mut Vec<Output>,
-    ) -> Option<StaleFolderAction> {
+    ) -> Option<OldCopyAction> {
         let config = metadata.config();
         if config.replica_count == 1 {
             return None;
@@ -147,7 +151,8 @@ impl StaleFolderCheck {
             {
                 self.counters.advance(config.replica, now.micros);
             }
-            let encode = |counters: &Counters| Some(checked_json::encode(counters).into_bytes());
+            let encode =
+                |counters: &ProgressCounters| Some(checked_json::encode(counters).into_bytes());
             if let Some(write) = self.file.store(&self.counters, encode, now.tick) {
                 self.due = now.tick + config.timers.beat();
                 out.push(Output::Disk(write));
@@ -156,7 +161,7 @@ impl StaleFolderCheck {
         action
     }
 
-    fn merge_counters(&mut self, peers: &Peers, levels: &Record, nodes: u8) {
+    fn merge_counters(&mut self, peers: &Peers, levels: &LevelRecord, nodes: u8) {
         for peer in peers.iter() {
             if let Some(report) = peer.same_history_report() {
                 self.counters.merge(peer.id, &report.counters, nodes);
@@ -164,7 +169,7 @@ impl StaleFolderCheck {
             let build = peer.same_history_report().map(Report::build_level);
             if peer.is_older() || build.is_some_and(|build| build <= Level::FIRST) {
                 // The peer runs a build without counters, so its last counter stops being current.
-                self.counters.record_lapse(peer.id);
+                self.counters.record_build_without_counters(peer.id);
             }
         }
         // A node may be refilled under a build without counters. Its folder would then look older
@@ -175,12 +180,7 @@ impl StaleFolderCheck {
     }
 
     /// Makes the transitions in the diagram at the top of this file.
-    fn update_age(
-        &mut self,
-        peers: &Peers,
-        metadata: &Replica,
-        now: u64,
-    ) -> Option<StaleFolderAction> {
+    fn update_age(&mut self, peers: &Peers, metadata: &Replica, now: u64) -> Option<OldCopyAction> {
         if self.age == FolderAge::Cleared {
             return None;
         }
@@ -191,7 +191,9 @@ impl StaleFolderCheck {
         }
         // `has_passed`: the node is known to have reached a higher counter than this folder has.
         if self.age == FolderAge::Unjudged
-            && self.counters.has_passed(config.replica, &self.counters)
+            && self
+                .counters
+                .proves_old_copy(config.replica, &self.counters)
         {
             warn!(
                 "the data folder is an old copy; the node takes no part until its peers are here"
@@ -214,13 +216,13 @@ impl StaleFolderCheck {
         self.counters.must_rejoin |= up_to_date.len() >= quorum;
         if self.counters.must_rejoin {
             // This flag makes the next start amnesic, so the restart waits until it is durable.
-            return (self.file.stored().must_rejoin).then_some(StaleFolderAction::Restart);
+            return (self.file.stored().must_rejoin).then_some(OldCopyAction::Restart);
         }
         (present == config.replica_count).then(|| {
             self.newer = up_to_date;
             self.awaits_until = now + AWAIT_TIMEOUTS * u64::from(config.timers.view_change_status);
             self.age = FolderAge::Excused;
-            StaleFolderAction::ReportLoss
+            OldCopyAction::ReportLoss
         })
     }
 
@@ -228,7 +230,7 @@ impl StaleFolderCheck {
     fn is_up_to_date(&self, peer: &Peer) -> bool {
         let is_up_to_date = |report: &Report| match report.condition.age {
             _ if !report.condition.is_member => false,
-            FolderAge::Unjudged => !self.counters.has_passed(peer.id, &report.counters),
+            FolderAge::Unjudged => !self.counters.proves_old_copy(peer.id, &report.counters),
             FolderAge::Old | FolderAge::Excused => false,
             FolderAge::Cleared => true,
         };
@@ -236,9 +238,10 @@ impl StaleFolderCheck {
     }
 
     /// Returns why this node is not ready, if its folder is an old copy.
-    pub(in crate::core::agreement) fn reason(&self) -> Option<Notice> {
+    pub(in crate::core::agreement) fn reason(&self) -> Option<OperatorWarning> {
         let message = "the data folder is older than what the other nodes remember of this one";
         let advice = "start the nodes that are down, on empty folders if their disks are lost";
-        (self.age == FolderAge::Old).then(|| Notice::new("old_copy", message.to_owned(), advice))
+        (self.age == FolderAge::Old)
+            .then(|| OperatorWarning::new("old_copy", message.to_owned(), advice))
     }
 }

@@ -6,7 +6,7 @@
 use super::claim::HISTORY_LEVEL;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Origin, Report};
-use crate::core::monitor::Notice;
+use crate::core::monitor::OperatorWarning;
 
 const ADVICE: &str = "check each node's --data and volume, and put the right folders back, in any \
     order; the majority may be the wrong side. After a restore, stop the nodes of the old cluster, \
@@ -14,8 +14,8 @@ const ADVICE: &str = "check each node's --data and volume, and put the right fol
     folders of its nodes away";
 
 /// Returns the warning, if any peer has shown on its current link that it is foreign.
-pub(super) fn foreign_peers(peers: &Peers) -> Option<Notice> {
-    let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_unidentified());
+pub(super) fn foreign_peers(peers: &Peers) -> Option<OperatorWarning> {
+    let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_history_unknown());
     let of_peer = |peer: &Peer| match peer.any_report() {
         Some(report) if report.build_level() >= HISTORY_LEVEL => {
             format!("replica {} {}", peer.id, describe(report))
@@ -29,9 +29,9 @@ pub(super) fn foreign_peers(peers: &Peers) -> Option<Notice> {
             describe(peers.own_report()),
             foreign.join("; ")
         );
-        Notice {
+        OperatorWarning {
             is_serious: true,
-            ..Notice::new("settings_differ", message, ADVICE)
+            ..OperatorWarning::new("settings_differ", message, ADVICE)
         }
     })
 }

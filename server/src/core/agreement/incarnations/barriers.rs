@@ -25,7 +25,7 @@ pub(super) struct Barriers {
     /// it.
     own: u64,
     /// The partitions that were deleted after the revision `own`.
-    ended: Option<Ended>,
+    deleted: Option<Ended>,
     /// The *shared revision* of each peer, the one that both ends of its link have reached, as the
     /// shards last got it. `None` if the peer sends no barriers.
     announced: BTreeMap<ReplicaId, Option<u64>>,
@@ -35,10 +35,10 @@ impl Barriers {
     /// Records a deleted partition. If the whole topology was replaced, any partition may be gone.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
-            TopologyChange::Replaced => self.ended = Some(Ended::Any),
+            TopologyChange::Replaced => self.deleted = Some(Ended::Any),
             TopologyChange::PartitionDeleted { group, .. } => {
                 if let Ended::Groups(groups) =
-                    self.ended.get_or_insert(Ended::Groups(BTreeSet::new()))
+                    self.deleted.get_or_insert(Ended::Groups(BTreeSet::new()))
                 {
                     groups.insert(*group);
                 }
@@ -51,7 +51,7 @@ impl Barriers {
     /// queued frames of deleted partitions (`Output::Withdraw`). Returns whether the revision is
     /// new.
     pub(super) fn set_own(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
-        out.extend(self.ended.take().map(Output::Withdraw));
+        out.extend(self.deleted.take().map(Output::Withdraw));
         std::mem::replace(&mut self.own, revision) != revision
     }
 
@@ -67,7 +67,7 @@ impl Barriers {
         let mut changes = Vec::new();
         let interval = config.timers.beat();
         for peer in peers.iter_mut() {
-            let support = match peer.record.shared_revision() {
+            let support = match peer.clock_and_links.shared_revision() {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
                 None => Features::of_peer(peer, Feature::Barriers),
                 Some(_) => Support::Present,
@@ -76,12 +76,14 @@ impl Barriers {
             if support == Support::Present
                 && !is_blocked
                 && self.own > 0
-                && peer.record.take_due_barrier(self.own, interval, now)
+                && peer
+                    .clock_and_links
+                    .take_due_barrier(self.own, interval, now)
             {
                 let header = Mark::Barrier.header(config.cluster, config.replica, self.own);
                 out.push(Output::SendPartition(peer.id, Message::sealed(header, &[])));
             }
-            let revision = peer.record.shared_revision().unwrap_or(0);
+            let revision = peer.clock_and_links.shared_revision().unwrap_or(0);
             // Revision 0 precedes every partition, so none uses the link to a blocked peer.
             let shared = if is_blocked {
                 Some(0)

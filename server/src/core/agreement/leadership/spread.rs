@@ -13,22 +13,22 @@ use biplane_wire::ReplicaId;
 
 use crate::config::Front;
 use crate::core::agreement::peers::{Peer, Peers};
-use crate::core::monitor::Notice;
+use crate::core::monitor::OperatorWarning;
 
 /// The report intervals for which a peer must have been fit before spread partitions move to it.
 const FIT_INTERVALS: u64 = 30;
 
 #[derive(Debug, Default)]
-pub(super) struct SpreadHosts {
+pub(super) struct SpreadCandidates {
     /// The last tick at which each peer was unfit, or lacked a link to a running node.
     unfit_at: BTreeMap<ReplicaId, u64>,
     /// The peers that may be given their spread partitions.
-    hosts: ReplicaSet,
+    candidates: ReplicaSet,
 }
 
-impl SpreadHosts {
-    pub(super) fn hosts(&self) -> ReplicaSet {
-        self.hosts
+impl SpreadCandidates {
+    pub(super) fn candidates(&self) -> ReplicaSet {
+        self.candidates
     }
 
     /// Finds the peers that have been fit, and linked to all running nodes, for long enough.
@@ -36,12 +36,13 @@ impl SpreadHosts {
         // A node that some running peer cannot reach would lose its partitions again and again.
         let running = peers.with_condition(|_| true);
         // `reached` returns those of the running nodes to which this peer may have a link.
-        let is_heard = |peer: &Peer| PeerRecord::reached(running, [peer.status()]) == running;
+        let is_heard =
+            |peer: &Peer| PeerRecord::reached(running, [peer.known_clock_and_links()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
         let unfit = peers.matching(|peer| !is_fit(peer) || !is_heard(peer));
         self.unfit_at.extend(unfit.iter().map(|peer| (peer, now)));
         let since = |peer| self.unfit_at.get(&peer).copied().unwrap_or(0);
-        self.hosts = peers.matching(|peer| now >= since(peer.id) + FIT_INTERVALS * interval);
+        self.candidates = peers.matching(|peer| now >= since(peer.id) + FIT_INTERVALS * interval);
     }
 }
 
@@ -51,13 +52,13 @@ impl SpreadHosts {
 pub(in crate::core::agreement) fn front_warning(
     metadata: &MetadataPlane,
     front: Option<&Front>,
-) -> Option<Notice> {
+) -> Option<OperatorWarning> {
     front?;
     let streams = metadata.state().streams().by_id().values();
     let mut topics =
         streams.flat_map(|stream| stream.topics().values().map(move |topic| (stream, topic)));
     let (stream, topic) = topics.find(|(_, topic)| topic.options.spreads_primaries())?;
-    Some(Notice::new(
+    Some(OperatorWarning::new(
         "spread_behind_front",
         format!(
             "topic {:?} of stream {:?} has primaries=spread, which has no effect",

@@ -10,7 +10,7 @@ use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::ReplicaId;
 
 use crate::core::agreement::report::{Condition, Report};
-use crate::core::network::{Reported, RoundTrips};
+use crate::core::network::{PeerLinkReport, RoundTrips};
 
 /// How long decisions wait for the first report on a new link, such as on a login with client
 /// protocol 0.12.
@@ -82,7 +82,7 @@ pub(in crate::core::agreement) struct Peer {
     /// The last report while the peer is foreign. Only [`Peer::any_report`] shows it.
     pub(super) foreign_report: Option<Report>,
     /// The peer's clock, links and barriers, in the form that the partition plane uses.
-    pub(in crate::core::agreement) record: PeerRecord,
+    pub(in crate::core::agreement) clock_and_links: PeerRecord,
     /// Whether the last report is recent, and the link has not gone down since.
     pub(super) is_fresh: bool,
     /// The round-trip times measured on the current link.
@@ -101,7 +101,7 @@ impl Peer {
             report: None,
             relation: Relation::Same,
             foreign_report: None,
-            record: PeerRecord::default(),
+            clock_and_links: PeerRecord::default(),
             is_fresh: false,
             round_trips: RoundTrips::default(),
         }
@@ -131,12 +131,12 @@ impl Peer {
 
     /// Returns how long frames wait in the peer's link queues (`waits`, and `outlets` for each
     /// link), and the round-trip times, once it has reported on this link.
-    pub(in crate::core::agreement) fn reported(&self) -> Option<Reported<'_>> {
+    pub(in crate::core::agreement) fn link_report(&self) -> Option<PeerLinkReport<'_>> {
         let report = self
             .report
             .as_ref()
             .filter(|_| self.unreported_since.is_none())?;
-        Some(Reported {
+        Some(PeerLinkReport {
             waits: report.condition.waits,
             outbound_links: report.outlets.as_ref(),
             round_trip_micros: self.round_trips.micros(),
@@ -146,8 +146,8 @@ impl Peer {
 
     /// Returns the record of the peer's clock and links. It is blank for a peer that is foreign or
     /// has no report.
-    pub(in crate::core::agreement) fn status(&self) -> PeerRecord {
-        let record = self.report.is_some().then_some(self.record);
+    pub(in crate::core::agreement) fn known_clock_and_links(&self) -> PeerRecord {
+        let record = self.report.is_some().then_some(self.clock_and_links);
         record.unwrap_or_default()
     }
 
@@ -207,7 +207,7 @@ impl Peer {
     }
 
     /// Whether the current link has not shown yet which data is behind it.
-    pub(in crate::core::agreement) fn is_unidentified(&self) -> bool {
+    pub(in crate::core::agreement) fn is_history_unknown(&self) -> bool {
         !self.sends_no_reports() && (self.unreported_since.is_some() || self.any_report().is_none())
     }
 
@@ -219,7 +219,7 @@ impl Peer {
     /// Whether the peer must be blocked. Any new link may lead to a foreign peer, until the other
     /// end has said which data it has.
     pub(in crate::core::agreement) fn may_have_other_history(&self) -> bool {
-        matches!(self.relation, Relation::Foreign | Relation::Joinable) || self.is_unidentified()
+        matches!(self.relation, Relation::Foreign | Relation::Joinable) || self.is_history_unknown()
     }
 
     /// Derives the state anew, and returns whether the planes must be told of a change.

@@ -5,14 +5,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::freeze::Record;
+use crate::core::freeze::FreezeRecord;
 
 /// A node's freeze record, and how far the node has carried it out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core::agreement) struct FreezeStatus {
     /// The last freeze or thaw command that the node knows, and its phase.
-    pub(in crate::core::agreement) record: Record,
+    pub(in crate::core::agreement) record: FreezeRecord,
     /// Whether `record` is durable on the node.
     pub(in crate::core::agreement) is_stored: bool,
     /// How far the node's planes have become idle since it adopted `record`.

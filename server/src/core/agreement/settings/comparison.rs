@@ -18,7 +18,7 @@ use super::root_user::RootCredentials;
 use crate::core::Output;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Report, Settings};
-use crate::core::monitor::Notice;
+use crate::core::monitor::OperatorWarning;
 
 /// Which peers differ in each setting, and what this node does about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(super) struct SettingsComparison {
     pub(super) may_conclude: bool,
     /// Whether a majority has another key, or the key has changed to one that this node lacks. This
     /// node must then neither encrypt nor decrypt.
-    pub(super) is_outvoted: bool,
+    pub(super) cluster_uses_other_key: bool,
     /// Whether this node, and not its peers, is the one that the operator should correct.
     is_misconfigured: bool,
 }
@@ -45,7 +45,7 @@ impl SettingsComparison {
         other_root: ReplicaSet::EMPTY,
         trusted: ReplicaSet::EMPTY,
         may_conclude: true,
-        is_outvoted: false,
+        cluster_uses_other_key: false,
         is_misconfigured: false,
     };
 
@@ -119,16 +119,16 @@ impl SettingsComparison {
             };
             let majority = Quorums::new(settings.nodes).view_change;
             let is_majority = |report: &Report| shares_key(report) >= majority.into();
-            comparison.is_outvoted = reports(other_key)
+            comparison.cluster_uses_other_key = reports(other_key)
                 .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
             comparison.is_misconfigured =
-                comparison.is_outvoted || other_node_count.len() > same.len() + 1;
+                comparison.cluster_uses_other_key || other_node_count.len() > same.len() + 1;
         }
         comparison
     }
 
     /// Returns why this node is not ready, if it is the misconfigured one.
-    pub(super) fn reason(&self, peers: &Peers) -> Option<Notice> {
+    pub(super) fn reason(&self, peers: &Peers) -> Option<OperatorWarning> {
         self.is_misconfigured.then(|| {
             self.differences(peers, ReplicaSet::EMPTY)
                 .into_iter()
@@ -137,7 +137,7 @@ impl SettingsComparison {
     }
 
     /// Returns a warning for each setting that differs between this node and a linked peer.
-    pub(super) fn warnings(&self, peers: &Peers) -> Vec<Notice> {
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let absent = peers.matching(|_| true).minus(peers.linked());
         let mut found = self.differences(peers, absent);
         // All nodes use the lowest pipeline depth, so a difference in it does no harm.
@@ -155,7 +155,7 @@ impl SettingsComparison {
     }
 
     /// Describes the differences in roster, key and root user, ignoring the peers in `left_out`.
-    fn differences(&self, peers: &Peers, left_out: ReplicaSet) -> Vec<Notice> {
+    fn differences(&self, peers: &Peers, left_out: ReplicaSet) -> Vec<OperatorWarning> {
         let count = format!(
             "the number of nodes in cluster.nodes ({} here)",
             peers.settings().nodes
@@ -176,7 +176,7 @@ impl SettingsComparison {
         ];
         let serious = rows.into_iter().filter_map(|(what, nodes, advice)| {
             let notice = notice(what, nodes.minus(left_out), advice)?;
-            Some(Notice {
+            Some(OperatorWarning {
                 is_serious: true,
                 ..notice
             })
@@ -204,11 +204,11 @@ pub(super) struct OwnState {
 }
 
 /// Builds the warning that `what` differs from these nodes, or returns `None` if there are none.
-fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<Notice> {
+fn notice(what: &str, nodes: ReplicaSet, advice: &'static str) -> Option<OperatorWarning> {
     let ids: Vec<String> = nodes.iter().map(|it| it.0.to_string()).collect();
     let message = format!(
         "{what} differs between this node and replica {}",
         ids.join(", ")
     );
-    (!ids.is_empty()).then(|| Notice::new("settings_differ", message, advice))
+    (!ids.is_empty()).then(|| OperatorWarning::new("settings_differ", message, advice))
 }

@@ -19,12 +19,12 @@ use tracing::info;
 use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Report, Settings};
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
-use crate::core::monitor::{Notice, Planes};
+use crate::core::monitor::{OperatorWarning, Planes};
 use crate::core::network::Moment;
-use crate::core::used_keys::{KeyReport, OtherKeys, Period, UsedKeys};
+use crate::core::used_keys::{KeyPeriod, KeyReport, OtherKeys, UsedKeys};
 
 /// The pause between two scans of all partitions for messages under earlier keys.
-const REVIEW_TICKS: u64 = ticks_from_secs(1);
+const SCAN_TICKS: u64 = ticks_from_secs(1);
 
 /// Why the node does not encrypt with its configured key yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub(in crate::core::agreement) struct Keys {
     retired: BTreeSet<String>,
     wait: Option<Wait>,
     /// The tick of the next scan of the partitions.
-    review_due: u64,
+    scan_due: u64,
 }
 
 impl Keys {
@@ -76,9 +76,9 @@ impl Keys {
         let is_current = own.key.as_ref().is_none_or(|key| used.is_current(key));
         Self {
             used,
-            file: SmallFile::new(UsedKeys::path(), FileQueue::Keys, stored),
+            file: SmallFile::new(UsedKeys::path(), FileQueue::UsedKeys, stored),
             retired: others.retired,
-            review_due: 0,
+            scan_due: 0,
             wait: (!is_current).then_some(Wait::Cluster),
         }
     }
@@ -156,11 +156,11 @@ impl Keys {
             // The number rises when the cluster returns to a key, so that the new period wins a
             // merge.
             let period = &mut self.used.0.entry(key.clone()).or_default().period;
-            *period = Period {
+            *period = KeyPeriod {
                 number: period
                     .number
                     .saturating_add(period.ended_at.is_some().into()),
-                ..Period::default()
+                ..KeyPeriod::default()
             };
         }
         // A cluster that has only ever used one key needs no file.
@@ -215,11 +215,16 @@ impl Keys {
     /// Ends the period of each key that is no node's `encryption.key` any more, and marks an ended
     /// key as unneeded once all its messages are gone. Only a ready primary knows enough about all
     /// partitions for that.
-    pub(super) fn review(&mut self, peers: &Peers, planes: Planes<'_>, now: Moment) {
-        if self.used.is_unchanged() || now.tick < self.review_due {
+    pub(super) fn scan_for_unneeded_keys(
+        &mut self,
+        peers: &Peers,
+        planes: Planes<'_>,
+        now: Moment,
+    ) {
+        if self.used.is_unchanged() || now.tick < self.scan_due {
             return;
         }
-        self.review_due = now.tick + REVIEW_TICKS;
+        self.scan_due = now.tick + SCAN_TICKS;
         let of_peers = peers
             .iter()
             .map(|peer| Some(&peer.same_history_report()?.settings));
@@ -243,7 +248,7 @@ impl Keys {
     }
 
     /// Returns why this node is not ready, if it waits for its peers or for the feature level.
-    pub(super) fn reason(&self) -> Option<Notice> {
+    pub(super) fn reason(&self) -> Option<OperatorWarning> {
         let (why, advice) = match self.wait? {
             Wait::Cluster | Wait::Disk => return None,
             Wait::Peers(lacking) => {
@@ -265,7 +270,7 @@ impl Keys {
         };
         let message =
             format!("the node neither leads nor encrypts: its encryption.key is new, and {why}");
-        Some(Notice::new("key_not_shared", message, advice))
+        Some(OperatorWarning::new("key_not_shared", message, advice))
     }
 
     /// Describes each configured or used key, for `biplane status`.

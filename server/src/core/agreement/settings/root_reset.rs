@@ -25,7 +25,7 @@ impl RootReset {
         Self {
             file: SmallFile::new(
                 RootPasswordReset::path(),
-                FileQueue::RootOrder,
+                FileQueue::RootPasswordReset,
                 command.is_some(),
             ),
             command,
@@ -58,13 +58,13 @@ impl RootReset {
             metadata.reset_root_password(&command.old_hash, &command.new_hash, out);
             return None;
         }
-        let verdict = if root.password_hash == command.new_hash {
+        let result = if root.password_hash == command.new_hash {
             AuditResult::Done
         } else {
             AuditResult::Failed("password_changed_since")
         };
-        let deed = AuditEvent::new("recover_root_password", &root.username);
-        audit.record(&Actor::default(), &deed, verdict, now);
+        let event = AuditEvent::new("recover_root_password", &root.username);
+        audit.record(&Actor::default(), &event, result, now);
         self.command = None;
         None
     }

@@ -21,7 +21,7 @@ use crate::core::{Job, JobResult, Output};
 /// The file with the first root user: its name and its password hash, on a line each.
 pub const ROOT_FILE: &str = "metadata/root.user";
 /// The bit that marks the job tokens of this module. Those of clients count up from 1.
-const TOKEN_MARK: u64 = 1 << 63;
+const JOB_TOKEN_BIT: u64 = 1 << 63;
 /// The number of hashes whose results are cached.
 const CHECKS_MAX: usize = 64;
 
@@ -59,14 +59,14 @@ impl RootCredentials {
         Self {
             password,
             checks: BTreeMap::new(),
-            last_token: TOKEN_MARK,
-            file: SmallFile::new(path, FileQueue::Root, None).without_pause(),
+            last_token: JOB_TOKEN_BIT,
+            file: SmallFile::new(path, FileQueue::RootUser, None).without_pause(),
         }
     }
 
     /// Whether the job with this token was started here.
     pub(super) fn owns(token: u64) -> bool {
-        token > TOKEN_MARK
+        token > JOB_TOKEN_BIT
     }
 
     /// Returns whether this node's password matches `hash`, or `None` while a job checks that.

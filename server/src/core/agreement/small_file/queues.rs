@@ -6,26 +6,26 @@
 use biplane_journal::QueueId;
 
 /// The bit that distinguishes these queues from those of the planes and the redo files.
-const CORE_MARK: u64 = 1 << 60;
+const CORE_QUEUE_BIT: u64 = 1 << 60;
 
 /// The small files of the core, each with the number of its queue.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core::agreement) enum FileQueue {
-    Root = 0,
-    Probe = 1,
+    RootUser = 0,
+    DiskTestWrite = 1,
     ViewFloor = 2,
-    Jumps = 3,
-    Level = 4,
-    Counters = 5,
+    OffsetJumpsFlag = 3,
+    LevelRecord = 4,
+    OldCopyCounters = 5,
     Freeze = 6,
     Origin = 9,
     HistoryId = 12,
-    Keys = 14,
-    RootOrder = 20,
+    UsedKeys = 14,
+    RootPasswordReset = 20,
 }
 
 impl FileQueue {
     pub(in crate::core::agreement) const fn id(self) -> QueueId {
-        QueueId(CORE_MARK | self as u64)
+        QueueId(CORE_QUEUE_BIT | self as u64)
     }
 }

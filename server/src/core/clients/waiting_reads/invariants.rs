@@ -5,16 +5,16 @@
 //! A read waits, is woken, gets a turn among its connection's requests, and then polls. Its slot is
 //! the memory that it has reserved for the wait.
 
-use super::{READS_MAX, Reads, WAIT_TICKS_MAX};
+use super::{READS_MAX, WAIT_TICKS_MAX, WaitingReads};
 use crate::core::clients::pending::{Pending, Wait};
 use crate::core::clients::read_state::{Phase, Read, WaitSlot};
-use crate::core::clients::session::{Origin, Sessions};
-use crate::core::invariants::{Leftover, first_left};
+use crate::core::clients::session::{RequestInfo, Sessions};
+use crate::core::invariants::{Leak, first_leak};
 
-impl Reads {
+impl WaitingReads {
     /// Returns the requests that are kept here.
-    pub(in crate::core::clients) fn origins(&self) -> impl Iterator<Item = &Origin> {
-        self.all.values().map(|read| &read.origin)
+    pub(in crate::core::clients) fn kept_requests(&self) -> impl Iterator<Item = &RequestInfo> {
+        self.all.values().map(|read| &read.info)
     }
 
     pub(in crate::core::clients) fn check_invariants(
@@ -39,7 +39,7 @@ impl Reads {
         self.memory.check_invariants(slots);
         if self.all.len() > READS_MAX {
             let has_slot = |number: &u64| self.all[number].slot != WaitSlot::Lacking;
-            for (id, _) in sessions.sockets() {
+            for (id, _) in sessions.with_sockets() {
                 assert!(
                     self.of(id).filter(has_slot).count() <= READS_MAX,
                     "a connection's waiting reads keep their limit"
@@ -49,7 +49,7 @@ impl Reads {
     }
 
     fn check_phase(&self, read: &Read, sessions: &Sessions, pending: &Pending, now: u64) {
-        let id = read.origin.connection;
+        let id = read.info.connection;
         if read.phase == Phase::Polling {
             let is_own =
                 |wait: &&Wait| matches!(wait, Wait::Read(number) if *number == read.number);
@@ -80,7 +80,7 @@ impl Reads {
         );
     }
 
-    pub(in crate::core::clients) fn leftover(&self) -> Leftover {
-        first_left([("a read", self.all.len() + self.with_hidden_targets.len())])
+    pub(in crate::core::clients) fn find_leak(&self) -> Leak {
+        first_leak([("a read", self.all.len() + self.with_hidden_targets.len())])
     }
 }

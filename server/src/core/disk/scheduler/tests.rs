@@ -55,7 +55,7 @@ fn start_all(scheduler: &mut Scheduler) -> Vec<Vec<u64>> {
 }
 
 #[test]
-fn writes_and_metadata_pass_the_syncs_of_other_groups() {
+fn writes_and_metadata_overtake_the_syncs_of_other_groups() {
     let mut scheduler = Scheduler::new(2);
     scheduler.stop_sharing();
     (1..=100).for_each(|group| scheduler.submit(sync(queue(group, BACKGROUND), group)));
@@ -99,7 +99,7 @@ fn many_syncs_are_shared_and_the_writes_of_a_queue_stay_in_order() {
 }
 
 #[test]
-fn cold_reads_and_transfers_run_one_at_a_time_while_a_sync_is_late() {
+fn uncached_reads_and_transfers_run_one_at_a_time_while_a_sync_is_late() {
     let mut scheduler = Scheduler::new(2);
     scheduler.submit(sync(queue(1, BACKGROUND), 100));
     assert_eq!(start_all(&mut scheduler), [[100]]);
@@ -125,11 +125,11 @@ fn cold_reads_and_transfers_run_one_at_a_time_while_a_sync_is_late() {
 }
 
 #[test]
-fn syncs_are_not_shared_with_the_dirty_pages_of_a_neighbour() {
+fn syncs_are_not_shared_while_another_program_has_many_dirty_pages() {
     let mut scheduler = Scheduler::new(1);
     (1..=4).for_each(|group| scheduler.submit(sync(queue(group, BACKGROUND), group)));
-    scheduler.weigh_sharing(|| 1 << 30);
+    scheduler.update_shared_sync_cost(|| 1 << 30);
     assert_eq!(start_all(&mut scheduler), [[1]]);
-    scheduler.weigh_sharing(|| 4_096);
+    scheduler.update_shared_sync_cost(|| 4_096);
     assert_eq!(start_all(&mut scheduler), [[2, 3, 4]]);
 }

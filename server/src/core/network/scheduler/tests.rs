@@ -99,7 +99,7 @@ fn repair_gets_half_of_a_full_link_and_its_end_keeps_its_place() {
 }
 
 #[test]
-fn the_start_of_a_view_stays_behind_the_prepares_of_its_group_only() {
+fn a_start_view_stays_after_the_prepares_of_its_group_only() {
     let start = |partition, number| frame!(StartViewHeader, StartView, group(partition), number, 0);
     let mut scheduler = scheduler_with([prepare(0, 1, LARGE), start(0, 2), start(1, 3)]);
     assert_eq!(drain(&mut scheduler), [3, 1, 2]);
@@ -138,14 +138,14 @@ fn a_barrier_passes_the_backlog_and_no_frame_of_a_deleted_partition_follows_it()
         (Ended::Groups([group(0)].into()), &[4, 5, 6, 3][..]),
         (Ended::Any, &[4, 5, 6]),
     ];
-    for (ended, written) in cases {
+    for (deleted, written) in cases {
         let mut scheduler = scheduler_with([
             prepare(0, 1, LARGE),
             repaired(0, 2),
             prepare(1, 3, LARGE),
             heartbeat(4),
         ]);
-        scheduler.withdraw(&ended);
+        scheduler.withdraw(&deleted);
         scheduler.push_partition(barrier(5, 7));
         scheduler.push_partition(heartbeat(6));
         assert_eq!(drain(&mut scheduler), written);
@@ -197,7 +197,7 @@ fn a_heartbeat_takes_the_place_of_the_last_one_of_its_view() {
 fn heartbeats_that_fill_a_link_starve_no_prepare_and_none_passes_an_earlier_barrier() {
     let mut scheduler = scheduler_with([prepare(0, 1, 10)]);
     let mut numbers = Vec::new();
-    let mut crowded_ticks = 0;
+    let mut control_wait_ticks = 0;
     for tick in 1..=4 * BURST_TICKS {
         for partition in 0..20 {
             scheduler.push_partition(frame!(CommitHeader, Commit, group(partition), 0, 0));
@@ -208,20 +208,25 @@ fn heartbeats_that_fill_a_link_starve_no_prepare_and_none_passes_an_earlier_barr
         }
         let mut batch = Vec::new();
         scheduler.take(&mut batch, 1);
-        crowded_ticks = scheduler.tick(tick.into(), Moved::default()).crowded_ticks;
+        control_wait_ticks = scheduler
+            .tick(tick.into(), Moved::default())
+            .control_wait_ticks;
         scheduler.written();
         numbers.push(batch[0].generic().frame.view().0);
     }
     numbers.retain(|number| *number != 0);
-    assert_eq!((numbers, crowded_ticks), (vec![1, 2, 3], 20));
+    assert_eq!((numbers, control_wait_ticks), (vec![1, 2, 3], 20));
 }
 
 #[test]
-fn a_heartbeat_behind_a_long_prepare_does_not_make_the_link_crowded() {
+fn a_heartbeat_after_a_long_prepare_does_not_count_as_control_congestion() {
     let mut scheduler = scheduler_with([heartbeat(1), prepare(0, 2, LARGE)]);
     scheduler.take(&mut Vec::new(), 256);
     scheduler.push_partition(heartbeat(3));
     for bytes in 1..500 {
-        assert_eq!(scheduler.tick(bytes, Moved::default()).crowded_ticks, 0);
+        assert_eq!(
+            scheduler.tick(bytes, Moved::default()).control_wait_ticks,
+            0
+        );
     }
 }

@@ -23,7 +23,7 @@ const BYTES: &str = "application/octet-stream";
 impl Web {
     /// Records for the metrics that a backup is complete. An empty survey checks the caller's
     /// rights.
-    pub(super) async fn note_backup(&self, call: &Call, caller: &Caller) -> Served {
+    pub(super) async fn record_backup(&self, call: &Call, caller: &Caller) -> Served {
         let survey = SurveyQuery::default();
         let answer = self.export(call, caller, Query::Survey(survey)).await?;
         (self.status.backed_up_at).store(clock::wall_micros(), Ordering::Relaxed);
@@ -45,7 +45,7 @@ impl Web {
             Reply::Batches(parts) => {
                 let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
                 let bytes = slices.iter().map(|slice| slice.len()).sum();
-                call.keep(self.limits.hold_reply(bytes));
+                call.keep(self.limits.account_reply(bytes));
                 bulk::leave_loop_for(bytes).await;
                 Answer::of(200, BYTES, slices.concat())
             }

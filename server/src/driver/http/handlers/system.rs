@@ -128,7 +128,7 @@ impl Web {
         let evicted = self
             .ask(|answer| Question::Evict(caller.account, evictee, answer))
             .await;
-        let verdict = match &evicted {
+        let audit_result = match &evicted {
             Ok(()) => Some(AuditResult::Done),
             Err(refusal) if refusal.status == 404 => {
                 Some(AuditResult::Failed(ErrorCode::ResourceNotFound.name()))
@@ -139,9 +139,9 @@ impl Web {
             }
             Err(_) => None,
         };
-        if let Some(verdict) = verdict {
+        if let Some(audit_result) = audit_result {
             let detail = format!("client={}", call.parameter(0));
-            self.audit(Endpoint::EvictClient, call, caller, detail, verdict)
+            self.audit(Endpoint::EvictClient, call, caller, detail, audit_result)
                 .await;
         }
         evicted.map(|()| Answer::empty(204))

@@ -24,7 +24,7 @@ pub(super) struct Counted {
 
 impl Counted {
     pub(super) fn new(bytes: Vec<u8>, client: &Arc<Client>) -> Self {
-        client.note_queued(bytes.len());
+        client.record_queued(bytes.len());
         Self {
             bytes: io::Cursor::new(bytes),
             client: Arc::clone(client),
@@ -34,7 +34,7 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.client.note_written(self.bytes.get_ref().len());
+        self.client.record_written(self.bytes.get_ref().len());
     }
 }
 

@@ -26,11 +26,11 @@ pub(super) fn look_up(name: &str, ask: fn(&str) -> Answer) -> Answer {
     let (sender, answers) = mpsc::channel();
     let start = |rank: Option<usize>, query: String| {
         let sender = sender.clone();
-        let place = Place::take()?;
+        let permit = LookupPermit::take()?;
         let thread = thread::Builder::new().name("lookup".to_owned());
         thread.spawn(move || {
             let _ = sender.send((rank, ask(&query)));
-            drop(place);
+            drop(permit);
         })
     };
     start(None, name.to_owned())?;
@@ -59,21 +59,21 @@ pub(super) fn look_up(name: &str, ask: fn(&str) -> Answer) -> Answer {
 }
 
 /// One of the [`QUERIES_MAX`], until dropped.
-struct Place;
+struct LookupPermit;
 
-impl Place {
+impl LookupPermit {
     fn take() -> io::Result<Self> {
         let taken = QUERIES.fetch_add(1, Ordering::Relaxed);
-        let place = Self;
+        let permit = Self;
         if taken < QUERIES_MAX {
-            Ok(place)
+            Ok(permit)
         } else {
             Err(io::Error::other("too many lookups wait for an answer"))
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for LookupPermit {
     fn drop(&mut self) {
         QUERIES.fetch_sub(1, Ordering::Relaxed);
     }

@@ -88,7 +88,7 @@ fn text_of(host: &mut Host, shown: &Shown, report: SnapshotType) -> String {
     match report {
         SnapshotType::FilesystemOverview => files(&host.folder),
         SnapshotType::ProcessList => host.processes(),
-        SnapshotType::ResourceUsage => format!("{:#?}\n", host.look()),
+        SnapshotType::ResourceUsage => format!("{:#?}\n", host.sample()),
         SnapshotType::Test => "test\n".to_owned(),
         SnapshotType::ServerLogs => shown.log.as_deref().map_or_else(
             || {

@@ -38,7 +38,7 @@ impl Host {
         Some(own)
     }
 
-    pub(super) fn look(&mut self) -> HostFacts {
+    pub(super) fn sample(&mut self) -> HostFacts {
         let own = self.refresh();
         let memory = Memory::of_process();
         let mut facts = HostFacts {

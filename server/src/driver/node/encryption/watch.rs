@@ -50,21 +50,21 @@ struct State {
     /// The fingerprint is on disk.
     is_trusted: AtomicBool,
     /// A message was tried.
-    is_judged: AtomicBool,
+    is_checked: AtomicBool,
     is_wrong: AtomicBool,
 }
 
 /// The cipher of the partitions.
 pub(super) struct Watched {
     state: Arc<State>,
-    verdicts: Sender<bool>,
+    check_results: Sender<bool>,
     memory: AssertUnwindSafe<Arc<dyn Recycler>>,
 }
 
 /// Whether committed messages decrypt. It ends with the cipher.
 pub(super) struct Evidence {
     state: Arc<State>,
-    verdicts: Receiver<bool>,
+    check_results: Receiver<bool>,
 }
 
 /// Says why the node was asked to stop.
@@ -82,16 +82,22 @@ impl Watched {
             proven: OnceLock::new(),
             has_retired,
             is_trusted: (proof != Proof::None).into(),
-            is_judged: (proof == Proof::Message).into(),
+            is_checked: (proof == Proof::Message).into(),
             is_wrong: false.into(),
         });
-        let (sender, verdicts) = channel::bounded(1);
+        let (sender, check_results) = channel::bounded(1);
         let watched = Self {
             state: Arc::clone(&state),
-            verdicts: sender,
+            check_results: sender,
             memory: AssertUnwindSafe(memory),
         };
-        (Arc::new(watched), Evidence { state, verdicts })
+        (
+            Arc::new(watched),
+            Evidence {
+                state,
+                check_results,
+            },
+        )
     }
 
     pub(super) fn key(&self) -> &Key {
@@ -125,13 +131,13 @@ impl Cipher for Watched {
     }
 
     fn on_committed(&self, batch: &[u8]) {
-        if !self.state.is_judged.load(SeqCst)
+        if !self.state.is_checked.load(SeqCst)
             && let Some(found) = samples::key_of(&self.state.keys, batch)
             && self
                 .state
-                .judge(found.map(|number| &self.state.keys[number]))
+                .record_check(found.map(|number| &self.state.keys[number]))
         {
-            let _ = self.verdicts.try_send(found.is_some());
+            let _ = self.check_results.try_send(found.is_some());
         }
     }
 }
@@ -139,13 +145,13 @@ impl Cipher for Watched {
 impl State {
     /// Records which key decrypted a message, if any. Returns true for the first result, which is
     /// the only one that counts.
-    fn judge(&self, decrypting: Option<&Key>) -> bool {
+    fn record_check(&self, decrypting: Option<&Key>) -> bool {
         match decrypting {
             Some(key) => _ = self.proven.set(key.fingerprint().to_owned()),
             None if self.has_retired => return false,
             None => {}
         }
-        let is_first = !self.is_judged.swap(true, SeqCst);
+        let is_first = !self.is_checked.swap(true, SeqCst);
         if is_first && decrypting.is_none() {
             self.is_wrong.store(true, SeqCst);
         }
@@ -164,7 +170,7 @@ impl Evidence {
         let (folder, status, stop) = (folder.to_owned(), Arc::clone(status), stop.clone());
         let thread = thread::Builder::new().name("key-check".to_owned());
         thread.spawn(move || {
-            if self.verdict(folder, &status) == Some(false) {
+            if self.key_check(folder, &status) == Some(false) {
                 error!("{SECTION}key {DOES_NOT_DECRYPT}; the node stops");
                 stop.post(Input::Stop);
             }
@@ -174,36 +180,36 @@ impl Evidence {
 
     /// Waits for the first message, and trusts the key as soon as that is safe. Returns whether the
     /// key is right, or `None` if the node has ended or the boot has already checked the key.
-    fn verdict(&self, folder: PathBuf, status: &Status) -> Option<bool> {
+    fn key_check(&self, folder: PathBuf, status: &Status) -> Option<bool> {
         let (state, mut search_at) = (&self.state, Instant::now());
-        if state.is_judged.load(SeqCst) && state.is_trusted.load(SeqCst) {
-            return self.verdicts.recv().ok();
+        if state.is_checked.load(SeqCst) && state.is_trusted.load(SeqCst) {
+            return self.check_results.recv().ok();
         }
         if !state.is_trusted.load(SeqCst) {
             info!("sends wait until the key has decrypted a message, or the node is ready");
         }
-        let verdict = loop {
+        let key_check = loop {
             // Read first: a node that is ready has all its files.
             let is_ready = status.readiness().is_ready();
             if is_ready || search_at <= Instant::now() {
                 if let Some(found) = samples::decrypting(&state.keys, &folder)
-                    && state.judge(found.first().copied())
+                    && state.record_check(found.first().copied())
                 {
                     break Some(!found.is_empty());
                 }
                 search_at = Instant::now() + FOLDER_PAUSE;
             }
-            match self.verdicts.recv_timeout(READY_PAUSE) {
+            match self.check_results.recv_timeout(READY_PAUSE) {
                 Ok(decrypts) => break Some(decrypts),
                 Err(RecvTimeoutError::Timeout) if is_ready => break None,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
         };
-        if verdict != Some(false) {
+        if key_check != Some(false) {
             self.trust(&folder);
         }
-        verdict.or_else(|| self.verdicts.recv().ok())
+        key_check.or_else(|| self.check_results.recv().ok())
     }
 
     /// The fingerprint is durable before the first message is encrypted.

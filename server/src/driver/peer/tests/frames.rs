@@ -87,7 +87,7 @@ fn commands_that_no_replica_sends_are_dropped_and_counted() {
 }
 
 #[test]
-fn frames_of_strangers_are_dropped_and_counted() {
+fn foreign_frames_are_dropped_and_counted() {
     let (running, mut raw, _) = linked();
     raw.say(&resealed(&commit(1), 32, &[0xad; 16]));
     raw.say(&resealed(&commit(1), 61, &[3]));

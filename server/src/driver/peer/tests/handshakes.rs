@@ -26,7 +26,7 @@ fn answer_to(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn refusals_are_told_to_those_who_authenticate_and_nobody_else() {
+fn refusals_are_sent_only_to_peers_that_authenticate() {
     let told = hello(Some(NONCE));
     let mut foreign = with(&told, 32, &[0; 16]);
     foreign[32..34].copy_from_slice(&[0xad, 0xde]);
@@ -111,7 +111,7 @@ fn silence_ends_with_the_budget() {
 
 /// A pair of meshes, replicas 0 and 2, and who of them registers the other.
 #[test]
-fn unequal_modes_link_nobody_who_authenticates() {
+fn unequal_modes_link_no_peer_that_authenticates() {
     for (dialer, acceptor) in [(keys(S1), keys(S2)), (keys(S1), None), (None, keys(S1))] {
         let addresses = addresses();
         let modes = (dialer.is_some(), acceptor.is_some());

@@ -17,7 +17,7 @@ fn large(view: u32, bytes: usize) -> biplane_wire::Message {
 }
 
 #[test]
-fn a_peer_that_does_not_read_blocks_nobody_else() {
+fn a_peer_that_does_not_read_blocks_no_other_peer() {
     let addresses = addresses();
     let running = Running::start(MeshConfig {
         queue_bytes_max: 2 << 20,
@@ -144,7 +144,7 @@ fn shutting_down_does_not_wait_for_a_peer_that_does_not_read() {
 }
 
 #[test]
-fn the_257th_stranger_is_closed_at_once_and_slots_come_back() {
+fn the_257th_unknown_host_is_closed_at_once_and_slots_come_back() {
     let addresses = addresses();
     let running = Running::start(MeshConfig {
         handshake_grace: NEVER,

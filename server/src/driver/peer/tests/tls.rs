@@ -121,16 +121,16 @@ fn certificates_of_the_trusted_authority_are_accepted_and_others_are_not() {
     let addresses = addresses();
     let low = Running::secured(0, &addresses, keys(S1), ours.tls(&ours));
     {
-        let stranger = Running::secured(2, &addresses, keys(S1), theirs.tls(&theirs));
+        let foreign_peer = Running::secured(2, &addresses, keys(S1), theirs.tls(&theirs));
         low.wait_count(|counters| &counters.handshakes_failed, 2);
         low.assert_quiet();
-        stranger.assert_quiet();
+        foreign_peer.assert_quiet();
     }
     {
         // Self-signed is no way around.
-        let stranger = Running::secured(2, &addresses, keys(S1), self_signed());
+        let foreign_peer = Running::secured(2, &addresses, keys(S1), self_signed());
         low.wait_count(|counters| &counters.handshakes_failed, 4);
-        stranger.assert_quiet();
+        foreign_peer.assert_quiet();
     }
     let high = Running::secured(2, &addresses, keys(S1), ours.tls(&ours));
     assert_carries(&low, &high);
@@ -232,7 +232,7 @@ fn one_side_with_tls_and_one_without_are_not_linked() {
 }
 
 #[test]
-fn strangers_at_a_tls_port_are_gone_at_once_or_with_the_budget() {
+fn unknown_hosts_at_a_tls_port_are_gone_at_once_or_with_the_budget() {
     let addresses = addresses();
     let patient = Running::start(MeshConfig {
         keys: keys(S1),

@@ -98,7 +98,7 @@ impl Files {
             let _ = fs::remove_file(temporary);
             return Err(error);
         }
-        grant.note_written(len);
+        grant.record_written(len);
         Ok(file)
     }
 
@@ -242,7 +242,7 @@ impl Worker {
         if !is_direct || !self.direct.write(&file, offset, data)? {
             write_at(&file, offset, data)?;
         }
-        grant.note_written(len as u64);
+        grant.record_written(len as u64);
         Ok(file)
     }
 

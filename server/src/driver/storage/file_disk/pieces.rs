@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 const PIECE: usize = 256 << 10;
 /// A piece that takes this long has itself waited behind writes, so the rest of the read would
 /// starve if it were also read in pieces.
-const PATIENCE: Duration = Duration::from_millis(100);
+const SLOW_PIECE: Duration = Duration::from_millis(100);
 
 /// How much of a read the disk gets at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Portion {
             if len < PIECE {
                 return Ok(done);
             }
-            if began.elapsed() >= PATIENCE {
+            if began.elapsed() >= SLOW_PIECE {
                 break;
             }
         }

@@ -156,7 +156,7 @@ impl Pool {
     fn take_job(self: &Arc<Self>, state: &mut State) -> Option<Job> {
         let look_up = || platform::dirty_bytes().unwrap_or(0);
         let dirty_bytes = || *state.dirty_bytes.get_or_insert_with(look_up);
-        state.scheduler.weigh_sharing(dirty_bytes);
+        state.scheduler.update_shared_sync_cost(dirty_bytes);
         let job = state.scheduler.next_job()?;
         state.busy += 1;
         if state.busy == state.threads.len() && !state.is_closed {

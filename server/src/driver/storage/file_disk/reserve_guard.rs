@@ -31,7 +31,7 @@ pub(super) struct Grant<'a> {
 }
 
 impl Grant<'_> {
-    pub(super) fn note_written(self, len: u64) {
+    pub(super) fn record_written(self, len: u64) {
         let bytes = self.checked.as_ref().map_or(len, |(growth, _)| *growth);
         self.guard.written.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -98,7 +98,7 @@ mod tests {
         let write = |name: &str, growth| {
             let path = DiskPath::new(&format!("streams/0/topics/0/partitions/0/{name}")).unwrap();
             let grant = guard.admit(&path, false, || growth);
-            grant.map(|grant| grant.note_written(growth)).is_ok()
+            grant.map(|grant| grant.record_written(growth)).is_ok()
         };
         guard.set_released(100);
         guard.set_full_at(100);

@@ -94,7 +94,7 @@ impl Usage {
 
     /// What messages may still take. Half of the minimum stays for all other files, and for
     /// backups whose disks are a little fuller. A minimum of 0 turns the check off.
-    fn room(self, configured: Option<u64>) -> Option<u64> {
+    fn space_for_messages(self, configured: Option<u64>) -> Option<u64> {
         let min_free = self.min_free(configured);
         (min_free > 0).then(|| self.free.saturating_sub(min_free / 2))
     }
@@ -181,8 +181,11 @@ impl SpaceWatch {
             guard.set_released(if is_low { usage.reserve() } else { 0 });
         }
         let is_full = Arc::new(AtomicBool::new(is_low));
-        let room = move |usage: Option<Usage>| usage.and_then(|it| it.room(min_free));
-        let written_max = Arc::new(AtomicU64::new(room(first).unwrap_or(u64::MAX)));
+        let space_for_messages =
+            move |usage: Option<Usage>| usage.and_then(|it| it.space_for_messages(min_free));
+        let written_max = Arc::new(AtomicU64::new(
+            space_for_messages(first).unwrap_or(u64::MAX),
+        ));
         let (failures, failed) = channel::bounded(1);
         let (shared, limit) = (Arc::clone(&is_full), Arc::clone(&written_max));
         let lacks_inodes = Arc::new(AtomicBool::new(first.is_some_and(Usage::lacks_inodes)));
@@ -200,15 +203,16 @@ impl SpaceWatch {
                 // After the check, which may make the reserve. A write between these two readings
                 // counts twice, which is safe.
                 let written = watcher.guard.written();
-                let is_close = room(found).is_some_and(|room| written - shown > room / 4);
+                let is_close = space_for_messages(found)
+                    .is_some_and(|space_for_messages| written - shown > space_for_messages / 4);
                 if !hides_unsynced || is_close && platform::sync_tree(&folder).is_ok() {
                     shown = written;
                 }
                 let latest = usage();
                 let writable = latest.map_or(u64::MAX, |usage| usage.writable);
                 watcher.guard.set_full_at(shown.saturating_add(writable));
-                let room = room(latest).unwrap_or(u64::MAX);
-                limit.store(shown.saturating_add(room), Ordering::Relaxed);
+                let space_for_messages = space_for_messages(latest).unwrap_or(u64::MAX);
+                limit.store(shown.saturating_add(space_for_messages), Ordering::Relaxed);
                 match failed.recv_timeout(PERIOD) {
                     Ok(()) => watcher.on_failure(Instant::now(), usage()),
                     Err(RecvTimeoutError::Timeout) => {}
@@ -238,7 +242,7 @@ impl SpaceWatch {
     }
 
     /// Bytes that messages may still take on the disk.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn space_for_messages(&self) -> u64 {
         let written = self.guard.written();
         let written_max = self.written_max.load(Ordering::Relaxed);
         written_max.saturating_sub(written)
@@ -250,7 +254,7 @@ impl SpaceWatch {
     }
 
     /// A write failed for lack of space. Until the thread has measured again, none is left.
-    pub(crate) fn note_failure(&self) {
+    pub(crate) fn record_failure(&self) {
         self.is_full.store(true, Ordering::Relaxed);
         self.written_max.store(0, Ordering::Relaxed);
         if let Some(failures) = &self.failures {
@@ -369,8 +373,11 @@ mod tests {
         assert!(usage(4, 100).is_low(None) && !usage(5, 100).is_low(None));
         assert!(usage(50, 100).is_low(Some(60 * MIB)));
         assert!(!usage(0, 100).is_low(Some(0)));
-        assert_eq!(usage(50, 100).room(Some(20 * MIB)), Some(40 * MIB));
-        assert_eq!(usage(50, 100).room(Some(0)), None);
+        assert_eq!(
+            usage(50, 100).space_for_messages(Some(20 * MIB)),
+            Some(40 * MIB)
+        );
+        assert_eq!(usage(50, 100).space_for_messages(Some(0)), None);
         assert_eq!(usage(0, 100).reserve(), MIB);
         assert_eq!(usage(0, 100_000).reserve(), 64 * MIB);
         assert!(!usage(7, 100).fits_reserve(None) && usage(8, 100).fits_reserve(None));

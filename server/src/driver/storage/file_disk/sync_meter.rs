@@ -121,7 +121,7 @@ impl SyncMeter {
         let began = self.load.lock().begin();
         let result = sync();
         let took = self.load.lock().end(began);
-        self.note(of, took);
+        self.record(of, took);
         result
     }
 
@@ -134,7 +134,7 @@ impl SyncMeter {
         let began = Instant::now();
         let result = sync();
         let took = began.elapsed();
-        self.note(Synced::Partition, took);
+        self.record(Synced::Partition, took);
         if result.is_some() {
             let totals = &mut self.load.lock().totals;
             totals.shared_files += files as u64;
@@ -147,7 +147,7 @@ impl SyncMeter {
         self.load.lock().totals
     }
 
-    fn note(&self, of: Synced, took: Duration) {
+    fn record(&self, of: Synced, took: Duration) {
         let micros = micros(took);
         let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
         let histogram = &self.kinds[of as usize];
@@ -179,7 +179,7 @@ mod tests {
     fn a_sync_falls_into_the_first_bucket_that_holds_it() {
         let meter = SyncMeter::default();
         for micros in [0, 50, 51, 10_000_000, 10_000_001] {
-            meter.note(Synced::Metadata, Duration::from_micros(micros));
+            meter.record(Synced::Metadata, Duration::from_micros(micros));
         }
         let times = meter.times();
         let names: Vec<_> = times.iter().map(|times| times.of).collect();

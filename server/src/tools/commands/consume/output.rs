@@ -75,7 +75,7 @@ impl Output {
     }
 
     /// Keeps a message for [`Self::write_some`].
-    pub(super) fn hold<'a>(&self, message: Delivery<'a>, backlog: &mut Backlog<'a>) {
+    pub(super) fn enqueue<'a>(&self, message: Delivery<'a>, backlog: &mut Backlog<'a>) {
         backlog.push(Rendering::new(message, self.format, self.is_terminal));
     }
 

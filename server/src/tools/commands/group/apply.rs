@@ -8,7 +8,7 @@ use super::{Group, Move};
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::words;
 
-const CANNOT_HOLD: &str = "below feature level 2 (see `biplane status`) a cluster keeps no \
+const CANNOT_RETAIN: &str = "below feature level 2 (see `biplane status`) a cluster keeps no \
                            messages from retention for a group at offset 0";
 
 /// Moves the group in each partition. `explain` puts a refusal into words.
@@ -64,7 +64,7 @@ fn for_older_cluster(cluster: &Cluster, group: &Group, moves: &[&Move]) -> Outco
             0 if holds.would_delete(step)? => {
                 return Err(format!(
                     "partition {} was not moved, because messages would be deleted at once: \
-                     {CANNOT_HOLD}. Finish the upgrade, lift the topic's limits with `biplane \
+                     {CANNOT_RETAIN}. Finish the upgrade, lift the topic's limits with `biplane \
                      topic alter`, or skip one message with --to 1",
                     step.partition
                 )
@@ -74,7 +74,7 @@ fn for_older_cluster(cluster: &Cluster, group: &Group, moves: &[&Move]) -> Outco
         });
     }
     if offsets.contains(&0) {
-        words::complain(CANNOT_HOLD);
+        words::complain(CANNOT_RETAIN);
     }
     Ok(offsets.into_iter().map(Value::from).collect())
 }

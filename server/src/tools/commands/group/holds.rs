@@ -49,18 +49,18 @@ impl<'a> Holds<'a> {
         let mut own_bytes = 0;
         let mut other_bytes = 0;
         for consumer in &self.consumers {
-            let mut standings = items(&consumer["partitions"]);
-            let Some(standing) = standings.find(|row| row["partition"] == step.partition) else {
+            let mut group_rows = items(&consumer["partitions"]);
+            let Some(group_row) = group_rows.find(|row| row["partition"] == step.partition) else {
                 continue;
             };
-            let held_bytes = number(&standing["held_bytes"]);
-            let stored = standing["stored_offset"].as_u64();
+            let retained_bytes = number(&group_row["held_bytes"]);
+            let stored = group_row["stored_offset"].as_u64();
             if consumer["kind"] == "group" && consumer["id"] == self.group.id {
-                own_bytes = held_bytes;
+                own_bytes = retained_bytes;
             } else if stored.is_some_and(|offset| offset < step.from) {
                 return Ok(false);
             } else {
-                other_bytes = other_bytes.max(held_bytes);
+                other_bytes = other_bytes.max(retained_bytes);
             }
         }
         match own_bytes {

@@ -146,7 +146,7 @@ pub(super) struct Batcher {
     pub(super) headers: Vec<u8>,
     pub(super) count_max: u32,
     /// Bytes of messages that the cluster takes in one request.
-    pub(super) room: usize,
+    pub(super) request_capacity: usize,
     pub(super) message_max: usize,
     pub(super) linger: Duration,
 }
@@ -274,10 +274,13 @@ impl Batcher {
     }
 
     fn check_size(&self, size: usize, line: u64) -> Outcome<()> {
-        let (limit, setting) = if self.message_max <= self.room {
+        let (limit, setting) = if self.message_max <= self.request_capacity {
             (self.message_max, "--max-size")
         } else {
-            (self.room, "the cluster's message_bus.max_message_size")
+            (
+                self.request_capacity,
+                "the cluster's message_bus.max_message_size",
+            )
         };
         match self.framing {
             _ if size <= limit => Ok(()),
@@ -314,7 +317,8 @@ impl Batcher {
             self.check_size(payload.len() + headers.len(), line)?;
         }
         let size = payload.len() + headers.len() + MESSAGE_OVERHEAD;
-        if open.chunk.messages > 0 && open.bytes + size > CHUNK_BYTES_MAX.min(self.room) {
+        if open.chunk.messages > 0 && open.bytes + size > CHUNK_BYTES_MAX.min(self.request_capacity)
+        {
             open.close()?;
         }
         if open.chunk.messages == 0 {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rusty_s3::Credentials;
 use ureq::Agent;
 
-use super::retry::{Answer, Patience, Retries, Trouble, field};
+use super::retry::{Answer, Retries, RetryPolicy, Trouble, field};
 use super::settings::{Login, Role, Settings};
 use crate::tools::store::StoreError;
 
@@ -88,7 +88,7 @@ impl Session {
             ("WebIdentityToken", token.trim()),
         ];
         let subject = format!("cannot assume the role {}", role.arn);
-        self.retries.run(&subject, Patience::Full, || {
+        self.retries.run(&subject, RetryPolicy::Full, || {
             let sent = self.agent.post(&role.endpoint).send_form(form);
             match self.retries.receive(sent)? {
                 answer if answer.is_success() => Grant::read(&answer),

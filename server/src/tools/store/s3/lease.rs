@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::objects::{Condition, Objects};
-use super::retry::{Patience, Permit, scattered};
+use super::retry::{Permit, RetryPolicy, scattered};
 use crate::tools::store::StoreError;
 use crate::tools::words;
 
@@ -33,7 +33,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Renewals in a row that may be too slow to be of use.
 const RENEWALS_MAX: usize = 3;
-const NO_ROOM: &str = "The bucket has no room even for a lease, without which this run can remove \
+const BUCKET_FULL: &str = "The bucket has no room even for a lease, without which this run can remove \
     nothing: raise its quota, or expire noncurrent versions, and then run again, if need be with a \
     lower --keep. Delete no object of the backup by hand";
 
@@ -86,7 +86,7 @@ impl Lease {
         let renewer = thread::spawn(move || {
             while stopped.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
                 // After a failure, the next change renews by itself or fails.
-                if let Err(StoreError::Overtaken(_)) = renewed.renew(Patience::Brief) {
+                if let Err(StoreError::Overtaken(_)) = renewed.renew(RetryPolicy::Brief) {
                     return;
                 }
             }
@@ -104,7 +104,7 @@ impl Permit for Lease {
             if self.claim.is_valid() {
                 return Ok(());
             }
-            self.claim.renew(Patience::Full)?;
+            self.claim.renew(RetryPolicy::Full)?;
         }
         let why = "the store answers too slowly to keep a lease".to_owned();
         (self.claim.is_valid().then_some(()))
@@ -142,9 +142,9 @@ impl Claim {
             id: format!("{FOLDER}/{number:016x}"),
             renewed_at: Mutex::new(Some((Instant::now(), SystemTime::now()))),
         };
-        match objects.put(&claim.name(CLAIM), &[], Condition::None, Patience::Full) {
+        match objects.put(&claim.name(CLAIM), &[], Condition::None, RetryPolicy::Full) {
             Err(StoreError::Full(place, why)) => {
-                Err(StoreError::Full(place, format!("{why}. {NO_ROOM}")))
+                Err(StoreError::Full(place, format!("{why}. {BUCKET_FULL}")))
             }
             written => written.map(|_| claim),
         }
@@ -174,22 +174,22 @@ impl Claim {
             let is_silent = |sign: &Timestamp| {
                 now.as_second() - sign.as_second() > EXPIRES_AFTER.as_secs() as i64
             };
-            let mut must_look_again = false;
+            let mut must_list_again = false;
             for (id, _) in signs.iter().filter(|(_, sign)| is_silent(sign)) {
                 let claim = format!("{id}{CLAIM}");
                 let is_claimed = listed.iter().any(|object| object.entry.name == claim);
                 if !is_claimed {
-                    (self.objects).delete(&format!("{id}{ALIVE}"), Patience::Full)?;
+                    (self.objects).delete(&format!("{id}{ALIVE}"), RetryPolicy::Full)?;
                 } else if removed.contains(&claim) {
                     let why = "the store lists an object that was deleted".to_owned();
                     return Err(StoreError::Request(self.objects.place(), why));
                 } else {
-                    self.objects.delete(&claim, Patience::Full)?;
+                    self.objects.delete(&claim, RetryPolicy::Full)?;
                     removed.push(claim);
-                    must_look_again = true;
+                    must_list_again = true;
                 }
             }
-            if !must_look_again {
+            if !must_list_again {
                 signs.retain(|_, sign| !is_silent(sign));
                 return Ok(Some(signs));
             }
@@ -202,10 +202,10 @@ impl Claim {
         })
     }
 
-    fn renew(&self, patience: Patience<'_>) -> Result<(), StoreError> {
+    fn renew(&self, retry_policy: RetryPolicy<'_>) -> Result<(), StoreError> {
         let began = (Instant::now(), SystemTime::now());
-        (self.objects).put(&self.name(ALIVE), &[], Condition::None, patience)?;
-        let is_held = self.objects.get(&self.name(CLAIM), patience)?.is_some();
+        (self.objects).put(&self.name(ALIVE), &[], Condition::None, retry_policy)?;
+        let is_held = self.objects.get(&self.name(CLAIM), retry_policy)?.is_some();
         let mut renewed_at = self.renewed_at.lock();
         *renewed_at = renewed_at.and(is_held.then_some(began));
         (renewed_at.map(drop)).ok_or_else(|| StoreError::Overtaken(self.objects.place()))
@@ -215,7 +215,7 @@ impl Claim {
 impl Drop for Claim {
     /// What stays behind expires.
     fn drop(&mut self) {
-        let delete = |ending| self.objects.delete(&self.name(ending), Patience::Brief);
+        let delete = |ending| self.objects.delete(&self.name(ending), RetryPolicy::Brief);
         let _ = delete(CLAIM).and_then(|()| delete(ALIVE));
     }
 }

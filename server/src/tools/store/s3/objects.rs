@@ -12,7 +12,7 @@ use ureq::Agent;
 
 use super::Address;
 use super::identity::Identity;
-use super::retry::{Answer, CHECKSUM, Patience, Retries, Trouble, field};
+use super::retry::{Answer, CHECKSUM, Retries, RetryPolicy, Trouble, field};
 use super::settings::Settings;
 use crate::tools::store::{Entry, Fetched, StoreError};
 
@@ -106,18 +106,20 @@ impl Objects {
     pub(super) fn get(
         &self,
         name: &str,
-        patience: Patience<'_>,
+        retry_policy: RetryPolicy<'_>,
     ) -> Result<Option<Answer>, StoreError> {
-        self.repeat(name, patience, || match self.send(Request::Get(name))? {
-            answer if answer.status == 200 && answer.is_success() => Ok(Some(answer)),
-            answer if is_absent(&answer) => Ok(None),
-            answer => Err(answer.trouble()),
+        self.repeat(name, retry_policy, || {
+            match self.send(Request::Get(name))? {
+                answer if answer.status == 200 && answer.is_success() => Ok(Some(answer)),
+                answer if is_absent(&answer) => Ok(None),
+                answer => Err(answer.trouble()),
+            }
         })
     }
 
     pub(super) fn fetch(&self, name: &str, known_tag: Option<&str>) -> Result<Fetched, StoreError> {
         let mut condition = known_tag;
-        self.repeat(name, Patience::Full, || {
+        self.repeat(name, RetryPolicy::Full, || {
             let request =
                 condition.map_or(Request::Get(name), |tag| Request::GetChanged(name, tag));
             let answer = self.send(request)?;
@@ -142,13 +144,13 @@ impl Objects {
     /// A get that takes an object for absent only if the listing agrees. Gateways answer 404 for
     /// reasons of their own.
     pub(super) fn find(&self, name: &str) -> Result<Option<Answer>, StoreError> {
-        let found = self.get(name, Patience::Full)?;
+        let found = self.get(name, RetryPolicy::Full)?;
         let is_wanted = |object: &Listed| object.entry.name == name;
         if found.is_some() || !self.list_until(name, 1)?.iter().any(is_wanted) {
             return Ok(found);
         }
         // It may have been written in between.
-        self.get(name, Patience::Full)?.map(Some).ok_or_else(|| {
+        self.get(name, RetryPolicy::Full)?.map(Some).ok_or_else(|| {
             let why = "the server answers 404, although it lists the object".to_owned();
             StoreError::Request(format!("{}/{name}", self.address), why)
         })
@@ -160,14 +162,14 @@ impl Objects {
         name: &str,
         bytes: &[u8],
         condition: Condition<'_>,
-        patience: Patience<'_>,
+        retry_policy: RetryPolicy<'_>,
     ) -> Result<Put, StoreError> {
         let checksum = Base64::encode_string(digest(&SHA256, bytes).as_ref());
         let is_conditional = condition != Condition::None;
         let mut is_repeated = false;
         // The tag of what an earlier attempt has put in place of the object of the condition.
         let mut spoiled: Option<String> = None;
-        self.repeat(name, patience, || {
+        self.repeat(name, retry_policy, || {
             let has_checksum = self.sends_checksums.load(Ordering::Relaxed);
             let upload = Upload {
                 bytes,
@@ -189,7 +191,7 @@ impl Objects {
                 };
             }
             let is_confirmed = answer.checksum.as_ref() == Some(&checksum);
-            if is_confirmed || bytes.is_empty() || self.holds(name, bytes, patience)? {
+            if is_confirmed || bytes.is_empty() || self.holds(name, bytes, retry_policy)? {
                 return Ok(Put::Done);
             }
             if is_conditional && answer.tag.is_some() {
@@ -200,8 +202,13 @@ impl Objects {
         })
     }
 
-    fn holds(&self, name: &str, bytes: &[u8], patience: Patience<'_>) -> Result<bool, StoreError> {
-        self.repeat(name, patience, || {
+    fn holds(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        retry_policy: RetryPolicy<'_>,
+    ) -> Result<bool, StoreError> {
+        self.repeat(name, retry_policy, || {
             let mut hasher = blake3::Hasher::new();
             match self.send(Request::Hash(name, &mut hasher))? {
                 answer if answer.status == 200 => Ok(hasher.finalize() == blake3::hash(bytes)),
@@ -211,8 +218,12 @@ impl Objects {
         })
     }
 
-    pub(super) fn delete(&self, name: &str, patience: Patience<'_>) -> Result<(), StoreError> {
-        self.repeat(name, patience, || {
+    pub(super) fn delete(
+        &self,
+        name: &str,
+        retry_policy: RetryPolicy<'_>,
+    ) -> Result<(), StoreError> {
+        self.repeat(name, retry_policy, || {
             match self.send(Request::Delete(name))? {
                 answer if answer.is_success() || is_absent(&answer) => Ok(()),
                 answer => Err(answer.trouble()),
@@ -237,7 +248,7 @@ impl Objects {
             let mut query = Vec::new();
             query.extend(token.as_deref().map(|token| ("continuation-token", token)));
             query.extend([("list-type", "2"), ("prefix", &prefix)]);
-            let mut page = self.repeat(start, Patience::Full, || {
+            let mut page = self.repeat(start, RetryPolicy::Full, || {
                 let page = self.page(&self.send(Request::List(&query))?)?;
                 if page.next.is_some() && page.next == token {
                     Err(Trouble::Lasting("the listing does not advance".to_owned()))
@@ -299,10 +310,10 @@ impl Objects {
     fn repeat<T>(
         &self,
         name: &str,
-        patience: Patience<'_>,
+        retry_policy: RetryPolicy<'_>,
         attempt: impl FnMut() -> Result<T, Trouble>,
     ) -> Result<T, StoreError> {
-        (self.retries).run(&format!("{}/{name}", self.address), patience, attempt)
+        (self.retries).run(&format!("{}/{name}", self.address), retry_policy, attempt)
     }
 
     /// One attempt.

@@ -53,7 +53,7 @@ pub(super) trait Permit: Sync {
 
 /// How long a request is repeated.
 #[derive(Clone, Copy)]
-pub(super) enum Patience<'a> {
+pub(super) enum RetryPolicy<'a> {
     /// For a moment: nothing depends on the outcome.
     Brief,
     Full,
@@ -162,7 +162,7 @@ impl Retries {
     pub(super) fn run<T>(
         &self,
         subject: &str,
-        patience: Patience<'_>,
+        retry_policy: RetryPolicy<'_>,
         mut attempt: impl FnMut() -> Result<T, Trouble>,
     ) -> Result<T, StoreError> {
         let failure = |why| StoreError::Request(subject.to_owned(), why);
@@ -170,7 +170,7 @@ impl Retries {
         let mut pause = PAUSE_MIN;
         let mut attempts = 0;
         loop {
-            if let Patience::While(permit) = patience {
+            if let RetryPolicy::While(permit) = retry_policy {
                 permit.check()?;
             }
             attempts += 1;
@@ -187,9 +187,9 @@ impl Retries {
                 Err(Trouble::Passing(why) | Trouble::Unreachable(why)) => why,
             };
             let waited = began.elapsed();
-            let is_over = match patience {
-                Patience::Brief => waited >= BRIEF,
-                Patience::Full | Patience::While(_) => has_tried && waited >= self.timeout,
+            let is_over = match retry_policy {
+                RetryPolicy::Brief => waited >= BRIEF,
+                RetryPolicy::Full | RetryPolicy::While(_) => has_tried && waited >= self.timeout,
             };
             if is_over {
                 let why = format!("{attempts} attempts have failed: {why}");
