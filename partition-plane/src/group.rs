@@ -184,7 +184,7 @@ impl Group {
         let part = &mut self.part;
         let is_stored = part.state.offsets.is_stored(key);
         if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
-            // An own request, with `OWN_TOKEN`, has no client and gets no reply.
+            // An own request, with `SERVER_REQUEST_TOKEN`, has no client and gets no reply.
             let request = own_request::frame(part.id(), 1, key, None);
             let _ = part.propose(SERVER_REQUEST_TOKEN, request, cx);
             self.settle(cx);

@@ -101,7 +101,7 @@ impl Repair {
             Some(since) => now <= since + ACTIVE_TICKS,
             None => !is_dormant && !replica.is_amnesic(),
         };
-        // `refused_stamp` is set when a batch does not continue this replica's offsets.
+        // `offset_mismatch` is set when a batch does not continue this replica's offsets.
         let lacks_state = part.needs_state_transfer() || part.state.offset_mismatch.is_some();
         while_busy(is_active || lacks_state || self.requester.has_session())
     }

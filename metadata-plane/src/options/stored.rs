@@ -73,8 +73,8 @@ impl StoredOption {
 }
 
 impl OptionsMap {
-    /// Inserts or replaces the entries of a block that passed `check_readable`, as explicit or as
-    /// derived ones. Skips values of unknown kinds.
+    /// Inserts or replaces the entries of a block that passed `check_value_widths`, as explicit or
+    /// as derived ones. Skips values of unknown kinds.
     pub(crate) fn overlay(&mut self, options: &Options<'_>, explicit: bool) {
         for (key, value) in options.iter().filter(|(_, value)| value.kind.is_known()) {
             let stored = StoredOption {

@@ -360,7 +360,7 @@ impl Clients {
         {
             cipher.on_committed(newest.message.body());
         }
-        // An op with `OWN_TOKEN` was proposed by the primary itself, and gets no reply.
+        // An op with `SERVER_REQUEST_TOKEN` was proposed by the primary itself, and gets no reply.
         let Some(token) = applied.token.filter(|token| *token != SERVER_REQUEST_TOKEN) else {
             return;
         };
@@ -394,7 +394,7 @@ impl Clients {
     /// nothing, such as a second delete, depends on the write for the op before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<AwaitedWrite> {
         // A consumer group has two keys, "last read" and "nothing read". The file of the other one
-        // (`counterpart`) is removed last, so wait for that.
+        // (`mutually_exclusive_key`) is removed last, so wait for that.
         let keys = || key.mutually_exclusive_key().into_iter().chain([key]);
         let outdated = keys().find(|key| part.state.offsets.is_behind(*key));
         (outdated.map(AwaitedWrite::OffsetFile))

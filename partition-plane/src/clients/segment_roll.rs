@@ -98,7 +98,7 @@ impl RollState {
             .active_segment
             .get_or_insert_with(|| ActiveSegment::of(part, cx.stamp_micros()));
         if is_emptied || active_segment.is_due(part, cx) {
-            // An own request, with `OWN_TOKEN`, has no client and gets no reply.
+            // An own request, with `SERVER_REQUEST_TOKEN`, has no client and gets no reply.
             part.propose(
                 SERVER_REQUEST_TOKEN,
                 Marker::Roll.request_frame(part.id()),

@@ -135,7 +135,7 @@ impl Group {
             Kept::Logged => self.storage.log.want_memory(),
             Kept::Last if self.may_commit_no_op(cx) => {
                 // If this is refused, it is proposed again when the host asks again. With
-                // `OWN_TOKEN` it gets no reply.
+                // `SERVER_REQUEST_TOKEN` it gets no reply.
                 let _ = self.part.admit(
                     SERVER_REQUEST_TOKEN,
                     Marker::NoOp.request_frame(self.part.id()),

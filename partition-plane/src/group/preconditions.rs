@@ -42,8 +42,8 @@ impl Group {
         cx: &Context,
     ) -> Result<(), u32> {
         let (spec, purge) = (&self.part.spec, &self.purge);
-        // A purge can arrive through the partition's log (`is_reached`) before this node's metadata
-        // has it (`is_wanted`).
+        // A purge can arrive through the partition's log (`has_reached_marker`) before this node's
+        // metadata has it (`is_wanted`).
         let is_ahead = purge.applied() > spec.purge_generation
             || purge.has_reached_marker() && !purge.has_unapplied();
         let own = (spec.created_revision, spec.purge_generation);

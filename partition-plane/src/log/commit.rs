@@ -317,7 +317,7 @@ impl Partition {
             unreachable!("a journaled offset request was decoded");
         };
         // A consumer group has two keys, "last read" and "nothing read", each the other's
-        // `counterpart`. Changing one deletes the other.
+        // `mutually_exclusive_key`. Changing one deletes the other.
         if let Some(key) = request.key.mutually_exclusive_key()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_consumer_offsets.contains(&key))

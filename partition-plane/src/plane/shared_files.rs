@@ -213,7 +213,7 @@ fn skip_lost_offsets(
             || recovered.segments.iter().any(|it| it.size > 0))
         && registry_row.is_some_and(|registry_row| registry_row.may_have_lost_writes(&cx.options));
     let end = recovered.segments.last().map_or(0, |segment| segment.next);
-    // `lost_through` is set if the files show that messages up to that offset are gone.
+    // `lost_messages_end` is set if the files show that messages up to that offset are gone.
     if is_uncertain || recovered.lost_messages_end.is_some() {
         // Skip to the end of the reserved offsets if the registry has it, or else by one lease.
         let leased = registry_row.and_then(|registry_row| registry_row.lease_end());

@@ -27,8 +27,8 @@ impl Folder<'_> {
         for key in &files {
             self.read_offset(*key, listed.contains(key), found)?;
         }
-        // `has_exact_keys` says that deletions leave tombstones. Without them, a crash may leave a
-        // table that still lists a deleted offset.
+        // `offset_files_must_exist` says that deletions leave tombstones. Without them, a crash may
+        // leave a table that still lists a deleted offset.
         if self.options.stopped_cleanly
             || table.offset_files_must_exist && !found.is_install_unfinished
         {

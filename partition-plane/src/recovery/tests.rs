@@ -1,8 +1,8 @@
 //! Tests of recovery on an in-memory disk: torn writes are truncated, damage is reported or
 //! quarantined, and indexes are rebuilt (the cases of spec chapter 06 section 16.1).
 //!
-//! `segment_of_two` is a segment of two batches: offsets 0 and 1 in 363 bytes, and offset 2 up to
-//! byte 672. `stamped` builds one batch, and `T` is a timestamp. *Fixups* are the disk ops that
+//! `two_batch_segment` is a segment of two batches: offsets 0 and 1 in 363 bytes, and offset 2 up
+//! to byte 672. `stamped` builds one batch, and `T` is a timestamp. *Fixups* are the disk ops that
 //! recovery plans.
 
 use biplane_journal::{Disk, DiskRequest, MemoryDisk, QueueId};

@@ -84,7 +84,7 @@ impl DivergenceDetector {
         if header.op() < applied {
             return Some(Divergence::OtherLog { view, applied });
         }
-        // `broken_chain` finds a header that contradicts the identity of the applied op.
+        // `check_hash_chain` finds a header that contradicts the identity of the applied op.
         let checked_ops = [replica.commit_min(), replica.commit_min().next()];
         checked_ops
             .into_iter()

@@ -6,8 +6,8 @@
 //!
 //! This replica then requests the hole by its byte positions, which works with every peer that has
 //! a segment of the same name. If that fails, it requests the hole by its offsets: from its front
-//! `Edge`, and then from its back. If the size of the hole is only an estimate, it first asks the
-//! peer whether those offsets were skipped.
+//! `HoleEdge`, and then from its back. If the size of the hole is only an estimate, it first asks
+//! the peer whether those offsets were skipped.
 
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{

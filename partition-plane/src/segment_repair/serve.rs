@@ -1,6 +1,6 @@
 //! Serves a peer that is repairing a damaged segment, or lost consumer offsets (`OFFSETS`). The
 //! exchange uses the frames of a state transfer: this replica sends a manifest of what it has, and
-//! the peer requests chunks by byte position, or by the offset at one `Edge` of its hole. Each
+//! the peer requests chunks by byte position, or by the offset at one `HoleEdge` of its hole. Each
 //! batch is verified after it is read, so that local damage never spreads to the peer.
 
 use std::collections::BTreeMap;

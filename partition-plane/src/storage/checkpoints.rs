@@ -206,7 +206,7 @@ impl Checkpoints {
     /// Advances the checkpoint to the last op whose messages are in the segments. Returns whether
     /// it appended an entry.
     pub(super) fn advance(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
-        // `resident_on_disk` counts the ops in memory whose messages are in the segments.
+        // `flushed_resident_count` counts the ops in memory whose messages are in the segments.
         let written = part.flushed_resident_count().checked_sub(1);
         let newest = written.map(|at| &part.state.resident[at]);
         if let (Some(state), Some(newest)) = (&mut self.state, newest)
@@ -488,7 +488,7 @@ fn applied_drop_marker(entry: &Resident, part: &Partition) -> Option<u64> {
     let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
         return None;
     };
-    // `void_through` is the op of the last purge or install, which cancels the ops up to it.
+    // `no_effect_through` is the op of the last purge or install, which cancels the ops up to it.
     (entry.op > part.state.no_effect_through && below <= part.state.drop_markers.applied)
         .then_some(below)
 }

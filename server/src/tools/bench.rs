@@ -344,8 +344,8 @@ fn sample_process(pid: u32) -> Result<Sample, BenchError> {
 
 type Samples = Result<Vec<(u32, Vec<Sample>)>, BenchError>;
 
-/// Samples the nodes' processes when the measured time begins, [`LOOKS`] times in it and at its
-/// end.
+/// Samples the nodes' processes when the measured time begins, [`SAMPLE_COUNT`] times in it and at
+/// its end.
 fn sample(plan: Arc<Plan>) -> thread::JoinHandle<Samples> {
     thread::spawn(move || {
         let pids = plan.load.args.pids.iter();

@@ -49,7 +49,7 @@ impl Clients {
             if let Some(next) = self.auto_commits.get_mut(&key) {
                 *next = Some(offset).max(*next);
             } else {
-                // An own request, with `OWN_TOKEN`, has no client and gets no reply.
+                // An own request, with `SERVER_REQUEST_TOKEN`, has no client and gets no reply.
                 let request = own_request::frame(part.id(), 1, key, Some(offset));
                 part.propose(SERVER_REQUEST_TOKEN, request, cx)?;
                 self.auto_commits.insert(key, None);

@@ -40,7 +40,7 @@ impl CheckpointTarget {
     /// Returns the newest op whose messages are written.
     pub(super) fn newest(part: &Partition) -> Option<Self> {
         let resident = &part.state.resident;
-        // `resident_on_disk` counts the ops in memory whose messages are in the segments.
+        // `flushed_resident_count` counts the ops in memory whose messages are in the segments.
         let (op, offset) = match part.flushed_resident_count().checked_sub(1) {
             Some(newest) => (resident[newest].op, resident[newest].base_offset),
             // The newest written op was evicted from memory.

@@ -146,7 +146,7 @@ fn offsets_are_those_of_the_peer_and_end_with_the_messages() {
     assert!(fixture.position(DiskVerb::Write, "2").is_some());
 }
 
-/// The file `INSTALL_MARKER` tells a restart that the install has not finished.
+/// The file `INSTALL_BEGUN_FILE` tells a restart that the install has not finished.
 #[test]
 fn a_marker_file_encloses_an_install_and_its_checkpoint() {
     for persisted in [true, false] {
