@@ -77,6 +77,7 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
         problems.extend(found.iter().map(|problem| format!("{name}: {problem}")));
     }
     println!("seed {seed}, {victims:?}, {ending:?}: {count} cases");
+    problems.iter().for_each(|problem| println!("{problem}"));
     problems
 }
 

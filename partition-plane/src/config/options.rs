@@ -187,6 +187,7 @@ pub enum LossCause {
 impl Loss {
     /// Returns the report for a damaged or missing file that all partitions share.
     #[must_use]
+    #[doc(hidden)]
     pub fn of_shared_file(path: &DiskPath) -> Self {
         Self {
             group: GroupId::METADATA,

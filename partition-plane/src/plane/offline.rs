@@ -83,6 +83,7 @@ pub enum Lack {
 
 /// Whether the tail log of the node that has written a partition's folder may have later ops than
 /// the folder. That is never so after a clean stop, and only known from feature level 4 on.
+#[doc(hidden)]
 pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView) -> bool {
     let path = group.unpack().map(|key| Paths::new(key).checkpoints());
     let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);

@@ -282,7 +282,7 @@ impl Transfer {
         }
     }
 
-    /// Whether a completion is for [`Pull::Staged`].
+    /// Whether a completion is for [`PullCommand::Staged`].
     pub(crate) fn awaits(&self, done: &DiskCompletion) -> bool {
         self.spool.awaits(done.token)
     }

@@ -109,6 +109,7 @@ impl Core {
                 .map(PartitionPlane::held_disk_bytes)
                 .sum();
             let memory = self.memory();
+            // Writes that await admission, and admitted ops that are not applied yet.
             let bytes = (memory.waiting + memory.pending) as u64 + deferred;
             self.space.on_counted(self.tick, bytes);
         }

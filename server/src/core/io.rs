@@ -96,9 +96,9 @@ pub enum Steering {
     Undrain,
     /// The metadata primary hands over to this node, if that node is able to lead.
     Lead(ReplicaId),
-    /// The metadata primary makes the cluster refuse all applications.
+    /// The metadata primary begins a freeze of the cluster.
     Freeze,
-    /// The metadata primary makes the cluster serve applications again.
+    /// The metadata primary ends the freeze.
     Thaw,
 }
 

@@ -180,8 +180,10 @@ impl Monitor {
             name: identity.own().name.clone(),
             cluster: identity.cluster_name.clone(),
             ready: readiness.is_ready(),
+            // For load balancers: one stuck partition or a full disk does not count.
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
+            // Only warnings that two checks in a row have found.
             warnings: [&self.warnings.lasting[..], &self.retention_warnings.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
@@ -219,8 +221,8 @@ impl Monitor {
         );
         self.audit.check_invariants(now);
         self.consumer_stalls.check_invariants(now);
-        // The metadata plane emits no deletions until its topology is settled, which it is once no
-        // deletion from before the boot is undecided.
+        // The metadata plane emits no deletions until its topology is settled, which it is once it
+        // knows whether each deletion in the log that it found at boot was committed.
         if metadata.is_topology_settled() {
             let streams = metadata.state().streams();
             let exists =

@@ -26,7 +26,8 @@ pub(super) fn translate(
     };
     match change {
         TopologyChange::PartitionCreated(spec) => vec![Input::Create(log(spec))],
-        // The partition may be older than this node's boot, and so may have files.
+        // This node learns of a partition that may have been created before its boot, and so may
+        // have files.
         TopologyChange::PartitionLearnt(spec) => vec![Input::OpenExisting(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
         TopologyChange::PartitionPurged { group, .. }
@@ -57,6 +58,7 @@ pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
 fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
     let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
+    // The divisor is 1 in the server. The simulator uses it to get tiny segments.
     let mut log = Log::from(group_spec(spec, policy.size_divisor));
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;

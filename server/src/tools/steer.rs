@@ -45,8 +45,8 @@ enum SteerError {
     #[error("a single node has no other node to hand its groups to")]
     Alone,
     #[error(
-        "{0} groups have not moved for {PATIENCE:?}; `biplane status` says which nodes are not \
-         ready. The order stands"
+        "{0} groups have not moved for {PROGRESS_TIMEOUT:?}; `biplane status` says which nodes \
+         are not ready. The order stands"
     )]
     Stuck(u64),
 }

@@ -152,9 +152,11 @@ fn fill(stage: &mut Stage, expected: &mut Expected) {
     expected.note_synced();
 }
 
-/// `choose` picks the calls at which a case crashes, out of so many.
+/// `choose` picks the calls at which a case crashes, out of so many. `BIPLANE_REMOVAL_CASE=TEXT`
+/// runs only the cases with that text in their line of output.
 fn crash_all_cases(removals: &[Removal], choose: impl Fn(Case, u64) -> Vec<u64>) {
     let (mut crashes, mut failures) = (0, Vec::new());
+    let filter = std::env::var("BIPLANE_REMOVAL_CASE").unwrap_or_default();
     for &removal in removals {
         for (replicas, durability) in [1, 3]
             .into_iter()
@@ -168,6 +170,9 @@ fn crash_all_cases(removals: &[Removal], choose: impl Fn(Case, u64) -> Vec<u64>)
             };
             let count = first.count_calls();
             for case in (0..WAYS.len()).map(|way| Case { way, ..first }) {
+                if !format!("{case:?}").contains(&filter) {
+                    continue;
+                }
                 for calls in choose(case, count) {
                     crashes += 1;
                     let run = AssertUnwindSafe(|| case.crash_after(calls));
@@ -177,6 +182,10 @@ fn crash_all_cases(removals: &[Removal], choose: impl Fn(Case, u64) -> Vec<u64>)
                         failures.push(format!("{case:?} after {calls} calls: {reason}"));
                     }
                 }
+                println!(
+                    "{case:?}: {count} calls; {} failures so far",
+                    failures.len()
+                );
             }
         }
     }

@@ -117,9 +117,7 @@ impl Replica {
             return;
         };
         let (own, elect) = (self.config.replica, self.primary());
-        let peers = if elect == own {
-            peers.without(own)
-        } else if self.ranks_peers() {
+        let peers = if elect == own || self.ranks_peers() {
             peers.without(own)
         } else if self.is_member() || in_memory.peers_with_positions.contains(elect) {
             return;

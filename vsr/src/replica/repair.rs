@@ -274,12 +274,13 @@ impl Replica {
         let op = header.op();
         let is_committed = op <= self.commit_max();
         let is_of_view = self.is_normal() && header.frame.view() == self.view();
+        let has_no_header = is_committed && self.adoption.lacks_commit_header();
         self.view_log_header(op).is_some()
             || self.verified_header_above(op).is_some()
             // A primary assigns each op only once in its view, and retransmits only its own log.
             || (is_committed && is_of_view)
-            || (is_committed && self.adoption.lacks_commit_header() && self.verified_identity_below(op).is_some())
-            || (is_committed && self.adoption.lacks_commit_header() && op == self.commit_min().next())
+            || (has_no_header && self.verified_identity_below(op).is_some())
+            || (has_no_header && op == self.commit_min().next())
     }
 
     fn enter_repaired<P: Plane>(

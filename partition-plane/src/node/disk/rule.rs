@@ -86,6 +86,7 @@ impl DiskRule {
     /// The disk then also counts as behind while more groups wait for a sync than it can serve in
     /// time. Otherwise one message to each of thousands of partitions would create minutes of work
     /// before the age of any data showed it.
+    #[doc(hidden)]
     pub fn set_sync_rate(&mut self, per_second: u64) {
         let bound_micros = self.bounds.of_syncs().saturating_mul(TICK_MICROS);
         let syncs = per_second.saturating_mul(bound_micros) / 1_000_000;

@@ -44,6 +44,7 @@ fn deprecated_wrappers_keep_their_effects() {
     let disk = &mut MemoryDisk::new();
     let out = &mut Vec::new();
     let mut plane = PartitionPlane::new(config(1));
+    // The host, and not the plane, watches the peers and the disk.
     assert!(plane.coordinator.is_none());
     plane.open_group(spec(first), disk, out);
     plane.begin_open(spec(second), out);
@@ -97,6 +98,7 @@ fn deprecated_wrappers_keep_their_effects() {
     plane.set_vouching(peers, 0);
     assert_eq!(plane.cx.peers.coalescing_heartbeats, peers);
     let mut delays = Delays::default();
+    // Any field will do. This one is the extra time that a live but slow primary gets.
     delays.live = 7;
     // The delays that the host has measured on the links.
     plane.heed_delays(&delays);
@@ -107,7 +109,9 @@ fn deprecated_wrappers_keep_their_effects() {
     // `Leave(None)` hands all primaries to any peer. The handovers and the scrub show their private
     // fields only through `Debug`.
     plane.set_lead(Lead::Leave(None));
+    // These peers may lead the partitions of spread topics.
     plane.set_spread_hosts(peers);
+    // Six other planes of the node share the rate of the scrub.
     plane.share_scrub(6);
     let state = format!("{:?} {:?}", plane.handovers, plane.scrub);
     for field in [

@@ -158,7 +158,7 @@ impl Core {
             warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
-            // `crowding` tracks the evictions from a full client table.
+            // `eviction` tracks the evictions from a full client table.
             warnings.extend(self.clients.eviction.warning(self.tick));
             warnings.extend(self.network.warnings());
             // Spread topics have no effect if clients use one address in front of the cluster.

@@ -1,6 +1,5 @@
-//! Routes each client request to its handler (spec chapter 07 section 3.2), and each reply of a
-//! plane or a job back to the request that waits for it. The checks that all requests share are
-//! made here: protocol version, checksum, login and freeze.
+//! Routes each client request to its handler, after the checks that all share: protocol version,
+//! checksum, login and freeze. Routes each reply of a plane or a job back to its request.
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::{Freshness, MetadataPlane};

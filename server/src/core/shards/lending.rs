@@ -155,7 +155,7 @@ impl Shards {
         self.drain_all_queues(out);
     }
 
-    /// Stops or resumes lending. While `is_recalling` is true no shard is lent, so all are soon
+    /// Stops or resumes lending. While `is_paused` is true no shard is lent, so all are soon
     /// back.
     pub(in crate::core) fn pause_lending(&mut self, is_paused: bool, out: &mut Vec<Output>) {
         if std::mem::replace(&mut self.lending.is_paused, is_paused) && !is_paused {

@@ -212,7 +212,8 @@ fn table(runs: &[((Workload, &str), Vec<Report>)], idle: f64, repetitions: u32) 
     let target_result = target_result(IDLE_MEGABYTES, idle);
     let _ = writeln!(
         out,
-        "| resident MB of an idle node, largest | {IDLE_MEGABYTES} | {idle:.0} | | {target_result} |\n\n\
+        "| resident MB of an idle node, largest | {IDLE_MEGABYTES} | {idle:.0} | | \
+         {target_result} |\n\n\
          {repetitions} repetitions; median of the sorted values."
     );
     out

@@ -33,9 +33,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Renewals in a row that may be too slow to be of use.
 const RENEWALS_MAX: usize = 3;
-const BUCKET_FULL: &str = "The bucket has no room even for a lease, without which this run can remove \
-    nothing: raise its quota, or expire noncurrent versions, and then run again, if need be with a \
-    lower --keep. Delete no object of the backup by hand";
+const BUCKET_FULL: &str = "The bucket has no room even for a lease, without which this run can \
+    remove nothing: raise its quota, or expire noncurrent versions, and then run again, if need be \
+    with a lower --keep. Delete no object of the backup by hand";
 
 /// Held until it is dropped.
 pub(super) struct Lease {
