@@ -98,7 +98,7 @@ fn deprecated_wrappers_keep_their_effects() {
     plane.set_vouching(peers, 0);
     assert_eq!(plane.cx.peers.coalescing_heartbeats, peers);
     let mut delays = Delays::default();
-    // Any field will do. This one is the extra time that a live but slow primary gets.
+    // The ticks that a prepare and its acknowledgement may spend in queues and on links.
     delays.live = 7;
     // The delays that the host has measured on the links.
     plane.heed_delays(&delays);
