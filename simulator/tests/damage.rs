@@ -52,6 +52,10 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
         let (directory, file) = case.path.rsplit_once('/').unwrap_or(("", &case.path));
         let file = file.replace(|it: char| it.is_ascii_digit(), "");
         let is_first = sampled.insert((directory.to_owned(), file, case.harm));
+        // The last segment is the active one, whose end a single node records in another way.
+        let segments = scene.folders[0].keys().filter(|it| it.ends_with(".log"));
+        let is_active = segments.filter(|it| it.starts_with(directory)).max() == Some(&case.path);
+        let is_first = is_first || is_active && victims == Victims::SingleNode;
         let is_sampled = is_first && case.harm.is_in_sample();
         if extent == Extent::Sample && !is_sampled
             || victims != Victims::AllThree && case.harm == Harm::FlipApart

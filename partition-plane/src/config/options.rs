@@ -155,7 +155,7 @@ pub struct Loss {
     pub cause: LossCause,
     /// The offset after the last message that this replica had.
     pub next_offset: u64,
-    /// The damaged or missing file that has caused the loss, if one has.
+    /// The file that is damaged or missing, or whose end may be lost.
     pub file: Option<String>,
 }
 

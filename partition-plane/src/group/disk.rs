@@ -251,6 +251,9 @@ impl Group {
             // An install that began after this would invalidate the saved log.
             self.step_transfer(PullCommand::Cancel, cx);
             self.storage.begin_stop();
+            if cx.is_stopping && self.part.manifest.needs_end_sync_at_stop {
+                self.storage.syncer.hasten(cx);
+            }
         }
         self.sync_committed(cx);
     }

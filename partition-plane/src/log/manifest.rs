@@ -32,6 +32,7 @@ impl Partition {
         manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
         manifest.written_end = manifest.written_end.max(self.segments.next_offset());
         manifest.is_end_unsynced = cx.is_replicated() && !sync;
+        manifest.needs_end_sync_at_stop = !cx.is_replicated() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
             // Tells a later start whether the page cache, with its unsynced writes, has survived.

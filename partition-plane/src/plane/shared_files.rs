@@ -11,6 +11,7 @@ use biplane_wire::{Op, View};
 use super::PartitionPlane;
 use crate::config::options::{ForceLead, Loss, LossCause};
 use crate::config::spec::GroupSpec;
+use crate::format::segments;
 use crate::node::context::Context;
 use crate::node::shared_files::bundle::SharedFiles;
 use crate::node::shared_files::row_file::{self, Change, Row as _};
@@ -229,7 +230,8 @@ fn skip_lost_offsets(
             group: spec.group,
             cause: LossCause::WritesLost,
             next_offset,
-            file: None,
+            // Damage to the end of the last segment looks the same as a lost write.
+            file: (recovered.segments.last()).map(|it| segments::log_name(it.start)),
         });
     }
 }

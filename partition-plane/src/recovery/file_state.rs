@@ -28,6 +28,8 @@ pub(crate) struct SegmentManifest {
     pub(crate) sequence: u64,
     /// In a cluster: that write had no sync of its own, and no background sync has followed yet.
     pub(crate) is_end_unsynced: bool,
+    /// On a single node: that write had no sync, so a stop has to write and sync the file.
+    pub(crate) needs_end_sync_at_stop: bool,
     /// The offset after the last message that was submitted to the disk.
     pub(crate) written_end: u64,
     /// The checksum of `segments.table` as it is on disk.
@@ -67,6 +69,7 @@ impl SegmentManifest {
             scrub_position: ScrubPosition::default(),
             sequence: 0,
             is_end_unsynced: false,
+            needs_end_sync_at_stop: false,
             written_end: 0,
             table_checksum: 0,
             dir_synced_for: None,

@@ -554,10 +554,10 @@ impl Round {
             manifest.synced_sum = self.end_sum;
         }
         // Where flushes sync one slot of `segments.end`, an unsynced write of the other would leave
-        // no durable record. A single node otherwise never syncs the file, which must know of every
-        // sealed segment.
-        let is_new_table = self.table.is_some() && !cx.is_replicated();
-        let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_new_table, cx);
+        // no durable record. A single node otherwise syncs the file only when it must record a
+        // newly sealed segment, or the length with which the node stops.
+        let is_due = !cx.is_replicated() && (self.table.is_some() || cx.is_stopping);
+        let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_due, cx);
         self.stage = Stage::Recording(Some(part.manifest.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));
     }

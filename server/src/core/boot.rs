@@ -159,8 +159,8 @@ fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
         return Ok(());
     }
     let path = folder::path("metadata");
-    let text = "the node has run and its metadata is missing: put it back (is its disk mounted?), \
-                restore a backup, or delete all data with --fresh";
+    let text = "the node has run and its metadata is missing (no journal.wal): put it back (is its \
+                disk mounted?), restore a backup, or delete all data with --fresh";
     let source = io::Error::new(io::ErrorKind::InvalidData, text);
     Err(FileError { path, source })
 }

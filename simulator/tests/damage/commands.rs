@@ -12,7 +12,7 @@ use biplane_wire::{Batch, Verify};
 
 use super::contents::{Contents, topics_of};
 use super::harm::{Case, Harm};
-use super::scene::Scene;
+use super::scene::{Ending, Scene};
 
 const ROOT_USER: &str =
     "iggy\n$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n";
@@ -22,6 +22,9 @@ const DRIVER_FILES: [(&str, &str); 3] = [
     ("metadata/root.user", ROOT_USER),
     ("runtime/current_config.toml", ""),
 ];
+
+/// The partition of the scene's topic with the policy `replicated`.
+const REPLICATED: &str = "streams/0/topics/0/partitions/0/";
 
 /// `cargo test --workspace` builds the server beside this test.
 fn program() -> PathBuf {
@@ -59,8 +62,25 @@ pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<Stri
         return (verified == Some(0)).then(|| format!("verify finds nothing, but {refusal}"));
     }
     let found = read_restored(&directory.join("restored"));
-    let problem = (scene.expected.surplus_in(&found)).or(scene.expected.missing_in(&found));
+    let missing = scene.expected.missing_in(&found);
+    let missing = missing.filter(|_| !hits_unrecorded_end(scene, case));
+    let problem = scene.expected.surplus_in(&found).or(missing);
     problem.map(|problem| format!("verify exits {verified:?} and restore 0, but {problem}"))
+}
+
+/// The exception in docs/guarantees.md: a power cut can take a single node's record of how long the
+/// active segment of a `replicated` topic is. A start must still name the file.
+fn hits_unrecorded_end(scene: &Scene, case: &Case) -> bool {
+    let [folder] = &scene.folders[..] else {
+        return false;
+    };
+    let is_segment = |path: &&String| path.starts_with(REPLICATED) && path.ends_with(".log");
+    scene.ending == Ending::PowerCut
+        && matches!(
+            case.harm,
+            Harm::CutInHalf | Harm::CutLastByte | Harm::FlipLast
+        )
+        && folder.keys().rfind(is_segment) == Some(&case.path)
 }
 
 fn write(root: &Path, folder: &Entries, case: &Case) {
