@@ -3,6 +3,9 @@
 //! The replica does no IO, so every event reaches it as an [`Input`], and every effect leaves it as
 //! an [`Output`] that the caller executes in order. The result of a disk write comes back as an
 //! input. The crate's front page has a diagram.
+//!
+//! The *plane* here is the caller's implementation of the `Plane` trait: the state machine that the
+//! replica consults about requests and prepares.
 
 use biplane_wire::{Checksum, FrameBuffer, Message, Op, ReplicaFrame, ReplicaId, View};
 
@@ -150,7 +153,7 @@ pub enum TransferNotice {
         /// The primary of the adopted view.
         from: ReplicaId,
     },
-    /// The replica gave up the transfer, or the wait for one. The stage is idle now.
+    /// The replica gave up the transfer, or the wait for one, so that no transfer is in progress.
     Abandoned,
 }
 
@@ -240,7 +243,8 @@ impl Refusal {
 }
 
 /// The range of ops that this replica lacks at the moment (chapter 04 section 2.2). It is computed
-/// anew for each call. Debouncing, repair sessions and the choice of a peer are up to the caller.
+/// anew for each call. The caller decides how long to wait before it asks, which peer it asks, and
+/// how it tracks the exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairNeed {
     /// Which part of the log is missing.

@@ -4,6 +4,13 @@
 //! answers retries; the request waits for conflicting ops in flight; its body is rewritten into the
 //! replicated form; and the consensus core makes it a prepare (protocol specification, chapter 03,
 //! sections 6.1, 7.2, 7.3 and 7.6).
+//!
+//! - `machine` is the replicated state: the metadata and the client table. Its `has_log_capacity`
+//!   says that a full pipeline of prepares fits into the log.
+//! - `Expected` is the preconditions of a request.
+//! - A `Waiter` is the receiver of a request's result, and `ReplyTo` says whether a login or logout
+//!   came from this node's host or from a peer.
+//! - A `session` number is the session's epoch, and `SessionTooLow` means an outdated one.
 
 use biplane_vsr::sessions::Check;
 use biplane_vsr::{Refusal, Status};
@@ -22,7 +29,8 @@ use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
 use crate::reply;
 
-/// Builds a request for the metadata group that this server makes itself.
+/// Builds a request for the metadata group that this server makes itself, such as a login or
+/// logout.
 pub(super) fn own_request(
     operation: Operation,
     client: ClientId,
@@ -107,6 +115,7 @@ impl MetadataPlane {
             Check::New => return false,
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
             Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
+            // The client has used this request number before, possibly for a different request.
             Check::Drop(_) | Check::Replay(_)
                 if reused_request_numbers::may_be_other_request(
                     &self.machine.client_table,
@@ -215,7 +224,8 @@ impl MetadataPlane {
             .count()
     }
 
-    /// Puts a request into the core's queue, where it waits until the state machine releases it.
+    /// Puts a request into the core's queue (`park`), where it waits until the state machine
+    /// releases it.
     fn enqueue(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
             .add(waiter, |number| self.replica.park(request, number))
@@ -314,6 +324,7 @@ impl MetadataPlane {
         // when the table is full. That is decided when the login leaves the core's queue.
         let may_find_table_full =
             self.machine.logins_refused.is_some() && self.is_table_nearly_full();
+        // At a first boot, the primary appends nothing until enough peers have become members.
         let admitted = if !caught_up
             || !self
                 .first_boot_members
@@ -341,7 +352,8 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let request = RequestNumber(request);
-        // No client is left to retry this logout, so the plane retries it.
+        // This number marks the logout for a lost connection. No client is left to retry it, so the
+        // plane does.
         if request == biplane_vsr::sessions::REQUEST_DISCONNECT {
             self.pending_logouts.add(client, session);
         }

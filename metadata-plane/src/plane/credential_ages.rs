@@ -4,6 +4,8 @@
 //! Op timestamps never decrease, so one primary with a fast clock leaves the log ahead of real
 //! time, and tokens would expire late. The ticks since this replica applied a creation never
 //! overstate an age. They are not stored, so a restart begins the count again.
+//!
+//! A `Token` here is an access token, and the plane's `machine.state` is the replicated metadata.
 
 use std::collections::BTreeMap;
 

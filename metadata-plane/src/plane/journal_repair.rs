@@ -1,6 +1,9 @@
 //! Connects the plane to journal repair: requests missing prepares from peers, passes the received
 //! ones to the consensus core, and serves the requests of peers. `biplane_repair` decides what to
 //! request and when (protocol specification, chapter 04, section 2).
+//!
+//! Its `Requester` fetches the ops that the replica lacks, which a `RepairNeed` describes, within a
+//! `Budget` that limits the requests. `machine` is the replicated state, which the core consults.
 
 use biplane_repair::{
     Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput,
@@ -32,7 +35,8 @@ impl PrepareSource for LogSource<'_> {
 }
 
 impl MetadataPlane {
-    /// Returns the replica's status in the form that the repair crate reads.
+    /// Returns the replica's status in the form that the repair crate reads. The last argument says
+    /// that no purge waits to be applied, since only partitions are purged.
     fn group_view(&self) -> GroupView {
         GroupView::of(
             &self.replica.status(),
@@ -51,7 +55,8 @@ impl MetadataPlane {
         self.repair(out, Requester::advance);
     }
 
-    /// Runs `act` on the requester with the replica's current gaps, and processes the outputs.
+    /// Runs `act` on the requester with the ops that the replica lacks now, and processes the
+    /// outputs.
     fn repair(
         &mut self,
         out: &mut Vec<Output>,
@@ -83,6 +88,7 @@ impl MetadataPlane {
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
                 #[allow(deprecated)]
                 RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
+                // The repair from this peer has ended. `trouble` describes a failure for operators.
                 RepairOutput::Closed { peer, outcome } => {
                     self.last_catch_up_error = biplane_repair::trouble(peer, outcome);
                 }
@@ -113,7 +119,7 @@ impl MetadataPlane {
             Ingest::Journaled => Ingested::Stored,
             Ingest::Duplicate => Ingested::Duplicate,
             // The prepare is part of the cluster's log, but does not chain to the local one. If its
-            // parent is an op applied here, the histories conflict.
+            // parent is an op applied here, the two logs conflict, and the plane halts.
             Ingest::Ignored(IngestRefusal::Unchained) if self.is_in_cluster_log(&header) => {
                 self.halt_on_conflict(conflict::in_prepare(&self.replica, &header), out);
                 return;
@@ -197,6 +203,7 @@ impl MetadataPlane {
             installing: status.transfer_stage == TransferStage::Installing,
             purge_deferred: false,
             primary: status.primary,
+            // The ops up to `evicted_through` are no longer in the log.
             retained_from: self.evicted_through.next(),
             commit_max: status.commit_max,
             head: status.op_head,

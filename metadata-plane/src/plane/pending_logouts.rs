@@ -23,7 +23,8 @@ pub(crate) struct PendingLogouts {
 }
 
 impl PendingLogouts {
-    /// Adds a session whose connection has ended. The caller makes the first attempt.
+    /// Adds a session whose connection has ended; `session` is its epoch. The code that adds it
+    /// makes the first attempt.
     pub(crate) fn add(&mut self, client: ClientId, session: u64) {
         self.open.insert((client, session), 0);
     }

@@ -1,5 +1,6 @@
-//! Preconditions of a request: it takes effect only on one incarnation of a stream, topic or user,
-//! or only on a topic with certain partitions. They make a late retry harmless.
+//! Preconditions of a request: it takes effect only on one incarnation of a stream, topic or user
+//! (one creation under a name or id), or only on a topic with certain partitions. They make a late
+//! retry harmless.
 //!
 //! Names and ids are reused. `created_at` is unique, because the timestamps of ops rise strictly.
 
@@ -32,7 +33,8 @@ impl Expected {
     }
 
     /// Whether the topic that `body` names has other partitions than expected. Returns false for a
-    /// missing topic or a user who lacks the permission, because apply refuses those.
+    /// missing topic or a user who lacks the permission, because the op is then refused when it is
+    /// applied.
     pub(super) fn is_outdated(self, state: &MetadataState, user_id: u32, body: &[u8]) -> bool {
         if self.expects_partitions()
             && let Ok(named) = TopicRequest::decode(body)

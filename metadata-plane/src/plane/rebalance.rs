@@ -5,6 +5,11 @@
 //! too, must apply a join in the same way, and the protocol has no operation that only rebalances.
 //! So the primary lets a placeholder client join and log out, and that logout reassigns all
 //! partitions.
+//!
+//! In this file, a group and a member are those of a consumer group, and a `GroupAddress` is the
+//! ids of its stream, its topic and itself. `machine` is the replicated state. The plane's
+//! `conflict` is set if the ops committed here contradict the cluster's log. `REQUEST_DISCONNECT`
+//! is the request number of a logout that a server issues itself.
 
 use std::collections::BTreeSet;
 
@@ -55,6 +60,7 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return;
         }
+        // Copy the replica's status and the log's capacity into the state machine.
         self.refresh_machine_status();
         if self.may_propose()
             && let Some(body) = self.placeholder_join(address)
@@ -100,8 +106,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Commits an op that changes nothing but [`Self::applied_timestamp`]. Does nothing unless this
-    /// replica is a primary with no op in flight.
+    /// Commits an op that changes nothing but `applied_timestamp`, the timestamp of the last
+    /// applied op. Does nothing unless this replica is a primary with no op in flight.
     #[doc(hidden)]
     pub fn renew_timestamp(&mut self, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {

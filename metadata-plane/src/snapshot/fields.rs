@@ -92,7 +92,7 @@ impl<'de> Deserialize<'de> for Skipped {
     }
 }
 
-/// Names of the value kinds, from kind 1 on.
+/// The names of the kinds that a value in a TLV block can have, from kind 1 on.
 const KIND_NAMES: [&str; 15] = [
     "raw", "string", "bool", "int8", "int16", "int32", "int64", "int128", "uint8", "uint16",
     "uint32", "uint64", "uint128", "float32", "float64",

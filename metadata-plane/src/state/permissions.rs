@@ -1,4 +1,5 @@
-//! The rules that decide which permissions allow which action. Apply and reads share them.
+//! The rules that decide which permissions allow which action. They are used both when an op is
+//! applied and when a read is served.
 //!
 //! Every rule is an OR of stored flags at three levels: global, the stream's entry, and the topic's
 //! entry within it. A flag allows only the actions whose rules list it. Entries are keyed by
@@ -32,7 +33,7 @@ pub enum Action {
     ReadUsers,
     /// See statistics, clients and diagnostic archives.
     ReadServers,
-    /// Poll messages; get, store and delete consumer offsets; ask for routes.
+    /// Poll messages; get, store and delete consumer offsets; ask which node leads a partition.
     Poll(u32, u32),
     /// Send messages.
     Send(u32, u32),
@@ -82,8 +83,8 @@ impl<'a> Rules<'a> {
     }
 
     /// Whether GetTopic is allowed. Official clients look a topic up before they send or poll, so
-    /// either permission is enough. A lookup is not an [`Action`], because apply uses the rules of
-    /// actions, and so they must stay those of older replicas.
+    /// either permission is enough. A lookup is not an `Action`, because the rules of actions
+    /// decide the result of applying an op, and so must stay those of older replicas.
     pub(super) fn looks_up_topic(self, stream: u32, topic: u32) -> bool {
         self.allow(Action::Poll(stream, topic)) || self.allow(Action::Send(stream, topic))
     }

@@ -3,7 +3,8 @@
 //! alike (protocol specification, chapter 05, section 5.4).
 //!
 //! A body type whose name ends in `Prepared` is the replicated form of a request, to which
-//! preflight has added the owner, and for a creation the hash.
+//! preflight has added the owner, and for a creation the hash. `Applied` is the result of applying
+//! a prepare; these operations return the empty default.
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{CreatePersonalAccessTokenPrepared, DeletePersonalAccessTokenPrepared};
@@ -43,6 +44,7 @@ impl MetadataState {
         body: &DeletePersonalAccessTokenPrepared<'_>,
         now: u64,
     ) -> Result<Applied, ErrorCode> {
+        // A user's list of tokens may be missing, which is different from being empty.
         if !self.users.has_token_list(body.user_id) {
             return Err(ErrorCode::ResourceNotFound);
         }

@@ -2,8 +2,10 @@
 //! deadlines and sends the replies. It also answers reads of consumer offsets (chapter 06 sections
 //! 10.7, 11 and 12).
 //!
-//! A `PollJob` executes one poll. A *bookmark* caches the position in a segment at which a poll
-//! stopped, for that reader's next poll.
+//! A `PollJob` executes one poll, and its `selection` is the messages that it has so far. A
+//! *bookmark* caches the position in a segment at which a poll stopped, for that reader's next
+//! poll. A `PossibleDuplicate` is a send that may repeat a stored batch, which is read like a poll
+//! to compare them. A poll with strategy `Next` starts after the stored consumer offset.
 
 use std::collections::BTreeMap;
 
@@ -75,6 +77,7 @@ impl FinishedPoll {
 impl Polls {
     /// Returns the next tick that the polls need.
     pub(crate) fn wake(&self) -> u64 {
+        // `while_busy` asks for every tick while its argument is true.
         while_busy(!self.jobs.is_empty()).min(self.bookmarks.wake())
     }
 
@@ -97,9 +100,11 @@ impl Polls {
         cx: &mut Context,
     ) -> Option<FinishedPoll> {
         // The `visible` consumer offset includes an auto-commit that has not committed yet.
+        // `last_visible` is the offset of the last message that a poll may return.
         let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
         let start = part.poll_start(&query, committed);
         let committed = match part.state.next_offset.checked_sub(1) {
+            // The mutation tells readers of messages that are not committed.
             Some(assigned) if biplane_vsr::mutated!(OffsetPublishedEarly) => assigned,
             _ => committed.unwrap_or(0),
         };
@@ -188,6 +193,7 @@ impl Polls {
         self.bookmarks.expire(now);
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
         let mut job = self.jobs.swap_remove(at);
+        // A blocked poll cannot read its next message.
         job.is_blocked = true;
         self.overdue.extend(job.awaited());
         Some(FinishedPoll(job))

@@ -3,6 +3,11 @@
 //! [`Clients::submit`] refuses the request, answers it as a duplicate, or encrypts it and proposes
 //! it to the replica. A proposed request stays in [`Clients`] until it is applied, denied or
 //! canceled by a view change, so that each request gets exactly one reply.
+//!
+//! A *store* is a request to store a consumer offset, and a `WriteKind` is sends or offset writes.
+//! `dedup` is the table of used request numbers. `NOT_ACCEPTED` tells a client that its request had
+//! no effect, and `NOT_COMMITTED` that the outcome is unknown. A `Producer` is the id and sequence
+//! number of an idempotent producer's batch.
 
 mod auto_commit;
 
@@ -57,6 +62,7 @@ pub(crate) struct AdmissionInputs {
     pub(crate) refusal: Option<u32>,
     /// The limits of the prepare log, if there is one.
     pub(crate) space: Option<LogSpace>,
+    /// Whether a store becomes an op, succeeds without one, must wait for another, or is refused.
     pub(crate) store: StoreDecision,
     /// A tick before which no node can have seen the request, if the host knows one.
     pub(crate) created_after: Option<u64>,
@@ -117,6 +123,8 @@ impl Clients {
                 .is_some_and(|key| lacks_file(key, part, cx)),
         };
         let cipher = cx.cipher_for(header.operation());
+        // A key is not trusted while it may differ from that of the stored messages. `growth` is
+        // the number of bytes that encryption adds.
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
         let space = inputs.space.map(|space| space.less(growth));
@@ -249,7 +257,7 @@ impl Clients {
             return Ok(copy);
         };
         // Sequence numbers are checked against applied batches only. So refuse the send while the
-        // producer has another batch in flight, even one from an earlier primary.
+        // producer has another batch in flight. The mutation overlooks those of an earlier primary.
         let logged = unapplied(&part.replica).map(Message::header::<PrepareHeader>);
         let logged = logged.filter(|_| !vsr::mutated!(InheritedProducerForgotten));
         let admitted = self

@@ -247,6 +247,7 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
     };
     if flags & HAS_HEADER != 0 {
         let of_op = header(rest)?;
+        // A drop marker carries its offset in the header's request number.
         checkpoint.dropped_below = (flags & IS_DROP_MARKER != 0).then_some(of_op.request().0);
         checkpoint.header = Some(Box::new(of_op));
     }

@@ -116,6 +116,7 @@ impl ConsumerKey {
 mod tests {
     use super::*;
 
+    // A marker is encoded as a request for a consumer offset with a reserved id.
     #[test]
     fn reserved_ranges_overlap_neither_each_other_nor_the_ids_of_markers() {
         for meaning in [Meaning::LastRead, Meaning::NothingRead, Meaning::External] {

@@ -16,7 +16,8 @@ pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
 /// this value.
 pub(crate) const SERVER_REQUEST_TOKEN: u64 = u64::MAX;
 
-/// Builds a request that stores `offset` under `key` or, without an offset, deletes the key.
+/// Builds a request that stores `offset` under `key`, which names a consumer or a consumer group.
+/// Without an offset, it deletes the key.
 pub(crate) fn frame(
     group: GroupId,
     number: u64,

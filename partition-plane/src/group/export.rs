@@ -1,5 +1,8 @@
 //! What a replica reports to `biplane backup`: its view, the range of its committed messages, and
 //! whether they are synced. The tool needs that to copy a consistent state from a running cluster.
+//!
+//! Here a `Standing` is that report, and an `Extent` is the whole committed content of a partition,
+//! not only its end.
 
 use std::ops::Range;
 
@@ -53,7 +56,9 @@ pub enum SyncProgress {
 }
 
 impl Group {
-    /// Whether the replica has all messages of its applied ops, in this purge generation.
+    /// Whether the replica has all messages of its applied ops, in this purge generation. Its data
+    /// must not be possibly wrong or incomplete, and no messages from before its log may be
+    /// missing.
     fn has_all_messages(&self, generation: u64) -> bool {
         !self.has_unreliable_data()
             && !self.may_lack_messages()
@@ -61,8 +66,9 @@ impl Group {
             && !self.purge.is_running()
     }
 
-    /// Syncs the files up to `op`, and reports the progress. Only a replica that is still in `view`
-    /// confirms, so that every later election finds the op in its files.
+    /// Syncs the files up to `op` and the offset `end`, and reports the progress. Only a replica
+    /// that is still in `view` reports `Synced`, so that every later election finds the op in its
+    /// files.
     pub(crate) fn sync_through(
         &mut self,
         generation: u64,

@@ -4,6 +4,16 @@
 //! Every replica applies the same ops in op order, so all reach the same state (chapter 06 section
 //! 7.4). [`Partition::check_committed`] first verifies that an op continues what this replica has.
 //! That catches a replica whose data differs from the group's before it serves any.
+//!
+//! These parts of the partition's `state` are used here:
+//!
+//! - `committed_next` is the offset after the last committed message.
+//! - `no_effect_through` is an op whose state a purge or a state transfer has already produced.
+//! - `has_pending_purge` says that the metadata has a purge that this log has not reached yet.
+//! - `segment_overlap` says whether committed batches may repeat those in the segments.
+//! - `offset_mismatch` records a batch that was refused for an unexpected base offset.
+//! - `unapplied` has the offset ranges of the ops that are logged and not yet applied.
+//! - `has_memory_log` says that the partition has no prepare log on disk.
 
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
@@ -32,8 +42,8 @@ pub(crate) enum CommitAction {
     Wait,
     /// The op is the purge marker of this generation, so the purge must run first.
     Purge(u64),
-    /// The op is a batch at offset 0 from a primary that purges without a marker, so the purge must
-    /// run first.
+    /// The op is a batch at offset 0 from a primary that purges without a marker, such as an older
+    /// peer, so the purge must run first.
     OffsetsRestart,
     /// The op contradicts this replica's log or messages.
     Diverged(Divergence),
@@ -224,7 +234,8 @@ impl Partition {
     }
 
     /// Records a client's request for deduplication. A digest of its content is recorded too, so
-    /// that a different request with the same number is not confirmed as a retry.
+    /// that a different request with the same number is not confirmed as a retry. Own requests,
+    /// which all have the client id `AUTO_COMMIT_CLIENT`, are skipped.
     fn record_request(
         &mut self,
         header: &PrepareHeader,
@@ -270,7 +281,8 @@ impl Partition {
         );
         if !follows {
             // The ops in memory are the start of a log that is shorter than the segments. The
-            // messages between them and this batch are only on disk.
+            // messages between them and this batch are only on disk, so polls and flushes must
+            // ignore those ops.
             state.clear_resident_offsets(meta.base_offset);
         }
         state.committed_next = next;
@@ -309,6 +321,7 @@ impl Partition {
         let unread = self.first_unread_offset();
         let drops = &mut self.state.drop_markers;
         drops.applied = drops.applied.max(below.min(unread));
+        // `proposed` is the offset of the drop marker that this primary has in flight, or 0.
         drops.proposed = 0;
     }
 
@@ -316,8 +329,9 @@ impl Partition {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
-        // A consumer group has two keys, "last read" and "nothing read", each the other's
-        // `mutually_exclusive_key`. Changing one deletes the other.
+        // A consumer group has two keys: one for its last read offset, and one that says that it
+        // has read nothing yet. Each is the other's `mutually_exclusive_key`, and changing one
+        // deletes the other.
         if let Some(key) = request.key.mutually_exclusive_key()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_consumer_offsets.contains(&key))

@@ -11,15 +11,16 @@ use crate::format::fingerprint::ContentDigest;
 pub(crate) struct LoginWindow {
     /// Numbers up to this one came by state transfer, so their content is unknown.
     pub(crate) content_unknown_through: u64,
-    /// The session of that login. `None` if the latest write did not carry it.
+    /// The number that identifies that login in a request's fingerprint. `None` if the latest write
+    /// did not carry it.
     pub(crate) login: Option<u64>,
     /// Whether the login has committed a number that an earlier login had already used or passed.
     pub(crate) has_restarted_numbers: bool,
     highest: u64,
     /// Bit `k` stands for `highest - k`.
     window: u128,
-    /// The digest of request `highest`. A client that waits for each reply retries only that
-    /// request.
+    /// A hash of the content of request `highest`. A client that waits for each reply retries only
+    /// that request.
     content: Option<ContentDigest>,
 }
 

@@ -41,7 +41,8 @@ impl StoredMessageStatus {
         self.has_messages_at_op_zero
     }
 
-    /// Records that the replica is detached: it has given up its position in the log.
+    /// Records that the replica is detached: its messages are no longer the result of the log that
+    /// it follows.
     pub(crate) fn on_detached(&mut self, is_diverged: bool) {
         self.is_diverged = is_diverged;
     }

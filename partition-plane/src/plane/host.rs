@@ -1,6 +1,10 @@
 //! The methods that every host (the program that embeds the plane) needs: starting the plane,
 //! giving it logs and inputs, and the tick. A [`Log`] describes one partition. The crate's front
 //! page lists the methods in order.
+//!
+//! *Coordination* is applying the rules that span a whole node: comparing clocks, exchanging
+//! barriers, the disk rule and the read index. Either the host does that (`ByHost`), or the plane
+//! does with its `Coordinator` (`ByPlane`).
 
 use biplane_journal::DiskView;
 use biplane_wire::marks::Mark;
@@ -19,7 +23,7 @@ use crate::node::requests::preconditions::Terms;
 
 impl PartitionPlane {
     /// Returns a plane without logs, with all safety rules enabled. The time is in microseconds
-    /// since the epoch.
+    /// since the Unix epoch.
     pub fn start(config: Config, wall_micros: u64) -> Self {
         Self::start_with(config, wall_micros, |_| {})
     }
@@ -37,6 +41,7 @@ impl PartitionPlane {
         let cx = &mut plane.cx;
         cx.wall_micros = wall_micros;
         let nodes = cx.identity.replica_count;
+        // Until a peer's clock is known, the plane refuses writes to topics with an expiry.
         cx.clock = MajorityClock::of(nodes, wall_micros, std::iter::empty(), 0).awaiting_peers();
         for peer in cx.identity.peers().iter() {
             cx.barriers.set(peer, Some(0), &mut cx.out);
@@ -58,8 +63,9 @@ impl PartitionPlane {
     /// Takes part in a log that may have run before, here or elsewhere. It opens with the next
     /// [recovery](Self::recover). Without its files the replica neither votes nor answers until
     /// its peers have refilled it. A single replica that has lost its whole disk starts empty.
-    ///
-    /// A missed creation looks like a lost disk, unless the host says [`Log::has_same_disk`]. If a
+    /// A missed creation looks like a lost disk, unless the host says with [`Log::has_same_disk`]
+    /// that the disk was not replaced. If a majority looks so, the log waits for a forced lead
+    /// ([`RecoveryOptions::force_lead`]).
     /// majority looks so, the log waits for [`RecoveryOptions::force_lead`].
     pub fn rejoin(&mut self, log: Log, out: &mut Outputs) {
         if !log.has_same_disk {
@@ -69,7 +75,8 @@ impl PartitionPlane {
         self.queue_open(log.into_spec(false), out);
     }
 
-    /// Updates an existing log: its options, purge generation, or `deleted_up_to`.
+    /// Updates an existing log: its options, its purge generation, or `deleted_up_to`, the offset
+    /// up to which sealed segments are to be deleted.
     pub fn update(&mut self, log: Log, out: &mut Outputs) {
         if self.slots.contains_key(&log.group) {
             self.record_settings(&log);
@@ -91,7 +98,10 @@ impl PartitionPlane {
     fn record_settings(&mut self, log: &Log) {
         // The creation time tells this partition's folder from that of another with the same ids.
         self.cx.folder_owners.record_creation(log);
+        // A preallocating log reserves the space of a whole segment when the segment begins.
         self.record_preallocating(log.group, log.is_preallocating);
+        // With prompt retention, segments roll before they are full, so that messages expire on
+        // time.
         self.record_early_rolls(log.group, log.has_prompt_retention);
         self.record_spread(log.group, log.is_spread);
     }
@@ -100,6 +110,7 @@ impl PartitionPlane {
     /// nothing while none waits. With [`Self::take_recovery_job`], another thread can do the
     /// reading.
     pub fn recover(&mut self, disk: &dyn DiskView, out: &mut Outputs) {
+        // Folders that could not be read earlier are tried again from time to time.
         self.retry_unavailable();
         while let Some(job) = self.take_recovery_job() {
             self.finish_recovery(job.run(disk), out);
@@ -153,10 +164,13 @@ impl PartitionPlane {
         self.change_jumps(features.jumps && self.cx.is_replicated());
         self.cx.fingerprints.are_in_prepares = features.fingerprints;
         self.cx.peers.all_support_sums = features.segment_sums;
+        // `hold_ticks` is how long a flush may be deferred.
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
+        // The plane records which files must exist, so that a restart notices a missing one.
         self.cx.lists_required_files = features.file_records;
+        // A confirmed round of the read index may also prove that no committed purge is missing.
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
-        // Eager peers start a state transfer at the first `RangeEvicted`.
+        // Eager peers start a state transfer at the first answer that a log lacks the ops.
         self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
         // No log that was created after this revision has run here before this start.
         self.loss_detector.past_revision = conditions.past_revision;
@@ -167,10 +181,13 @@ impl PartitionPlane {
             self.cx.disk.renew_grant(conditions.disk_grant);
         }
         self.scrub.set_others_scrubbing(conditions.others_scrubbing);
+        // These are the delays that the host has measured on the links.
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);
         // `vouching` has the nodes that send coalesced heartbeats.
         self.change_coalesced_heartbeats(conditions.vouching, conditions.vouching_age);
+        // `spread_hosts` are the peers that may lead partitions of spread topics, and `lead` says
+        // which node should take over the groups that this node leads.
         self.change_spread_hosts(conditions.spread_hosts);
         self.apply_host_lead(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
@@ -204,7 +221,8 @@ impl PartitionPlane {
                 next_round,
                 confirmed_round,
             } => {
-                // Timestamps and retention use the time of a majority of the nodes' clocks.
+                // Timestamps and retention use the time of a majority of the nodes' clocks. The
+                // pace says whether the disk rule withholds acknowledgements.
                 cx.wall_micros = clock.correct(own_micros);
                 cx.clock = clock;
                 cx.retention.set_clock(clock.majority_time());

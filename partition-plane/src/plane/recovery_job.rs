@@ -3,6 +3,9 @@
 //!
 //! A job reads only the folders of groups that are not running, so no write can race with it. The
 //! plane starts no disk work on such a folder until the result is back, not even its removal.
+//!
+//! A group's slot is `Reading` until then, and `Recovered` is what the job has found in its folder.
+//! The plane's random `seed` differs at every boot, and so identifies the plane that made a job.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -25,7 +28,7 @@ use crate::recovery::{self, Recovered, RecoveryOutcome};
 /// limit lets the first groups start early.
 pub const RECOVERY_JOB_GROUPS_MAX: usize = 256;
 
-/// The reads that a batch of groups needs before it can open.
+/// The reads that a number of groups need before they can open.
 #[derive(Debug)]
 #[must_use = "its groups wait for the result"]
 pub struct RecoveryJob {
@@ -79,8 +82,11 @@ impl RecoveryJob {
 /// A command that is kept while its group waits for a recovery job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PendingCommand {
+    /// Delete the offset of a consumer or consumer group that no longer exists.
     ForgetOffset(ConsumerKey),
+    /// Hand the primary role to another replica.
     Stop,
+    /// Flush everything that is only in memory.
     Flush,
 }
 
@@ -103,6 +109,7 @@ impl PartitionPlane {
             // Whether the partition is being created right now.
             is_new: spec.is_new,
             began: self.cx.now,
+            // Partitions created up to this revision may have run here before a loss of data.
             may_have_run_through: self.loss_detector.may_have_run_through,
         };
         self.slots.insert(group, Slot::Reading(Box::new(reading)));
@@ -110,8 +117,8 @@ impl PartitionPlane {
         self.awaiting_job.push_back(spec);
     }
 
-    /// Returns the next batch of folders to read. Jobs may run concurrently and finish in any
-    /// order, but the host must finish each one.
+    /// Returns the next job. Jobs may run concurrently and finish in any order, but the host must
+    /// finish each one.
     pub fn take_recovery_job(&mut self) -> Option<RecoveryJob> {
         let count = self.awaiting_job.len().min(RECOVERY_JOB_GROUPS_MAX);
         let with_owner = |spec| {
@@ -150,6 +157,7 @@ impl PartitionPlane {
 
     fn finish_reading(&mut self, spec: GroupSpec, mut recovered: Recovered) {
         let group = spec.group;
+        // `rereading` has the groups whose folder was refused, and has now been read again.
         if self.rereading.remove(&group) {
             return self.finish_retry(&spec, recovered);
         }
@@ -158,7 +166,9 @@ impl PartitionPlane {
             return;
         };
         if reading.is_closed {
-            // A folder that the registry lacks may be left from an interrupted removal.
+            // The partition was closed during the job. A folder that the registry lacks may be left
+            // from an interrupted removal, and is marked so that it is removed or quarantined, as
+            // its `disposal` says.
             self.cx.files.mark_leftovers_stale(&spec, &mut recovered);
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.outcome == RecoveryOutcome::Absent;

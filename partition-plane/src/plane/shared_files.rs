@@ -4,6 +4,10 @@
 //! A missing folder alone looks like a new partition. The shared *registry* lists the partitions
 //! that have run on this node, so it shows the difference. A replica that may have lost data is
 //! durably marked as amnesic before it opens, and does not vote until its peers have refilled it.
+//!
+//! `recovered` is what recovery has found in a partition's folder. Its outcome is `Refused` if the
+//! folder must not be used, and `Unavailable` if it cannot be read now. A spec `is_new` if its
+//! partition is being created right now.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{Op, View};
@@ -97,7 +101,7 @@ impl LossDetector {
         self.may_lack_rows && (is_from_before_start || biplane_vsr::mutated!(HealedDamageCounts))
     }
 
-    /// Compares a folder with the shared files, and adds to `found` what they know.
+    /// Compares a folder with the shared files, and adds to `recovered` what they know.
     pub(super) fn check(
         &self,
         spec: &GroupSpec,
@@ -142,11 +146,12 @@ impl LossDetector {
             if let Some(registry_row) = registry_row.filter(|registry_row| !registry_row.is_amnesic)
             {
                 let is_forced = cx.options.force_lead.includes(group);
+                // The mutation lets a partition whose folder is missing start empty.
                 if is_missing && !is_forced && !biplane_vsr::mutated!(MissingStartsEmpty) {
                     return FolderCheck::DirectoryMissing;
                 }
-                // The registry and the folder both count how often the folder was replaced
-                // (`refills`). If they differ, an earlier folder has reappeared.
+                // The registry and the folder both count how often a lost folder was replaced. If
+                // they differ, an earlier folder has reappeared.
                 if is_missing
                     || registry_row.folder_replacements() != 0
                         && registry_row.folder_replacements() != recovered.folder_replacements
@@ -157,6 +162,8 @@ impl LossDetector {
                     return FolderCheck::MarkingAmnesic;
                 }
             }
+            // `data_loss_revision` is `may_have_run_through` as of when the folder's read was
+            // queued.
             let may_have_run_through = recovered
                 .data_loss_revision
                 .unwrap_or(self.may_have_run_through);
@@ -207,6 +214,7 @@ fn skip_lost_offsets(
     cx: &mut Context,
 ) {
     // With a `persisted` policy, the files record every message that was acknowledged or polled.
+    // The mutation continues at the end of the files although writes may have been lost.
     let is_uncertain = !spec.options.needs_prepare_log()
         && !biplane_vsr::mutated!(LeaseNotSkipped)
         && (recovered.superblock.record.is_some()
@@ -220,7 +228,7 @@ fn skip_lost_offsets(
         let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
         recovered.offset_floor = leased.max(recovered.lost_messages_end.unwrap_or(0));
     }
-    // `skipped` is the first offset of messages that recovery has already given up.
+    // `skipped_from` is the first offset of messages that recovery has already given up.
     if let Some(next_offset) = recovered
         .skipped_from
         .or((recovered.offset_floor > end).then_some(end))
@@ -234,7 +242,7 @@ fn skip_lost_offsets(
     }
 }
 
-/// Adds to `found` the views from the shared file that are newer than the folder's superblock.
+/// Adds to `recovered` the views from the shared file that are newer than the folder's superblock.
 fn add_views(spec: &GroupSpec, recovered: &mut Recovered, cx: &mut Context) {
     let row = cx.files.views.row(spec.group, spec.created_revision);
     let has_lost_log = recovered.has_lost_log();

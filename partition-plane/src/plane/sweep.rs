@@ -1,6 +1,6 @@
-//! The *sweep* finds orphaned partition folders, which belong to no log of the host, and removes or
-//! quarantines them. A crash during a deletion leaves such folders, and so does a start from an old
-//! copy of the data folder.
+//! The *sweep* finds orphaned partition folders, which belong to no partition (`Log`) that the host
+//! has given the plane, and removes or quarantines them. A crash during a deletion leaves such
+//! folders, and so does a start from an old copy of the data folder.
 //!
 //! Only a folder of this cluster's history may be removed, so this file also writes the history id
 //! into the folders that lack it.
@@ -27,7 +27,9 @@ use crate::recovery::torn_folders;
 /// The maximum number of folders into which the history id is written in one tick.
 const HISTORY_IDS_PER_TICK: usize = 4;
 
-/// The part of a recovery job that searches for orphaned folders.
+/// The search for orphaned folders. It runs in a recovery job, which reads folders on a thread that
+/// may block. `known` has the plane's groups, and `is_own` selects the ids that belong to this
+/// plane.
 pub(super) struct Sweep {
     history_id: Option<u64>,
     revision: u64,
@@ -102,6 +104,7 @@ impl PartitionPlane {
                     }
                 }
                 Some(Slot::Running(running)) if running.storage().superblock.is_dormant() => {}
+                // A `Registering` group waits for its row in the registry to be durable.
                 Some(Slot::Running(_) | Slot::Opening(_) | Slot::Registering(_)) => {
                     cx.folder_owners.awaiting_owner_file.push_back(group);
                 }
@@ -135,6 +138,7 @@ impl PartitionPlane {
         orphans
             .iter()
             .for_each(|orphan| self.dispose_of_orphan(orphan));
+        // The tail log's records that have no group by now belong to deleted partitions.
         self.sweep_tail_log();
         if deleted.is_empty() {
             return;
@@ -150,6 +154,7 @@ impl PartitionPlane {
         let removals = deleted
             .into_iter()
             .map(|it| RemovalReason::Deleted.remove_tree(it));
+        // An `IoSequence` runs disk requests in order. A new slot number gives it its own queues.
         self.next_slot += 1;
         let (queues, steps) = (Queues::of_slot(self.next_slot), syncs.chain(removals));
         self.resumed_removal = Some(IoSequence::start_removal(
@@ -181,6 +186,7 @@ impl PartitionPlane {
         if let Some(revision) = orphan.revision {
             self.cx.files.remove_rows(group, revision);
         }
+        // The folder gets a closing slot, which removes or quarantines it as its `Disposal` says.
         self.begin_closing(group, (None, false), None, None);
         self.set_disposal(group, orphan.disposal);
     }

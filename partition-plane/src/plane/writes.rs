@@ -17,9 +17,11 @@ impl PartitionPlane {
     pub fn turns_sends_away(&self, group: GroupId) -> bool {
         match self.slots.get(&group) {
             Some(Slot::Running(running)) => {
+                // The group refuses requests now, or does not expect its queue to take sends again.
                 running.refusal(&Terms::default(), &self.cx).is_some()
                     || !running.expects_capacity(WriteKind::Sends, &self.cx)
             }
+            // A refused slot is a group whose folder cannot be used.
             slot => matches!(slot, Some(Slot::Refused(_))),
         }
     }
@@ -39,6 +41,8 @@ impl PartitionPlane {
             for parked in plane.parking.take(group) {
                 match parked {
                     Parked::Request(mut request, deadline) if is_selected(request.token) => {
+                        // A request that may wait is exempt from the parking limits, so it is
+                        // parked again as one that may not.
                         request.terms.wait_ticks = 0;
                         let parked = Parked::Request(request, deadline);
                         if let Err(surplus) = plane.parking.park(group, parked, &plane.cx.limits) {

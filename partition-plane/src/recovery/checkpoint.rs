@@ -5,10 +5,14 @@
 //! because nothing says which ops wrote them; the peers send them again. Synced messages are never
 //! truncated: without a checkpoint that covers them, the replica has no position.
 //!
-//! A power cut may tear the last entries of the file, but none that `segments.end` records as
-//! synced. A file that lacks one of those is damaged. Using its intact entries would roll the
-//! messages and consumer offsets back to an earlier op, so the replica keeps its files and has no
-//! position.
+//! A power cut may tear the last entries of the `checkpoints` file, but none that `segments.end`
+//! records as synced. A file that lacks one of those is damaged. Using its intact entries would
+//! roll the messages and consumer offsets back to an earlier op, so the replica keeps its files and
+//! has no position.
+//!
+//! `Folder` has the inputs of one partition's recovery, and `found` is its result so far. A segment
+//! covers the offsets from `start` up to `next`. `manifest.synced` is the synced part of a segment;
+//! all earlier segments are completely synced.
 
 use biplane_journal::{Chunk, DiskOp};
 
@@ -61,10 +65,12 @@ impl Folder<'_> {
         (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
         let lacks_synced = ops.max().unwrap_or_default() < found.manifest.checkpoint_op;
-        // If no write can have been lost, a complete entry that does not verify is damage.
+        // If the operating system's page cache has survived the last process, no write can have
+        // been lost. A complete entry that does not verify is then damage.
         let is_corrupt = checkpoints.has_bad_entry && found.page_cache_survived;
         if !found.is_install_unfinished && (lacks_synced || is_corrupt) {
-            // A clean stop has written every applied op to the segments and the offset files.
+            // A clean stop has written every applied op to the segments and the offset files, so
+            // the damage is reported as costing no data (`redundant_files`).
             if self.options.stopped_cleanly {
                 found.redundant_files.push(CHECKPOINTS_FILE);
             } else {
@@ -152,6 +158,7 @@ impl Folder<'_> {
             (Segment::empty(start), Some(0))
         };
         let size = found.segments[count - 1].size;
+        // Walk on from the known part up to `next`. `added` is the sum of the batches on the way.
         let (mut last, added) = self.scan_to(known.clone(), size, next)?;
         if last.next != next {
             return Ok(false);

@@ -13,7 +13,8 @@ use crate::format::segment_manifest::ScrubPosition;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Hole;
 
-/// The in-memory state from which `segments.end` and `segments.table` are written.
+/// The in-memory state from which two files are written: `segments.end`, which says how far the
+/// segments are synced, and `segments.table`, which lists the segments and the offset files.
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentManifest {
     /// The synced part of a segment. All earlier segments are completely synced.
@@ -49,7 +50,8 @@ pub(crate) struct SegmentManifest {
     pub(crate) epoch: u64,
     /// The op in `purge.floor`.
     pub(crate) purge_floor: Op,
-    /// An op for which `checkpoints` has a synced entry, or a later one. Zero if that is unknown.
+    /// An op for which the file `checkpoints` has a synced entry, or a later one. Zero if that is
+    /// unknown.
     pub(crate) checkpoint_op: Op,
     /// The consumer offsets whose file was written, and whose removal has not begun.
     pub(crate) offset_files: BTreeSet<ConsumerKey>,
@@ -143,7 +145,8 @@ pub(crate) struct Faults {
     /// Segments whose end is lost and was not recorded. Their size is an estimate, and their
     /// offsets may include those of further missing segments.
     pub(crate) estimated_sizes: BTreeSet<u64>,
-    /// The segment and byte position at which a peer's request last found no batch.
+    /// The segment and byte position at which a peer's request for a segment repair last found no
+    /// batch.
     last_peer_miss: Option<(u64, u64)>,
     /// Consumer offsets whose file is damaged or missing.
     pub(crate) lost_consumer_offsets: BTreeSet<ConsumerKey>,

@@ -1,6 +1,7 @@
 //! Locates and reads a partition's prepare log at startup, and opens it for writing. Only a topic
 //! with a `persisted` policy has one: a replica writes each prepare there before it acknowledges
-//! the op (spec chapter 06 section 3.3). The journal crate implements the log itself.
+//! the op (spec chapter 06 section 3.3). The journal crate implements the log itself, as `Wal`
+//! (write-ahead log).
 
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
@@ -86,8 +87,9 @@ impl RecoveredLog {
     }
 }
 
-/// Returns how the log syncs its witness. With a group commit (the redo files), a record and its
-/// witness row share one sync (`Paired`). Otherwise the row has a sync of its own (`Strict`).
+/// Returns how the log syncs its witness. `has_group_commit` says that the node uses redo files. A
+/// record and its entry in the witness then share one sync (`Paired`). Otherwise the entry has a
+/// sync of its own (`Strict`).
 fn witnessing(options: &RecoveryOptions) -> Witnessing {
     if options.has_group_commit {
         Witnessing::Paired

@@ -1,13 +1,17 @@
 //! Fetches one hole (a damaged range of a segment), or the consumer offsets, from one peer, and
 //! verifies the answer.
 //!
-//! The exchange uses the frames of a state transfer. The peer first sends a *manifest*, which lists
-//! the segment or the consumer offsets (`OFFSETS`) as an artifact.
+//! The exchange uses the frames of a state transfer, whose nonce encodes a `RangeRequest`. That
+//! names the wanted segment by its start offset, or is `CONSUMER_OFFSETS_REQUEST`. The peer first
+//! sends a transfer manifest, which lists the segment or the consumer offsets as an artifact.
 //!
 //! This replica then requests the hole by its byte positions, which works with every peer that has
-//! a segment of the same name. If that fails, it requests the hole by its offsets: from its front
-//! `HoleEdge`, and then from its back. If the size of the hole is only an estimate, it first asks
-//! the peer whether those offsets were skipped.
+//! a segment of the same name. If that fails, it requests the hole by its offsets: from its front,
+//! and then from its back. That end is the `HoleEdge`, and is sent in place of the artifact's
+//! index.
+//!
+//! The size of a hole is only an estimate if the end of its segment is lost and was not recorded.
+//! The replica then first asks the peer whether an offset jump has skipped those offsets.
 
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{
@@ -37,7 +41,7 @@ pub(super) struct Fetch {
     nonce: u128,
     /// The artifact's index and entry in the peer's manifest, once that has arrived.
     artifact: Option<(u32, ManifestEntry)>,
-    /// The bounds of the peer's segment, if that manifest lists it.
+    /// The size of the peer's segment and the start of the one after it, if that manifest lists it.
     bounds: Option<SegmentBounds>,
     /// Whether that manifest says that the peer supports requests by offset.
     serves_offsets: bool,
@@ -240,6 +244,7 @@ impl Fetch {
 
     /// Handles the answer to a request by offset.
     fn at_edge(&mut self, edge: HoleEdge, hole: &Hole, body: &[u8], part: &Partition) -> Fetched {
+        // Instead of batches, the peer may answer with the offset at which skipped offsets end.
         if let Some(end) = range_request::decode_skip(body) {
             if estimate::is_estimated(hole, part) && end > hole.offsets.start {
                 return Fetched::Gap(end);
@@ -348,6 +353,8 @@ pub(super) fn verify_for_hole(
             Ok(_) => return filled.ok_or(BatchError::Layout),
             Err(error) => return filled.ok_or(error),
         };
+        // The parts of the hole before and after the batches must each have a size that their
+        // number of messages can have.
         let can_contain = |bytes: Option<u64>, count: Option<u64>| {
             bytes
                 .zip(count)

@@ -3,6 +3,10 @@
 //! It works in rounds, each of which requests every hole from every connected peer. So replicas
 //! that are all damaged, in different places, repair each other. If no good copy turns up and an
 //! operator accepts the loss, gap batches fill the hole.
+//!
+//! A `Fetch` is one exchange with a peer, which begins with the peer's transfer manifest. An
+//! `IoSequence` runs disk requests in order. `RepairConditions` is the state of the group's other
+//! state machines. `part.manifest` is the segment manifest.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskReply};
 use biplane_state_transfer::ConsumerOffsets;
@@ -21,8 +25,8 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::disk::io_sequence::{IoSequence, Progress};
 
-/// The number of unsuccessful rounds after which a request sets `insists`. Peers that are not up to
-/// date then answer too, and a peer's gap batches are accepted.
+/// The number of unsuccessful rounds after which a request sets its flag `insists`. Peers that are
+/// not up to date then answer too, and a peer's gap batches are accepted.
 const ROUNDS_BEFORE_ANY_SOURCE: u32 = 3;
 /// The number of unsuccessful rounds after which no good copy is assumed to exist.
 const ROUNDS_MAX: u32 = 8;
@@ -146,6 +150,8 @@ impl Repairer {
             if accepts_loss && is_out_of_rounds && self.accept_loss(part, cx) {
                 return;
             }
+            // Wait during a state transfer, and while the local messages are not the group's or are
+            // about to be purged.
             if conditions.is_pulling || conditions.has_obsolete_messages {
                 self.pause_until = cx.now + 1
             } else {
@@ -162,6 +168,7 @@ impl Repairer {
         }
         let is_next = |hole: &&Hole| (hole.segment, hole.bytes.start) >= from;
         let hole = part.faults.holes.iter().find(is_next).cloned();
+        // A request for the consumer offsets has `CONSUMER_OFFSETS_REQUEST` in place of a segment.
         let wants_offsets = from <= (CONSUMER_OFFSETS_REQUEST, 0)
             && !part.faults.lost_consumer_offsets.is_empty()
             && part.replica.is_normal();
@@ -238,6 +245,7 @@ impl Repairer {
         };
         match (fetch.on_frame((from, frame), hole.as_ref(), part, cx), hole) {
             (Fetched::Pending, _) => {}
+            // The manifest gives the size of the peer's segment, and the start of the next one.
             (Fetched::Listed(bounds), Some(hole)) => {
                 if let Some(bounds) =
                     bounds.filter(|_| part.faults.estimated_sizes.contains(&hole.segment))
@@ -266,6 +274,7 @@ impl Repairer {
                 };
                 self.write((filled, bytes), patch, Vec::new(), part, cx);
             }
+            // No message ever had the offsets of the hole.
             (Fetched::Skipped, Some(hole)) if part.faults.holes.contains(hole) => {
                 let Some(batch) = gap_batch(hole, part) else {
                     return self.abandon();
@@ -273,6 +282,8 @@ impl Repairer {
                 self.cursor.1 = (hole.segment, hole.bytes.start);
                 self.write(batch, Patch::Placeholder, Vec::new(), part, cx);
             }
+            // A hole of estimated size begins with skipped offsets, up to `end`. The empty segment
+            // that marks this gap is created again.
             (Fetched::Gap(end), Some(hole)) if part.faults.holes.contains(hole) => {
                 estimate::restore_gap(hole, end, part, cx);
                 self.abandon();
@@ -456,6 +467,7 @@ fn shrink_hole(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Conte
         .into_iter()
         .filter(|it| !it.bytes.is_empty());
     faults.holes.splice(at..=at, rest);
+    // The bytes have changed, so the offers to peers are obsolete.
     cx.transfer_provider.forget(group);
     // Gap batches differ from the original bytes, so the digest and the sum no longer apply.
     if let Some(segment) = part

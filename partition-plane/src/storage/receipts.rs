@@ -2,7 +2,7 @@
 //!
 //! Receipts record the last send of each session, so that a client's retry is recognised after the
 //! restart. The write is neither synced nor repeated, because losing it costs only what a crash
-//! does: a retry is reported as uncertain.
+//! does: a retry is answered with an error, which says that the send may or may not be stored.
 
 use biplane_journal::{Chunk, DiskCompletion};
 

@@ -19,8 +19,9 @@ pub(super) struct LastBatch {
 }
 
 impl LastBatch {
-    /// Returns the partition's last batch. It skips segments whose last batch is unknown, or is a
-    /// gap batch.
+    /// Returns the partition's last batch, from the applied ops that are not flushed yet, or else
+    /// from the segments. It skips segments that may be damaged, and those whose last batch is
+    /// unknown or is a gap batch.
     pub(super) fn of(part: &Partition) -> Option<Self> {
         if let Some(batch) = part.unwritten_ops().rfind(|entry| entry.count() > 0) {
             return Some(Self {
@@ -38,9 +39,9 @@ impl LastBatch {
         })
     }
 
-    /// Whether `batch` covers this batch's last offset, but is a different batch. `latest` is the
-    /// highest timestamp of the pulled segment so far. It differs from the batch's own if an older
-    /// primary's clock went backwards.
+    /// Whether `batch`, from the segment walk of a pulled segment, covers this batch's last offset
+    /// but is a different batch. `latest` is the highest timestamp of that segment so far. It
+    /// differs from the batch's own if the clock of a primary that is an older peer went backwards.
     pub(super) fn is_contradicted_by(self, batch: &WalkedBatch, latest: u64) -> bool {
         let end = batch.base_offset.saturating_add(batch.message_count.into());
         let is_same = end == self.end && [batch.base_timestamp, latest].contains(&self.timestamp);

@@ -5,6 +5,10 @@
 //! An offer needs all applied messages to be in segments. Under a steady load there is always one
 //! that is not, so no offer would ever be made. New client requests are therefore queued for a
 //! short, bounded time, until the flush has caught up.
+//!
+//! The provider, `cx.transfer_provider`, speaks the protocol for all partitions of the plane. It
+//! issues a *ticket* for a request that may get an offer. A `ChecksumScheme` says whether an offer
+//! lists digests or sums. A `Checkpoint` here is what is known about the prepare of the offered op.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -87,6 +91,7 @@ pub(crate) struct Queued {
 
 impl Offers {
     pub(crate) fn wake(&self) -> u64 {
+        // This asks for every tick while requests are queued, and for none otherwise.
         while_busy(self.is_queueing_writes())
     }
 
@@ -375,8 +380,8 @@ fn gap_segments(part: &Partition) -> impl Iterator<Item = GapSegment> {
     })
 }
 
-/// Returns the segments to offer. An older peer accepts only contiguous ones, so its gaps are
-/// filled.
+/// Returns the segments to offer. A peer that does not know offset jumps accepts only contiguous
+/// ones, so the gaps are then filled.
 fn artifacts(scheme: ChecksumScheme, part: &Partition, cx: &Context) -> Vec<ArtifactSpec> {
     let mut artifacts = stored_artifacts(scheme, part);
     if !cx.peers.all_support_jumps {
@@ -423,6 +428,7 @@ fn offer(
     cx: &Context,
 ) -> Option<OfferSpec> {
     let commit_op = part.replica.commit_min();
+    // For each client, `window` has a bit for each recent request number that has committed.
     let dedup = part.state.dedup.entries().map(|(client, it)| DedupEntry {
         client: ClientId(client),
         watermark: it.watermark,

@@ -30,7 +30,8 @@ pub enum OpenFailure {
     /// The redo files cannot be replayed.
     #[error(transparent)]
     Redo(#[from] ReplayError),
-    /// A marker file or an operator command cannot be used.
+    /// A marker file, which is a small file that controls the node's next start, or the file with
+    /// an operator's command cannot be used.
     #[doc(hidden)]
     #[error(transparent)]
     File(#[from] boot::FileError),
@@ -43,6 +44,7 @@ pub(crate) fn damaged_files(error: &OpenError) -> &'static str {
         OpenError::SnapshotRead(_) | OpenError::SnapshotFile(_) | OpenError::Snapshot(_) => {
             "metadata/snapshot.bin"
         }
+        // The superblock and the snapshot contradict each other.
         OpenError::Pairing(_) => "metadata/snapshot.bin, superblock.a and superblock.b",
         OpenError::Journal(_) | OpenError::Replica(_) | OpenError::Undecodable { .. } => {
             "metadata/journal.wal"
@@ -101,17 +103,21 @@ impl Core {
         let mut shards = Shards::open(
             planes.collect(),
             setup.memory,
+            // The amount of work from which on a shard is lent to another thread.
             setup.shard_job_bytes_min,
+            // The settings of the syncs that partitions share through the redo files.
             setup.commit,
             replay,
             disk,
         );
+        // The redo files defer no more bytes than prepare logs can use of the disk's reserve.
         shards.limit_redo_bytes(super::disk::redo_share(setup.reserve_bytes));
         let mut core = Self {
             policy: setup.policy,
             agreement: Agreement::new(
                 &metadata,
                 settings,
+                // These are the encryption keys other than the one that encrypts.
                 setup.other_keys,
                 setup.root_password,
                 view_floor,
@@ -127,23 +133,28 @@ impl Core {
                     .memory
                     .map_or(usize::MAX, |shares| shares.requests / 4),
             ),
+            // This is the table of tokens whose answer is outstanding.
             pending: Pending::default(),
             clients: Clients::new(
                 setup.memory.map_or(usize::MAX, |it| it.requests / 4),
                 setup.partitions.limits.poll_bytes_max,
             ),
             monitor: Monitor::new(wall_micros),
+            // This finds stored offsets whose consumer group no longer exists.
             orphans: OrphanOffsets::default(),
             stop,
             tick: setup.first_tick,
+            // This node's own clock, which is not corrected by those of its peers.
             own_micros: wall_micros,
             wall_micros,
+            // The metadata's count of changes to users when the connections were last checked.
             user_updates: 0,
             is_disk_full: false,
             lacks_inodes: false,
             backlog,
             space: disk_space::DiskSpace::default(),
             is_health_check_due: false,
+            // The peers to which a quorum has lost its links.
             gone_peers: ReplicaSet::EMPTY,
             work: VecDeque::new(),
             metadata_out,
@@ -151,8 +162,11 @@ impl Core {
         };
         let now = core.moment();
         core.agreement.update_features(&core.metadata, now, out);
+        // The shards must learn the history id before they open a partition.
         core.work
             .extend(core.agreement.take_history_change().map(Work::Shard));
+        // The topology is the list of partitions. It is not settled while the metadata recovers, or
+        // has ops from before the boot that delete data and are not known to be committed.
         if core.metadata.is_topology_settled() {
             let partitions = core.metadata.state().topology().count();
             info!(partitions, "opening partitions");
@@ -161,6 +175,8 @@ impl Core {
         } else {
             info!("partitions wait until the metadata is known to be current");
         }
+        // Handle the metadata plane's outputs and the queued work, and then read the partitions'
+        // folders.
         core.route_metadata(out);
         core.run(out);
         while let Some(recovery) = core.shards.take_recovery(&mut core.shard_out) {

@@ -5,6 +5,10 @@
 //! Only timers change, so safety does not depend on the caller being right. Each deadline is
 //! postponed only once, so a backup that receives no heartbeat still starts a view change in the
 //! end.
+//!
+//! A primary is *long idle* once it has sent several heartbeats at `commit_idle`, the heartbeat
+//! interval of an idle group. `timers.heartbeat` is the backups' timeout. `has_seen_later_view`
+//! says that the replica has ignored a frame of a higher view than its own.
 
 use super::Replica;
 use crate::timeout::TimerName;
@@ -44,6 +48,8 @@ impl Replica {
         }
     }
 
+    /// Whether this replica is a backup, and its primary is not known to be disconnected from a
+    /// quorum.
     fn awaits_heartbeats(&self) -> bool {
         self.role.backup().is_some() && !self.peers.is_down_for_quorum(self.primary())
     }

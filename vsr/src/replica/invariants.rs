@@ -23,6 +23,8 @@ impl Replica {
         match &self.role {
             Role::Primary(primary) if self.halted.is_none() => self.check_primary(primary),
             Role::Backup { backup, .. } => {
+                // Early prepares are those that a backup buffers because an op before them is
+                // missing.
                 assert!(backup.early_prepares.len() <= usize::from(limits.early_prepares));
                 assert!(backup.early_prepares.bytes() <= limits.early_bytes);
             }
@@ -43,6 +45,7 @@ impl Replica {
 
     /// Checks the order of the views and ops, and that the role fits the view.
     fn check_counters(&self) {
+        // The messages call the superblock's content the record.
         let durable = self.superblock.durable();
         assert!(
             durable.view <= self.view(),

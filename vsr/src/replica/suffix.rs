@@ -3,6 +3,13 @@
 //!
 //! The suffix is built from the log each time it is needed. Nothing is cached, so a suffix can
 //! never describe the log from before a truncation.
+//!
+//! `adoption` has the headers of the last adopted `StartView`. `in_memory` is set if the log is
+//! kept only in memory, and `is_log_lost` says that a restart has lost the log of the log view.
+//!
+//! Each mutation breaks one rule: `HeadlessClaimsView` claims the log view without the header of
+//! the head, `WritingIsPresent` marks a prepare as present while it is being written, and
+//! `DamagedIsDenied` nacks an unreadable entry.
 
 use biplane_wire::{Op, PrepareHeader, SuffixBuilder, View};
 

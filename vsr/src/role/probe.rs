@@ -107,6 +107,9 @@ impl Probe {
     }
 
     /// Whether to join the view change that `from` starts, because all peers have probed.
+    /// `first_election_waits_for_all` says that the replica has not been Normal since its boot, and
+    /// that an election waits one probe interval for every connected peer, so that the newest data
+    /// wins.
     pub(crate) fn joins(&mut self, from: ReplicaId, first_election_waits_for_all: bool) -> bool {
         // The last node to start may have missed the probes, and the primary-elect waits for its
         // `DoViewChange` only one probe interval.

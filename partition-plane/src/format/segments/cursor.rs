@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use super::{BatchMeta, FlushPart, INDEX_ENTRY_BYTES, IndexEntry, Segment};
 
-/// A copy of the fields of the last segment that appending changes.
+/// A copy of the fields of the last segment that appending changes: its first offset, its size, the
+/// offset after its last message, and the size of its index file.
 pub(super) struct Cursor {
     start: u64,
     size: u64,
@@ -56,7 +57,8 @@ impl Cursor {
         batches.len()
     }
 
-    /// Returns the part of the flush for the batches `range`, which `fill` has just appended.
+    /// Returns the `FlushPart`, the part of a flush that goes into one segment, for the batches
+    /// `range`, which `fill` has just appended. It adds one index entry, for the first batch.
     /// `creates` says whether the flush must create the segment's files.
     pub(super) fn part(
         &mut self,

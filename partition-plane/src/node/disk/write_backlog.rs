@@ -100,6 +100,7 @@ impl Ticks {
             *self.0.entry(tick).or_default() += 1;
         }
         if let Some(tick) = old {
+            // The message calls a group's backlog a debt.
             let count = self.0.get_mut(&tick).expect("a debt was reported");
             *count -= 1;
             if *count == 0 {

@@ -16,7 +16,7 @@ pub(crate) enum Halt {
     PrepareLog(biplane_journal::WalError),
 }
 
-/// Why a group cannot run although its files were prepared successfully.
+/// Why a group cannot run although the disk operations that its recovery planned have succeeded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unusable {
     #[error(transparent)]

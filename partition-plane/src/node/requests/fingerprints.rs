@@ -27,8 +27,8 @@ impl RequestKey {
     }
 }
 
-/// The content hashes (`Digest`) of the latest requests. A hash is `None` if this node cannot know
-/// the content.
+/// The content hashes (`ContentDigest`) of the latest requests. A hash is `None` if this node
+/// cannot know the content.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     latest: VecDeque<(RequestKey, Option<ContentDigest>)>,

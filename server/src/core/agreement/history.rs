@@ -10,6 +10,11 @@
 //! the nodes choose in `proposal.rs`. A node's *claim* is what it knows about its own history.
 //! `claim.rs` and `relation.rs` compare claims, `stale_folder.rs` detects an old copy within one
 //! history, and `partition_folders.rs` informs the shards.
+//!
+//! To *adopt* a history is to take over its id and origin. `HISTORY_LEVEL` is the first feature
+//! level whose builds store those. `Features` keeps this node's level record. A `SmallFile` stores
+//! one value durably, and `checked_json` is JSON with a checksum. A `Moment` is a time both in
+//! ticks and by the wall clock.
 
 mod claim;
 mod partition_folders;
@@ -194,6 +199,9 @@ impl ClusterHistory {
         }
     }
 
+    /// Classifies this node's folder. It is `Used` if the node has worked with its data in a
+    /// cluster, and `EmptyAmidConflict` if it is empty and the peers' histories differ from each
+    /// other.
     fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
         let is_contested = |report| claim::incompatible_peers(report, peers) > 0;
@@ -326,6 +334,7 @@ impl ClusterHistory {
         let action = self
             .old_copy_check
             .update(peers, features.record(), replica, now, out);
+        // Peers remember a counter that each node raises as it works, which reveals an old copy.
         peers.set_counters(self.old_copy_check.reported());
         own.age = self.old_copy_check.age();
         action

@@ -4,6 +4,12 @@
 //! any: at once, on every important change, and once per report interval. The other subjects of the
 //! agreement read the peers' reports here, and write their parts of this node's report through the
 //! `set_*` methods.
+//!
+//! A peer's `PeerKind` says whether it exchanges reports. Its `PeerState` says which other frames
+//! pass: all if it is `Connected`, none from it if it is `Ignored`, and none in either direction if
+//! it is `Blocked`. Its `clock_and_links` records its clock, links and barriers, and `due` is the
+//! tick of the next report to it. A report is *fresh* for `FRESH_INTERVALS`. A `Moment` is a time
+//! both in ticks and by the wall clock.
 
 mod peer;
 
@@ -48,6 +54,7 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn new(config: &Config, settings: Settings) -> Self {
         let others = ReplicaSet::all(config.replica_count).without(config.replica);
+        // `boot` identifies this process, and a report's `serial` orders the reports within it.
         let boot = biplane_wire::xxh3(&config.incarnation.to_le_bytes());
         Self {
             all: others.iter().map(Peer::new).collect(),
@@ -157,7 +164,8 @@ impl Peers {
         }
     }
 
-    /// Sets the record of used keys. The report omits it if it has only the configured key.
+    /// Sets the record of the encryption keys that the cluster has used. The report omits it if it
+    /// has only the configured key.
     pub(super) fn set_used_keys(&mut self, used: &UsedKeys) {
         let is_implied = used.0.keys().eq(&self.own.settings.key);
         let reported = (!is_implied).then_some(used);
@@ -351,8 +359,8 @@ impl Peers {
         true
     }
 
-    /// Expires reports whose successors are two intervals late. A peer in `occupied` is exempt,
-    /// because a long frame on its link delays the next report.
+    /// Expires reports whose successors are two intervals late. `occupied` has the peers whose link
+    /// is busy with a long frame. They are exempt, because that frame delays the next report.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
             peer.is_fresh &= now - peer.clock_and_links.heard_at()

@@ -17,6 +17,8 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
+// `FreezeProgress` is how far a node has come in a freeze, and a `Ballot` is its vote on a proposed
+// history id.
 pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
@@ -45,7 +47,7 @@ pub(super) enum Version {
 pub(in crate::core) struct Settings {
     /// The number of nodes in the roster.
     pub(in crate::core) nodes: u8,
-    /// The fingerprint of the key for encryption at rest.
+    /// The fingerprint of the key for encryption at rest: a hash that identifies the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) key: Option<String>,
     /// The fingerprints of the keys that the node only decrypts with.
@@ -124,11 +126,13 @@ pub(super) struct Condition {
     pub(super) view_floor: u32,
     /// The peers that the node's planes see as disconnected, with one bit for each replica id.
     pub(super) unlinked: u32,
-    /// Whether the node uses retention markers. 0.2.0 learns of level 1 from this flag.
+    /// Whether the node uses retention markers. Release 0.2.0 learns from this flag that the
+    /// cluster has reached feature level 1.
     pub(super) logs_retention: bool,
     /// Whether the node logs offset jumps.
     pub(super) logs_jumps: bool,
-    /// The longest waits in any of the node's link queues, for peers that do not read `outlets`.
+    /// The longest times that frames wait in any of the node's outgoing link queues, for peers that
+    /// do not read `Report::outlets`.
     pub(super) waits: Waits,
     /// A number that a leaving node raises to find live successors. Peers echo it at once.
     pub(super) round: u64,
@@ -149,7 +153,8 @@ pub(super) struct Report {
     /// The state of the sender's queue for each link. A node that reports this also answers padding
     /// frames, which measure a link.
     pub(super) outlets: Option<OutboundLinks>,
-    /// The sender's uncorrected wall clock, in microseconds since the epoch.
+    /// The sender's own wall clock, not corrected by those of its peers, in microseconds since the
+    /// Unix epoch.
     pub(super) clock: u64,
     /// Whether the sender serves client protocol 0.12.
     pub(super) serves_v12: bool,
@@ -174,8 +179,9 @@ pub(super) struct Report {
     /// The keys that the cluster has used; `None` if that is only the key in `settings`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) used_keys: Option<UsedKeys>,
-    /// The counters that reveal an old copy of a folder: the sender's own, which only rises, and
-    /// the highest that it knows of each node.
+    /// Each node raises a counter in its folder as it works, so a peer that knows a higher value
+    /// reveals an old copy. These are the sender's own counter, and the highest that it knows of
+    /// each node.
     pub(super) counters: ProgressCounters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
@@ -186,8 +192,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Returns the highest feature level that the sender's build knows. 0.2.0 reports no level, but
-    /// flags for the two features of level 1.
+    /// Returns the highest feature level that the sender's build knows. Release 0.2.0 reports no
+    /// level, only flags for retention markers and offset jumps, which together are level 1.
     pub(super) fn build_level(&self) -> Level {
         if self.knows_retention_markers && self.knows_jumps {
             self.knows_level.max(Level::FIRST)
@@ -201,6 +207,8 @@ impl Report {
         self.lineage?.confirmed
     }
 
+    /// Returns what names the sender's history: its confirmed id, and a hash of the restored data
+    /// if it began with a restore.
     pub(super) fn history(&self) -> History {
         let mut history = History::with_id(self.confirmed().map(|confirmed| confirmed.id));
         history.origin = self.origin.as_ref().map(|origin| origin.digest);

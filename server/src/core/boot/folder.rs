@@ -1,5 +1,6 @@
-//! Blocking access to the data folder of a node that is not running, and to the marker files that
-//! control its next start.
+//! Blocking access to the data folder of a node that is not running, and to its marker files. A
+//! *marker* here is not an op: it is a small file whose presence or text controls the node's next
+//! start.
 //!
 //! Every change is synced before its function returns. If a power cut removed a marker or brought
 //! one back, the node could trust data that it must not trust.
@@ -55,7 +56,8 @@ pub struct FileError {
     pub(crate) source: io::Error,
 }
 
-// `OpenFailure` was released with these traits. They are sound, since an error never changes.
+// `OpenFailure`, the public error of a node's start, contains this type and was released with these
+// traits. They are sound, since an error never changes.
 impl std::panic::UnwindSafe for FileError {}
 impl std::panic::RefUnwindSafe for FileError {}
 

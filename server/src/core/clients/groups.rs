@@ -6,7 +6,15 @@
 //! gone are logged out.
 //!
 //! In this file a `Group` is a consumer group, and a store is a request to store its offset. A poll
-//! with strategy `Next` starts after the stored offset.
+//! with strategy `Next` starts after the stored offset. Other names:
+//!
+//! - A *member* belongs to a consumer group. Its `Ownership` of a partition is `Full`, `None`, or
+//!   `Revoking`, in which it may store offsets and may not poll.
+//! - A `Target` is a partition, the consumer for which it is read, and that ownership.
+//! - A *delivery* records what a 0.11 member was served from one partition.
+//! - `AssignmentHistory` keeps the deliveries, and when members lost partitions.
+//! - To *resync* is to ask for one's assignment again, with `SyncConsumerGroup`.
+//! - A `Wait` says what to do with the answer to a token, and `Pending` is the table of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,6 +179,7 @@ impl ConsumerGroups {
             return Some(PolledMessages::RESYNC);
         }
         let is_paused = strategy == Strategy::Next && self.moving.contains(&cursor);
+        // Without the pause, this poll would have returned the messages in flight again.
         if is_paused && self.in_flight.has_in_flight(cursor, member) {
             self.assignments.record_reread(cursor, member);
         }
@@ -227,8 +236,9 @@ impl ConsumerGroups {
             return (is_owner || may_finish).then_some(StoreMode::Overwrite);
         };
         delivery.update_incarnation(incarnation, step.tick);
-        // The rule for purges must expire for a member of another node. It may have read new
-        // messages there, and could otherwise never store their offsets.
+        // The store of an offset from before a purge is discarded. That must expire for a member of
+        // another node: it may have read new messages there, and could otherwise never store their
+        // offsets.
         let still_counts = |tick| !may_poll_elsewhere || is_recent(step, tick);
         if delivery
             .purged_at(offset, may_poll_elsewhere)
@@ -240,6 +250,7 @@ impl ConsumerGroups {
             delivery.record_store(offset, may_poll_elsewhere);
         }
         Some(if is_owner {
+            // A store that only reports how far the member has read must not rewind the group.
             if delivery.is_end_of_read(offset) {
                 StoreMode::Raise
             } else {
@@ -352,6 +363,7 @@ impl ConsumerGroups {
         // Idle peers send only a few frames within the replica heartbeat timeout, so a shorter
         // timeout would take them for dead.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
+        // These are the peers to which a quorum has lost its links for more than a short time.
         let gone = metadata.gone_peers();
         let mut unlocated = UnlocatedMembers::default();
         for client in metadata.state().members() {
@@ -363,12 +375,13 @@ impl ConsumerGroups {
                 }
                 continue;
             };
-            // Sessions of protocol 0.12 end with their leases instead.
+            // Sessions of protocol 0.12 expire elsewhere, once their client shows no sign of life.
             if v12::is_key(client) {
                 continue;
             }
             if let Some(id) = step.sessions.v11_connection_of(client) {
                 let bound = step.sessions.bound(id);
+                // `node_of` returns the client's node, if the metadata log shows it.
                 if bound.is_some_and(|bound| bound.epoch == epoch)
                     && node_of(metadata, client).is_none()
                 {
@@ -383,6 +396,7 @@ impl ConsumerGroups {
                 }
                 continue;
             }
+            // The mutation leaves members in their groups when their node is lost.
             if mutated!(LostMembersStay) {
                 continue;
             }
@@ -414,6 +428,7 @@ impl ConsumerGroups {
         }
     }
 
+    /// Names something that is still kept for clients, which is a leak once all are gone.
     pub(super) fn find_leak(&self) -> Leak {
         let moving = first_leak([("a paused partition", self.moving.len())]);
         self.in_flight

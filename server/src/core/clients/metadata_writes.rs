@@ -2,6 +2,12 @@
 //! metadata replica (spec chapter 07 section 6.1). What is not deterministic, such as hashing a
 //! password or generating a token, happens here, before the write enters the log. A backup replies
 //! `TransientNotAccepted`, and never forwards a write.
+//!
+//! A request that needs a job, an answer of the shard, or a metadata op to be applied first
+//! (`queue_until_metadata`) is set aside, and later passes through here again from the start.
+//! `refuse` replies with an error in the header's status, and `reject` with one in the body. In
+//! this file, `AddToken` and `tokens_max` refer to access tokens, and `Caller` is the requesting
+//! user.
 
 use std::sync::Arc;
 
@@ -94,6 +100,7 @@ fn check_and_submit(
         Protocol::V11 => Ok(None),
         _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
         _ => match options::update(state, body) {
+            // The update repeats the current name, so it would undo a rename that is in flight.
             Ok(it) if it.keeps_name && step.metadata.are_names_changing() => {
                 step.queue_until_metadata(request);
                 return Ok(());
@@ -106,6 +113,7 @@ fn check_and_submit(
     };
     let converted = converted.map_err(Refusal::Status)?;
     let body = converted.as_deref().unwrap_or(body);
+    // The resize policy is the option that says whether a topic's partition count may change.
     if options::has_resize_policy(operation, body) {
         if info.protocol == Protocol::V11 {
             return Err(ErrorCode::UnsupportedOptionKey.into());
@@ -115,6 +123,7 @@ fn check_and_submit(
     // An administrator's request may act on the password or tokens of another user.
     let target_user = on_behalf::target_user(&info, body);
     let owner = match target_user {
+        // An op in flight may change a user's name, id or permissions.
         Some(_) if step.metadata.are_users_changing() => {
             step.queue_until_metadata(request);
             return Ok(());
@@ -166,8 +175,8 @@ fn check_and_submit(
             (Some(_), _) => Ok(Supplied::PasswordChange(None)),
         },
     };
-    // With retention markers, segments roll early, so a topic's size limit may be below its segment
-    // size.
+    // Retention markers let segments roll before they are full, so a topic's size limit may then be
+    // below its segment size. The gate is `Open` if the peers allow the feature.
     let rewrite = match step.agreement.feature_gate(Feature::RetentionMarkers) {
         FeatureGate::Open => preflight::rewrite_for_early_rolls,
         FeatureGate::Undecided | FeatureGate::ClosedBy(_) => preflight::rewrite,
@@ -197,7 +206,8 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
     let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
         return step.refuse(&info, ErrorCode::InvalidCommand);
     };
-    // If a purge committed first, the offset would name messages that are yet to be sent.
+    // If a purge in flight committed first, the offset would name messages that are yet to be sent.
+    // The mutation skips this wait.
     if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
         return step.queue_until_metadata(request);
     }
@@ -240,6 +250,8 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
     );
 }
 
+/// Queues the rewritten request for the metadata plane. `secret` is a new access token for the
+/// reply, and `change` is what the audit log will say.
 fn submit_metadata(
     step: &mut Step<'_>,
     request: &Request,
@@ -278,6 +290,8 @@ fn submit_metadata(
         session.attempts.absent_through(number, info.attempt?)
     });
     let context = info.context().filter(|_| is_http);
+    // `SubmitIf` adds the preconditions of an HTTP request. `SubmitOvertaken` passes that op along,
+    // so that the plane does not take the retry for a duplicate.
     step.work.push_back(match (context, absent_through) {
         (Some(context), _) => {
             Work::SubmitIf(write_preconditions::of_context(context), token, request)
@@ -303,7 +317,8 @@ pub(super) fn on_written(
     }
     if let Outcome::Committed { op, code, .. } = outcome {
         if step.admission() == Admission::Sealed {
-            // The final backup of a freeze may lack this write, so it is not confirmed.
+            // The node is sealed, and the last `biplane backup` of the frozen cluster may lack this
+            // write, so the client must not be told that it succeeded.
             return step.refuse(info, ErrorCode::TransientNotCommitted);
         }
         if let Some(session) = step.sessions.get_mut(info.connection) {

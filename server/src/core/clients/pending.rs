@@ -32,6 +32,7 @@ pub(super) struct AuditedChange {
     pub(super) actor: Actor,
     pub(super) event: AuditEvent,
     pub(super) operation: Operation,
+    /// The name of the permission that the write needs, which is logged if the user lacks it.
     pub(super) right: &'static str,
     /// The last applied op at submission. A reply with no later op is the cached reply to a retry.
     pub(super) applied: Op,
@@ -44,9 +45,10 @@ pub(super) struct AuditedChange {
 pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
     Suspended(Request),
-    /// A login that waits for its `Register`.
+    /// A login that waits for its `Register`. An `Account` is a user's id and creation time.
     Register(RequestInfo, Account, ClientId),
-    /// A `Register` that was submitted while this connection's login waits for a read index.
+    /// A `Register` that was submitted ahead of time, while this connection's login still waits for
+    /// a read index.
     EarlyRegister(ConnectionId, ClientId),
     /// A logout of the session with this epoch.
     Logout(RequestInfo, u64),
@@ -59,14 +61,16 @@ pub(super) enum Wait {
     ),
     /// A request that was forwarded to this partition.
     Partition(RequestInfo, GroupId),
-    /// A poll of one partition, for the 0.12 read with this number.
+    /// A poll of one partition, made for the 0.12 read with this number. Such a read may poll
+    /// several times, and wait for messages in between.
     Read(u64),
     /// A password check that the driver has asked for: the number of its query, the user name, and
     /// how current the metadata was.
     Identify(u64, String, Freshness),
     /// A logout that an operator has asked for, with the number that the answer repeats.
     Eviction(u64),
-    /// A read of the stored offsets of partitions whose handover waits for in-flight messages.
+    /// A read of the stored consumer offsets of partitions whose move to another consumer group
+    /// member waits for messages in flight.
     StoredOffsets,
 }
 
@@ -93,6 +97,8 @@ impl Pending {
         self.waiting.insert(token, Box::new((wait, None)));
     }
 
+    /// Returns for whom the job with this token runs, so that the driver can give up the job of a
+    /// client that has gone.
     pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
         match &self.waiting.get(&token)?.0 {
             Wait::Suspended(request) => Some(JobOwner::Connection(request.info.connection)),
@@ -123,7 +129,8 @@ impl Pending {
         })
     }
 
-    /// Returns, by partition, the tokens of a connection's unanswered partition writes.
+    /// Returns, by partition, the tokens of a connection's unanswered partition writes. Unlike
+    /// other requests, these do not block the connection until their reply.
     pub(super) fn forwarded_writes(&self, id: ConnectionId) -> BTreeMap<GroupId, Vec<u64>> {
         let mut tokens = BTreeMap::<_, Vec<_>>::new();
 
@@ -183,6 +190,7 @@ impl Pending {
         }
     }
 
+    /// Reports a token that remains, which is a leak once all clients are gone.
     pub(in crate::core) fn find_leak(&self) -> Leak {
         first_leak([("a token", self.waiting.len())])
     }

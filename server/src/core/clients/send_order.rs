@@ -122,6 +122,7 @@ impl SendOrder {
         self.entries[self.find(number).ok()?].group
     }
 
+    /// Records that the connection's requests are queueing up, so that a retry may be delayed.
     pub(super) fn record_congestion(&mut self, tick: u64) {
         self.congested_at = tick;
     }
@@ -185,6 +186,8 @@ impl SendOrder {
         next.map(|next| next.number)
     }
 
+    /// Records the answer to a send. A `Final` one is not retried, and `NotAccepted` is a refusal
+    /// without effect. Beyond `REFUSED_MAX` entries, the newest refused one is forgotten.
     pub(super) fn end(&mut self, number: u64, outcome: WriteOutcome, tick: u64) {
         let Ok(at) = self.find(number) else {
             return;
@@ -210,7 +213,7 @@ impl SendOrder {
     }
 
     /// `is_kept` says whether the send with a number waits in the node, and `number_of` which send
-    /// a partition has under a token. The messages call an entry a place.
+    /// a partition has under a token. The assertion messages call an entry a place.
     pub(super) fn check_invariants(
         &self,
         is_kept: impl Fn(u64) -> bool,

@@ -1,9 +1,10 @@
 //! The state of each client connection, and the scheduling of its requests.
 //!
 //! A connection is served in order: one request up to its reply, then the next. Partition writes
-//! (spec chapter 07 section 3.3) and waiting reads are the exceptions, after which the connection
-//! continues at once. Pings skip the queue. A connection pauses while its client does not read its
-//! replies.
+//! (spec chapter 07 section 3.3) and reads that wait for messages are the exceptions, after which
+//! the connection continues at once. Pings skip the queue. A connection pauses while its client
+//! does not read its replies. `Output::Release` frees the memory that the driver has counted for a
+//! request.
 
 mod invariants;
 
@@ -67,8 +68,8 @@ pub(super) struct Session {
     pub(super) last_active: u64,
     /// The tick at which the node accepted the connection.
     opened_at: u64,
-    /// The request number of the 0.12 bind. The client created all requests with higher numbers
-    /// after `opened_at`.
+    /// The number of the request that tied this connection to its 0.12 session. The client created
+    /// all requests with higher numbers after `opened_at`.
     bind_number: u64,
     /// The numbers of the latest writes that were refused with a permanent error.
     refused: VecDeque<u64>,
@@ -80,6 +81,7 @@ pub(super) struct Session {
     pub(super) send_order: SendOrder,
     /// The ops and incarnations that the client has named and this node does not know yet.
     pub(super) claims: Claims,
+    /// Whether the client has asked for the cluster's nodes, with `GetClusterMetadata`.
     pub(super) has_read_roster: bool,
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
@@ -206,7 +208,7 @@ pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
     by_client: BTreeSet<(ClientId, ConnectionId)>,
     /// For each 0.12 session that is about to expire unless its client shows a sign of life, the
-    /// tick at which this primary last heard from it.
+    /// tick at which this primary last heard from it. These leases are unrelated to offsets.
     leases: BTreeMap<ClientId, u64>,
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
@@ -217,7 +219,7 @@ pub(in crate::core) struct Sessions {
     pub(super) v12_logins: V12Logins,
     /// The requests that are dispatched next, whatever their connection is doing.
     due: VecDeque<Request>,
-    /// The node is about to disconnect, and accepts no further request.
+    /// The node is about to disconnect its clients, and accepts no further request.
     is_draining: bool,
 }
 
@@ -257,6 +259,7 @@ impl Sessions {
         self.sessions.insert(id, session);
     }
 
+    /// Sets the address and access token of the next requests on an HTTP connection.
     pub(super) fn set_caller(
         &mut self,
         id: ConnectionId,

@@ -1,4 +1,5 @@
-//! Chooses which sessions to evict when the replicated session table is full.
+//! Chooses which sessions to evict when the client table is full. A *slot* here is the room for one
+//! session in that table.
 //!
 //! The table itself would evict the session with the oldest last commit, which is typically an
 //! application that has run for months. So the metadata primary refuses a login that finds the
@@ -101,6 +102,7 @@ impl SessionEviction {
 /// Returns the candidates in eviction order, and the number of sessions that are already ending.
 fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
     let all = || step.metadata.sessions(ClientId(0)..=ClientId(u128::MAX));
+    // A session is ending while this replica retries its logout.
     let staying =
         || all().filter(|session| !step.metadata.is_ending(session.client, session.epoch));
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
@@ -108,6 +110,7 @@ fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
     let mut candidates: Vec<Candidate> = staying()
         .map(|session| {
             let is_connected_here = step.sessions.connected(session.client) == Connected::Here;
+            // This tick is known only for a 0.12 session that will expire without a sign of life.
             let last_heard_at = step.sessions.last_heard_at(session.client);
             Candidate {
                 may_be_alive: is_connected_here

@@ -14,6 +14,7 @@ const TURN_REPORTS: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(in crate::core) struct UnlocatedMembers {
+    /// The epochs of such members that are connected to this node.
     here: Vec<u64>,
     /// For the epoch of each member at another node: the node that last listed it, and when.
     elsewhere: BTreeMap<u64, (Option<ReplicaId>, u64)>,

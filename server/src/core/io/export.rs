@@ -1,12 +1,13 @@
-//! The public wrappers in which a query of `biplane backup` enters the core and its answer leaves
-//! it. They keep the query and reply types private to the crate.
+//! The public wrappers in which a query of `biplane backup`, the tool that copies a running
+//! cluster's data, enters the core and its answer leaves it. A query asks for the metadata, a
+//! survey, or batches. The wrappers keep the query and reply types private to the crate.
 
 use biplane_wire::ErrorCode;
 
 use super::Account;
 use crate::core::shard::export::{Query, Reply};
 
-/// A query of `biplane backup`, and the user who asks.
+/// A query of `biplane backup`, and the user who asks (`Account`: a user id and its creation time).
 #[derive(Debug)]
 pub struct Export {
     pub(crate) account: Account,

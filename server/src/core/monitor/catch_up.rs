@@ -279,6 +279,7 @@ impl CatchUps {
         let lagging = planes.catching_up();
         let running = lagging.iter().filter_map(|it| Some((it.group, it.work()?)));
         let running = running.map(|(group, work)| (group, work.kind, work.peer));
+        // Begin and end the tracing spans of the running repairs and transfers.
         self.1.update(running, |group| planes.group_name(group));
         let (mut named, mut unnamed) = (0, 0);
         for found in &lagging {

@@ -1,4 +1,5 @@
-//! A snapshot of the core for the metrics, `biplane status` and the cluster page.
+//! A snapshot of the core for the metrics, `biplane status` and the web page that shows the
+//! cluster.
 //!
 //! The report is built between two steps of the core, so its numbers are consistent. Its size is
 //! bounded: it has totals for all partitions, and lists only those that need attention.
@@ -41,11 +42,13 @@ pub(crate) struct CoreReport {
     pub(crate) reasons: Readiness,
     /// Problems that an operator should fix, apart from readiness.
     pub(crate) warnings: Vec<super::OperatorWarning>,
+    /// The view changes that this node has seen.
     pub(crate) view_changes: super::view_changes::ViewChanges,
     /// Whether an operator has told the node to lead no group.
     pub(crate) drained: bool,
     pub(crate) freeze: FreezeReport,
     pub(crate) feature_level: LevelReport,
+    /// The status of each key for encryption at rest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) encryption_keys: Vec<KeyReport>,
     pub(crate) disk: DiskReport,
@@ -55,7 +58,7 @@ pub(crate) struct CoreReport {
     pub(crate) polls_beyond_end: u64,
     /// The node's uptime in microseconds.
     pub(crate) run_time: u64,
-    /// Microseconds since the epoch, when the report was made.
+    /// Microseconds since the Unix epoch, when the report was made.
     pub(crate) time: u64,
     /// The metadata group.
     pub(crate) metadata: GroupReport,
@@ -69,6 +72,7 @@ pub(crate) struct CoreReport {
     /// The number of partitions that were taken out of service, because their files could not be
     /// used.
     pub(crate) fenced: u64,
+    /// The damage that was found in this node's files.
     pub(crate) damage: DamageReport,
     pub(crate) totals: Totals,
     #[serde(skip)]
@@ -100,7 +104,8 @@ pub(crate) struct GroupReport {
     pub(crate) commit: u64,
     /// Ops known to be committed that are not applied here.
     pub(crate) lag: u64,
-    /// `idle`, `awaiting_target`, `fetching` or `installing`.
+    /// The stage of the state transfer: `idle`, `awaiting_target` (it waits for a peer's offer),
+    /// `fetching` or `installing`.
     pub(crate) transfer: &'static str,
     /// The progress of the repair or state transfer that runs here.
     pub(crate) work: Option<CatchUpWork>,
@@ -189,7 +194,8 @@ pub(crate) struct ClientCounts {
     pub(crate) bad_requests: u64,
     pub(crate) bad_messages: u64,
     pub(crate) bad_batches: u64,
-    /// The counts of refused logins and permissions, in the order of [`REASONS`].
+    /// The counts of refused logins and permissions, in the order of `REASONS`, the audit log's
+    /// list of reasons for a refusal.
     pub(crate) refusals: [u64; REASONS.len()],
 }
 
@@ -231,6 +237,7 @@ pub(super) fn seconds_left(groups: &[GroupReport], lagging: u64) -> Option<u64> 
 pub(super) fn group_report(
     name: String,
     replica: &biplane_vsr::Replica,
+    // `CatchUp` says how far the group is behind, and which repair or transfer runs.
     catch_up: CatchUp,
 ) -> GroupReport {
     let status = replica.status();

@@ -13,7 +13,7 @@ use biplane_wire::GroupId;
 pub enum Ended {
     /// These partitions were deleted.
     Groups(BTreeSet<GroupId>),
-    /// The whole topology was replaced, so any partition may have been deleted.
+    /// The whole list of partitions was replaced, so any partition may have been deleted.
     Any,
 }
 

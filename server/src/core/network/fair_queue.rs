@@ -74,7 +74,7 @@ impl FairQueue {
         self.bytes += size;
     }
 
-    /// Drops the frames of these groups, and returns their bytes.
+    /// Drops the frames of the deleted partitions in the set `deleted`, and returns their bytes.
     pub(super) fn drop_deleted(&mut self, deleted: &Ended) -> usize {
         let before = self.bytes;
         self.heads.retain(|(_, group)| !deleted.contains(*group));

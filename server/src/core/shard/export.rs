@@ -1,6 +1,7 @@
 //! The queries of `biplane backup`, their replies, and the part of them that a shard answers. A
 //! backup run first surveys the nodes, to find each partition's primary and committed range, and
-//! then reads the batches from that primary.
+//! then reads the batches from that primary. *Backup* in this file means such a copy of the data,
+//! and not a replica's role.
 
 use std::ops::Range;
 
@@ -30,6 +31,7 @@ pub(crate) enum Reply {
     /// The payload of a snapshot without sessions.
     Metadata(Vec<u8>),
     Survey(Box<Survey>),
+    /// The stored batches, as the buffers of a poll's reply.
     Batches(Vec<BodyPart>),
 }
 
@@ -93,9 +95,10 @@ pub(crate) struct ReadQuery {
 pub(crate) struct Survey {
     pub(crate) cluster: String,
     pub(crate) node: String,
-    /// The fingerprint of the key for encryption at rest.
+    /// The fingerprint of the key for encryption at rest: a hash that identifies the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) key_fingerprint: Option<String>,
+    /// The encryption keys that the cluster has used.
     #[serde(default, skip_serializing_if = "UsedKeys::is_unchanged")]
     pub(crate) used_keys: UsedKeys,
     /// The id that `biplane restore` gave to the data folder. The driver fills it in.
@@ -107,14 +110,15 @@ pub(crate) struct Survey {
     /// A digest of the hash that root's password had when this node was set up.
     pub(crate) first_root: Option<u64>,
     /// The id of the freeze that this node is under, once it knows the freeze to be complete:
-    /// nothing more is acknowledged to any application, and all that was admitted is committed. A
-    /// freeze after an undo has another id.
+    /// nothing more is acknowledged to any application, and all that was admitted is committed. An
+    /// operator can *undo* a freeze, and the next one then has another id.
     ///
-    /// A backup run is final if any node gave an id before the run took the metadata, and a
-    /// majority of the nodes gives the same id after the run's last copy. A minority proves nothing
-    /// then, since it may have missed an undo; no node serves again before a majority has stored
-    /// that. The metadata must be as current as in any run, because a node that gives the id may
-    /// lag. Sessions and the cluster's own work, such as retention, still add ops under a freeze.
+    /// A backup run is *final*, and so has every acknowledged write, if any node gave an id before
+    /// the run took the metadata, and a majority of the nodes gives the same id after the run's
+    /// last copy. A minority proves nothing then, since it may have missed an undo; no node serves
+    /// again before a majority has stored that. The metadata must be as current as in any run,
+    /// because a node that gives the id may lag. Sessions and the cluster's own work, such as
+    /// retention, still add ops under a freeze.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) freeze: Option<String>,
     pub(crate) metadata: SurveyStatus,
@@ -292,6 +296,7 @@ fn sync(
     }
 }
 
+/// Converts a replica's view and, on a primary, its committed content (`extent`) into a status.
 /// `offsets` counts the consumer offsets of the survey so far.
 fn partition_status(
     found: plane::Standing,

@@ -3,6 +3,10 @@
 //!
 //! One plane writes the file for all. The host relays the other planes' changes to it, and relays
 //! the durable changes back.
+//!
+//! A `SharedFile` is one plane's copy of the rows, and a `Change` sets or removes one row. A change
+//! is in `requested` during the step that made it, and then in `waiting` until it is written or
+//! relayed.
 
 use biplane_wire::GroupId;
 
@@ -60,7 +64,8 @@ impl<R: Row> SharedFile<R> {
         self.advance_writes(now, out);
     }
 
-    /// Makes this plane a follower, and copies the rows that the writer has read for its groups.
+    /// Makes this plane a follower. Copies the rows that the writer has read for its groups, and
+    /// whether the writer found the file intact or damaged.
     pub(crate) fn become_follower(&mut self, writer: &Self, is_own: impl Fn(GroupId) -> bool) {
         let own = writer.rows.iter().filter(|(group, _)| is_own(**group));
         self.rows = own.map(|(group, row)| (*group, *row)).collect();

@@ -31,8 +31,8 @@ pub(in crate::core) enum Feature {
     FileRecords,
     /// More than 32 prepares of a partition in flight.
     DeepPipelines,
-    /// The routes, which tell clients each partition's primary, include a time in their views, so
-    /// that these never go back.
+    /// A route tells clients a partition's primary and view. The view that it names includes a
+    /// time, so that this number never goes back.
     TimedRoutes,
     /// Logins with version 0.12 of the client protocol.
     ClientProtocol12,

@@ -2,8 +2,14 @@
 //!
 //! The resulting [`Relation`] decides whether the two nodes may replicate with each other. It is
 //! `Same`, `Foreign`, `Empty` (the peer has yet to adopt this node's history) or `Joinable` (this
-//! empty node has yet to adopt the peer's). A node's *claim* is what it knows about its own
-//! history. The decision is a pure function, so that the tests below can list its cases.
+//! empty node has yet to adopt the peer's). To *adopt* a history is to take over its id and origin.
+//! A node's *claim* is what it knows about its own history. The decision is a pure function, so
+//! that the tests below can list its cases.
+//!
+//! `HISTORY_LEVEL` (2) is the first feature level whose builds store an origin and an identity, and
+//! an *older build* is one below it. A claim `accepts_older` if such a build can have data of its
+//! history. Two claims are *compatible* if nodes with data may work together under them. A claim
+//! `supersedes` that of an empty node if the node would have to adopt its history first.
 
 use biplane_wire::ReplicaId;
 
@@ -32,7 +38,7 @@ pub(super) struct LocalContext<'a> {
     pub(super) claim: HistoryClaim,
     /// This node's level record.
     pub(super) record: &'a LevelRecord,
-    /// The setting `node.feature_level_max`.
+    /// The setting `node.feature_level_max`, which caps the feature level.
     pub(super) level_max: Option<Level>,
 }
 
@@ -50,6 +56,7 @@ pub(super) enum PeerData {
 }
 
 impl PeerData {
+    /// Classifies a peer's data by its last report, however old that is.
     pub(super) fn of(peer: &Peer) -> Self {
         match peer.any_report().and_then(HistoryClaim::of_report) {
             Some(claim) if peer.has_data() => Self::Data(claim),
