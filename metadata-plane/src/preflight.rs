@@ -6,6 +6,9 @@
 //! refuses it. On the primary, [`prepare_body`] turns a submitted body into the replicated one.
 //! Both refuse a body that apply could not decode (protocol specification, chapter 05, sections
 //! 3.2, 3.3, 4.2, 5.3, 5.4 and 6.3).
+//!
+//! The primary also chooses the numbers (`GroupNumbers`) and the first views (`CreatedViews`) of
+//! new partitions. `check_empty` refuses every option, because streams and users have none.
 
 mod created_view;
 mod prepare;
@@ -79,9 +82,10 @@ pub enum Needs<'a> {
     },
     /// The hash of a newly generated access token; [`Supplied::TokenHash`].
     TokenHash,
-    /// The partitions a group's members may still be working on; [`Supplied::InFlight`].
+    /// The partitions in which a consumer group's members have messages in flight;
+    /// [`Supplied::InFlight`].
     InFlight {
-        /// Group that is joined.
+        /// The consumer group that is joined.
         target: ConsumerGroupRequest<'a>,
     },
 }
@@ -164,8 +168,9 @@ pub fn rewrite<'a>(
     rewrite_with(SEGMENT_BYTES_MAX, state, caller, operation, body, supplied)
 }
 
-/// Like [`rewrite`], for a cluster whose partitions roll segments early for retention. A topic's
-/// size limit may then be below its segment size, down to [`SEGMENT_BYTES_MIN`].
+/// Like [`rewrite`], for a cluster whose partitions roll segments before they are full, so that
+/// retention can remove them. A topic's size limit may then be below its segment size, down to
+/// [`SEGMENT_BYTES_MIN`].
 ///
 /// # Errors
 ///

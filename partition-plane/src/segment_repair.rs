@@ -9,6 +9,9 @@
 //!
 //! None of this touches the log, the views or the state transfer. A damaged replica keeps
 //! acknowledging, voting and leading, and rejects only the polls that begin in a hole.
+//!
+//! The `Verifier` reads segments to find holes, the `Repairer` fills the holes, and the `Server`
+//! answers the requests of damaged peers. `ScrubMode` says why the scrub visits the partition.
 
 mod estimate;
 mod fetch;
@@ -106,6 +109,8 @@ impl SegmentRepair {
 
     /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
+        // The repairer is exhausted after so many failed rounds that no replica seems to have a
+        // copy.
         let is_exhausted = self.repairer.is_exhausted() && !part.faults.holes.is_empty();
         if is_exhausted && !self.accepts_loss {
             Some(Unready::DamageUnrepaired)
@@ -191,6 +196,7 @@ impl SegmentRepair {
                 self.postponed.insert(from, frame.clone());
             }
             ReplicaFrame::RequestStateTransfer(it) => {
+                // The answer is a transfer manifest that lists the requested segment.
                 serve::send_manifest((from, it.header().nonce()), conditions, part, cx);
             }
             ReplicaFrame::RequestStateChunk(it) => {

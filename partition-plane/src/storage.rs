@@ -5,6 +5,14 @@
 //! background *sync round* (`sync`). The flush of a small op may be deferred while a log has the op
 //! (`deferral`). No state machine does I/O: each submits disk requests and handles their
 //! completions. A *checkpoint* records which op the files have reached.
+//!
+//! A partition with peers has either a prepare log or a log in memory (`has_memory_log`). In the
+//! second case `Checkpoints` appends an *entry* to a file for each checkpoint, and at a stop one
+//! with the log above it. That file is *broken* when only a sync round can bring it up to date.
+//!
+//! Deferred ops are *waiting* until they are *released* for their flush, and `has_all` says that a
+//! log has every op that the files lack. The `Syncer` is *forced* once the node is about to stop. A
+//! *tombstone* replaces the file of a deleted consumer offset while the segment manifest lists it.
 
 pub(crate) mod checkpoints;
 mod deferral;
@@ -222,8 +230,6 @@ impl Storage {
         part: &Partition,
         cx: &mut Context,
     ) -> bool {
-        // `is_persisted`: the partition has a prepare log. `is_in_memory` means that it has peers
-        // and no such log.
         if part.state.has_prepare_log() {
             return self.deferred.try_add(prepare, part, cx);
         }
@@ -269,6 +275,7 @@ impl Storage {
             return cx.files.tail_log.cover(part.incarnation(), serial);
         }
         for record in records {
+            // The deliberate bug `ReplaySkipsOffsets` applies only the records with messages.
             if mutated!(ReplaySkipsOffsets) && !part.is_new_batch(&record.prepare) {
                 continue;
             }

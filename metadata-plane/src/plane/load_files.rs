@@ -8,6 +8,10 @@
 //!
 //! A damaged file is quarantined by a rename, not deleted. A replica without peers refuses to
 //! start.
+//!
+//! `MetadataLoss` ascends by severity: `State` is the snapshot, and `AcknowledgedOps` makes the
+//! replica amnesic. A `MEDIUM_ERROR` is the disk's report of unreadable bytes, and counts as
+//! damage. An `Identity` is the folder's owner: the cluster, the replica and the replica count.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -71,7 +75,6 @@ pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
         damage.retain(|it| is_used || exists(&it.path));
         return Ok(damage);
     };
-    // This identity names the owner of the folder: cluster, replica and replica count.
     let identity = record.1.identity;
     let log_config = WalConfig::metadata(QUEUE_LOG, identity.cluster, u64::MAX, u32::MAX);
     Ok(FolderContents::read(identity, log_config, disk)?.damage)
@@ -311,6 +314,7 @@ fn read_log(
     disk: &dyn DiskView,
     snapshot_op: Op,
 ) -> Result<Recovered, OpenError> {
+    // `Strict` means that a record which the witness does not name was never acknowledged.
     Ok(recover_witnessed(
         config,
         Witnessing::Strict,
@@ -323,7 +327,7 @@ fn read_log(
 fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
     let mut runs: Vec<RangeInclusive<Op>> = Vec::new();
     let damaged = log.entries.iter().filter(|it| it.message().is_none());
-    // The op at the floor is not needed, because the snapshot contains its effect.
+    // The floor is the snapshot's op. It is not needed, because the snapshot contains its effect.
     for op in damaged.map(Entry::op).filter(|op| *op > log.floor) {
         match runs.last_mut() {
             Some(run) if run.end().next() == op => *run = *run.start()..=op,

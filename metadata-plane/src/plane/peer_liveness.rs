@@ -6,6 +6,8 @@
 //! An answer also lists the peers to which its sender has lost its link. A peer is *gone* once a
 //! quorum has lost it, and then no group waits for the heartbeat timeout before it replaces that
 //! peer as primary. One broken link therefore deposes no primary.
+//!
+//! A query is a peer query, and its answer travels in a `StateTransferTarget` frame.
 
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, Standing, TransferStage};
@@ -234,9 +236,9 @@ impl PeerLiveness {
             && (!needs_primary || self.connected.contains(replica.primary()))
     }
 
-    /// Returns the peers that a read index round must still query, or `None` once `followers` form
-    /// a quorum that includes the primary. An older primary is never queried, and counts by its
-    /// heartbeats.
+    /// Returns the peers that a read index round must still query, or `None` once `peers_in_view`,
+    /// which have confirmed this replica's view, form a quorum that includes the primary. An older
+    /// primary is never queried, and counts by its heartbeats.
     pub(super) fn missing_from(
         &self,
         mut peers_in_view: ReplicaSet,

@@ -1,5 +1,6 @@
-//! Adds the hidden option `prompt_retention` to a request that sets a topic's expiry or size limit.
-//! Only such topics roll segments early for retention, so an upgrade alone deletes no messages.
+//! Adds the hidden option `prompt_retention` (`PROMPT_RETENTION_KEY`) to a request that sets a
+//! topic's expiry or size limit. Only topics with that option roll segments before they are full,
+//! so that retention can remove messages sooner. An upgrade alone therefore deletes no messages.
 //!
 //! The option travels in the prepare; for a new topic, among the `derived` options, which the
 //! primary adds. Older replicas store unknown options and ignore them.

@@ -4,6 +4,10 @@
 //!
 //! Here `Group` is a consumer group, and a member's *key* is its number in the group. A body type
 //! whose name ends in `Prepared` is the replicated form of a request.
+//!
+//! A `GroupAddress` is the ids of a stream, a topic and a consumer group. `Applied` has an op's
+//! reply payload and the changes that the host must act on. `raise_revision` raises the topology
+//! revision.
 
 use std::collections::BTreeSet;
 

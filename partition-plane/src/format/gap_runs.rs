@@ -1,5 +1,7 @@
 //! Tracks where a partition's segments contain [gap batches](super::gap). Those are placeholders
 //! and not messages, so size limits, message counts and consumer lag must leave them out.
+//!
+//! A segment has the offsets `start..next`, and is named by its `start`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -125,8 +127,8 @@ impl GapRuns {
     }
 }
 
-/// Finds the gap runs in the bytes of a segment as they arrive. It reads only batch headers; the
-/// caller verifies the bytes.
+/// Finds the gap runs in the bytes of a segment as they arrive. It reads only batch headers, and
+/// does not verify the bytes.
 #[derive(Debug, Default)]
 pub(crate) struct GapRunFinder {
     runs: Vec<GapRun>,

@@ -3,6 +3,9 @@
 //! A backup may lag behind acknowledged writes. A *read barrier* makes the read wait until the
 //! backup has applied the primary's commit point, like Raft's read index. This file also has the
 //! primary's answer to that query; `plane/read_barriers.rs` tracks the waiting reads.
+//!
+//! A replica `has_applied_view` once it is Normal and has applied every op that its view took over.
+//! It `has_unreliable_data` while its messages may be incomplete or wrong.
 
 use biplane_vsr::{ReplicaSet, Status};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader};
@@ -20,7 +23,8 @@ pub enum Recency {
     Arrival,
 }
 
-/// What a replica has learnt of its lag since it opened.
+/// What a partition's replica has learnt of its lag since it opened. This is not the `Freshness` of
+/// the metadata.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
     #[default]
@@ -44,8 +48,8 @@ impl Freshness {
 /// Returns the connected peers that understand queries. Any other peer would mistake each query for
 /// a state transfer request, and build an offer.
 fn answering_peers(cx: &Context) -> ReplicaSet {
-    // Eager peers are those that the host knows to run a recent release, and current peers those
-    // that have shown it on their link.
+    // Both sets have only peers of a recent release. The host has named the first, and the second
+    // have shown it on their link.
     let know_queries = cx.peers.quick_to_transfer.union(cx.peers.current_release());
     know_queries.minus(cx.peers.disconnected())
 }

@@ -1,5 +1,9 @@
 //! [`Partition`]: the state that all state machines of a group share. It consists of the consensus
 //! core, the state that results from its log, and the index of the segment files.
+//!
+//! `state.committed_next` is the offset after the last committed message, and `state.next_offset`
+//! the next one to assign. `state.dedup` has the requests that are committed or in flight, by which
+//! retries are recognised. `cx.scratch` has buffers for outputs that are reused in every step.
 
 use biplane_state_transfer::SegmentPrefix;
 use biplane_vsr as vsr;
@@ -59,8 +63,11 @@ impl Partition {
             replica: cx.identity.replica,
             replica_count: cx.identity.replica_count,
             group: spec.group,
+            // A backup forwards a prepare along the ring while its own append is in progress.
             forward: vsr::Forward::Immediately,
+            // A prepare whose parent is not this replica's previous op is only dropped.
             halt_on_fork: false,
+            // A client may have several requests in the pipeline.
             single_in_flight: false,
             limits: vsr::Limits {
                 prepare_queue: depth,
@@ -126,8 +133,8 @@ impl Partition {
             .step(input, &mut self.state, &mut cx.scratch.vsr);
     }
 
-    /// Passes a request to the replica and records it as in flight. The error is the status that
-    /// rejects it.
+    /// Passes a request to the replica and records it as in flight. The request may be a client's.
+    /// The error is the status that rejects it.
     pub(crate) fn propose(
         &mut self,
         token: u64,
@@ -137,6 +144,7 @@ impl Partition {
         let header = request.header::<RoutedRequestHeader>();
         let client = header.client().0;
         let number = header.request().0;
+        // This is the key and the value of the consumer offset that the request stores, if any.
         let stored = admission::stored(header.operation(), request.body());
         if let vsr::Admission::Refused { reason, .. } = self.admit(token, request, cx) {
             return Err(reason.code());
@@ -266,7 +274,7 @@ impl Partition {
         self.segments.iter().filter(|segment| segment.size > 0)
     }
 
-    /// Returns `prefix` if the last segment has not changed since it was verified.
+    /// Returns `verified_prefix` if the last segment has not changed since it was verified.
     pub(crate) fn current_verified_prefix(&self) -> Option<&SegmentPrefix> {
         let digest = self.stored_segments().next_back()?.digest;
         self.verified_prefix

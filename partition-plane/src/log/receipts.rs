@@ -5,6 +5,9 @@
 //! because it evicts clients. A *receipt* can: it records the last batch that this replica applied
 //! for a session, and the replica has applied every op since. Receipts are not part of a state
 //! transfer, and only a graceful stop [saves](saved) them.
+//!
+//! Producers have ids, epochs and sequence numbers as in Kafka; that epoch is not the session's.
+//! The deduplication table (`Dedup`) keeps a window of each client's recent request numbers.
 
 mod saved;
 
@@ -163,6 +166,7 @@ impl Receipts {
                 tick,
             },
         );
+        // An idempotent producer's id, epoch and sequence number travel in the checksum field.
         if let Some(producer) = Producer::unpack(header.request_checksum()) {
             let content = Content::of(batch);
             let row = self.producers.get_mut(&(producer.id, header.user_id()));
@@ -224,13 +228,17 @@ impl Receipts {
         let highest = window
             .highest_request(client)
             .max(receipt.map(|it| it.request));
+        // Two deliberate bugs: `RowWithoutReceipt` takes a row of the deduplication table for a
+        // receipt, and `HorizonIgnored` executes a send without a receipt however old it is.
         let has_seen_all = receipt.is_some() || mutated!(RowWithoutReceipt) && highest.is_some();
         match created_after {
             _ if is_known => Ok(None),
             _ if highest > Some(request) => Err(REQUEST_TOO_OLD),
             _ if !is_send || has_seen_all || mutated!(HorizonIgnored) => Ok(None),
             // Without a receipt, the send is provably new only if it was created after the last
-            // time that this replica forgot a send (its horizon).
+            // time that this replica forgot a send (its horizon). `LIFECYCLE_BUSY` refuses it while
+            // its age is unknown, and `BEFORE_HORIZON` tells the host that the client must
+            // reconnect.
             None => Err(LIFECYCLE_BUSY),
             Some(tick) if tick < self.complete_since => Err(status::BEFORE_HORIZON),
             Some(_) => Ok(None),
@@ -248,6 +256,8 @@ impl Receipts {
         tick: u64,
     ) -> DuplicateCheck {
         let Some(row) = self.producers.get(&(producer.id, user)) else {
+            // The deliberate bug `UnknownProducerAccepted` executes an unknown producer's first
+            // batch.
             if mutated!(UnknownProducerAccepted) && producer.sequence == 0 {
                 return Ok(None);
             }

@@ -1,6 +1,10 @@
 //! Works on partitions without a running node, for the backup and restore tools. [`StoppedNode`]
 //! verifies and reads the partitions in a data folder. [`restored_files`] and [`summary_files`]
 //! build the files with which a restored partition starts.
+//!
+//! `found` is the result of a partition's recovery, which only reads. A `view: &dyn DiskView` is
+//! read-only access to the disk. The `checkpoints` file records which op the files of a partition
+//! without a prepare log have reached. `Segment::summary` is a copy with only the last index entry.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -118,7 +122,7 @@ impl<'a> StoppedNode<'a> {
 
     /// Describes the damage in the tail log, which may have the newest ops of any partition.
     pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
-        // `inherited` has the records that the tail log had on disk.
+        // These are the records that the tail log had on disk.
         let inherited = &self.shared.tail_log.recovered_records;
         let damage = inherited.damage().iter().map(|(_, text)| text.as_str());
         damage.chain(inherited.unavailable())
@@ -160,7 +164,7 @@ impl<'a> StoppedNode<'a> {
         }
         let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
-        // The successor is the folder that replaces a quarantined one.
+        // The replacement folder is the one that takes the place of a quarantined one.
         let is_gone = is_empty(paths.dir()) && is_empty(&paths.replacement_dir());
         // The earliest build opens all partitions, and records neither a registry nor a clean stop.
         let registry = DiskPath::new(REGISTRY_FILE).ok()?;
@@ -188,6 +192,7 @@ impl<'a> StoppedNode<'a> {
         };
         let settings = (&Limits::default(), &options);
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
+        // A folder that an interrupted removal or creation has left behind does not count.
         self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_log_records(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
@@ -211,7 +216,8 @@ impl<'a> StoppedNode<'a> {
             progress(unwritten.length);
             end = unwritten.meta().next_offset();
         }
-        // With lost checkpoints, the messages up to `end` are still readable.
+        // With lost checkpoints, the messages up to `end` are still readable. Damage is redundant
+        // if other files have all that the damaged one had.
         let is_of_end = |it: &&mut Damage| it.file == CHECKPOINTS_FILE && !it.is_redundant;
         if let Some(lost) = damage.iter_mut().find(is_of_end) {
             lost.offsets = Some(end..u64::MAX);
@@ -423,6 +429,7 @@ pub fn restored_files(
     let mut record = SuperblockRecord {
         view,
         log_view: view,
+        // A partition has no snapshot, and stores its incarnation in this field.
         checkpoint_checksum: recovery::encode_incarnation(spec.created_revision),
         offset_frontier: contents.end,
         ..SuperblockRecord::fresh(node.journal())
@@ -478,9 +485,11 @@ pub fn summary_files(
     let Some(((active, sum), sealed)) = segments.split_last() else {
         return Vec::new();
     };
+    // This is `segments.end`. `written` is the offset after the last written message.
     let end = EndRecord {
         sequence: 0,
-        // With 0, a start assumes nothing about unsynced writes.
+        // This tells a start whether the operating system's page cache has survived. With 0, it
+        // assumes nothing about unsynced writes.
         page_cache_id: 0,
         first: segments[0].0.start,
         written: active.next,

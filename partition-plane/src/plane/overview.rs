@@ -1,6 +1,9 @@
 //! Read-only queries for the host: which groups exist, their status and statistics, which of them
 //! lag, and the progress of journal repair and state transfer. The host builds its metrics, its
 //! readiness and its answers to clients from them.
+//!
+//! The plane's `active` groups are those that were not idle when they last ran. `reading_folders`
+//! has the groups whose folders a recovery job has yet to read after their opening.
 
 use biplane_journal::DiskError;
 use biplane_state_transfer as transfer;
@@ -21,8 +24,8 @@ impl PartitionPlane {
     }
 
     /// Returns every group that was opened and not closed: those that run, those that are still
-    /// opening, and those that were refused. The host must close any of them that metadata no
-    /// longer has.
+    /// opening, and those that were refused because their files are unusable. The host must close
+    /// any of them that metadata no longer has.
     pub fn opened_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
         let slots = self.slots.iter();
         slots.filter_map(|(group, slot)| slot.spec().map(|_| *group))
@@ -83,7 +86,7 @@ impl PartitionPlane {
         }
     }
 
-    /// Whether a consumer group has committed everything it was served here.
+    /// Whether a consumer group has stored the offset of every message that this node served it.
     pub fn drained(&self, group: GroupId, consumer_group: u32) -> bool {
         self.running(group)
             .is_none_or(|running| running.has_committed_all_served(consumer_group))
@@ -151,6 +154,7 @@ impl PartitionPlane {
                     self.active.contains(id) || !group.is_lagging(),
                     "a group that lags is known to"
                 );
+                // The node limits concurrent elections, and further groups wait in a queue.
                 assert!(
                     group.is_in_election_queue() == self.cx.budgets.elections.is_queued(*id),
                     "a group that waits for its turn is queued"

@@ -27,7 +27,8 @@ impl PartitionPlane {
         }
     }
 
-    /// Passes on the messages between the tail log's writer and the node's other planes.
+    /// Passes on the messages between the plane that writes the tail log and the node's other
+    /// planes (shards).
     pub(super) fn receive_for_tail_log(&mut self, all: Vec<Relayed>) {
         for relayed in all {
             self.step_tail_log(|tail, context, _| tail.receive(relayed, context));
@@ -36,7 +37,7 @@ impl PartitionPlane {
 
     pub(super) fn tick_tail_log(&mut self) {
         let tail = &mut self.cx.files.tail_log;
-        // `inherited` has the records from before this start. Those of deleted partitions (`gone`)
+        // `recovered_records` has the records from before this start. Those of deleted partitions
         // count as covered, up to the serial number of the last one.
         for incarnation @ (group, _) in tail.recovered_records.deleted() {
             // A closing group may still copy its records into its quarantined folder.
@@ -55,6 +56,8 @@ impl PartitionPlane {
         let inherited = &mut self.cx.files.tail_log.recovered_records;
         for incarnation @ (group, revision) in inherited.incarnations() {
             let is_kept = match self.slots.get(&group) {
+                // A refused group stays closed because its files are unusable. The deliberate bug
+                // `UnopenedRecordsVoided` drops its records.
                 Some(Slot::Refused(_)) if mutated!(UnopenedRecordsVoided) => false,
                 // The records may belong to the refused folder, although another partition now has
                 // its name.

@@ -44,8 +44,8 @@ pub(crate) struct QuarantineScanner {
 }
 
 impl QuarantineScanner {
-    /// Returns a partition's torn folders, including the one that recovery's planned disk ops
-    /// (fixups) will create. Logs a warning for each of its other quarantine folders.
+    /// Returns a partition's torn folders, including the one that the fixups in `found`, the result
+    /// of its recovery, will create. Logs a warning for each of its other quarantine folders.
     pub(crate) fn torn_folders(
         &mut self,
         key: PartitionKey,
@@ -127,6 +127,7 @@ fn torn_offsets(
         if *name == segments::log_name(start) || *name == segments::index_name(start) {
             starts.insert(start);
         } else {
+            // `{start}.log.{number}` has the end that was cut off a torn segment.
             kind.strip_prefix("log.")?.parse::<u64>().ok()?;
             cut_segments.push(start);
         }

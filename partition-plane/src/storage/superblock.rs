@@ -10,6 +10,9 @@
 //! the folder, the first segment and the superblock exist and the row is removed. Once their
 //! creation has begun, no view is written to the row, so the superblock is never older than the
 //! row.
+//!
+//! `Views` is a group's row in `views.superblocks`, and `Recovered` is what recovery found in its
+//! folder. An `IoSequence` runs disk operations in order, and retries each until it succeeds.
 
 use biplane_journal::{
     DiskCompletion, LoadedSuperblock, Persist, SuperblockFile, SuperblockRecord,
@@ -42,7 +45,8 @@ enum Location {
 /// them.
 pub(crate) struct Superblock {
     location: Location,
-    /// The tick from which the creation of the files counts as late.
+    /// The tick from which the creation of the files counts as late: a heartbeat timeout after it
+    /// began.
     late_from: u64,
     file: SuperblockFile,
     /// A record that was requested while the group moves to its own superblock, and is written
@@ -149,6 +153,7 @@ impl Superblock {
             log_view,
             commit_max,
             checkpoint_op: self.checkpoint,
+            // A partition has no snapshot, and stores its incarnation in this field.
             checkpoint_checksum: recovery::encode_incarnation(part.spec.created_revision),
             offset_frontier: self.frontier,
             ..SuperblockRecord::fresh(cx.identity.journal())
@@ -273,6 +278,7 @@ impl Superblock {
         // The `owner` file names the partition's creation and the cluster's history.
         let owner = cx.folder_owners.owner(&part.spec);
         steps.extend(owner.map(|owner| owner.write(&part.paths)));
+        // Record the purge generation, so that a restart does not purge the new messages.
         steps.extend(opening::generation_step(
             &part.paths,
             generation,

@@ -43,8 +43,8 @@ impl TornFolders {
         !self.waiting.is_empty()
     }
 
-    /// Removes or keeps each folder whose offsets the synced segments have passed. The caller must
-    /// have verified that those segments agree with the group.
+    /// Removes or keeps each folder whose offsets the synced segments have passed. Call it only
+    /// after verifying that those segments agree with the group.
     pub(crate) fn advance(&mut self, part: &Partition, cx: &mut Context) {
         // Without offset jumps, other messages may have reused the offsets of lost ones.
         if !cx.peers.all_support_jumps || part.faults.is_damaged() {
@@ -52,6 +52,7 @@ impl TornFolders {
         }
         let is_passed = |folder: &mut TornFolder| {
             let last = folder.offsets.last();
+            // `synced.next` is the offset after the last synced message.
             last.is_none_or(|offsets| offsets.end <= part.manifest.synced.next)
         };
         for TornFolder { path, offsets } in self.waiting.extract_if(.., is_passed) {

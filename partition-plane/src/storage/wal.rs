@@ -4,6 +4,9 @@
 //! The journal crate implements the log. This file connects it to the replica, and takes the
 //! checkpoints that let the log *drain*, that is, drop the prepares whose effects are in synced
 //! files.
+//!
+//! A checkpoint is taken when the log is half full. *Compaction* takes one earlier, to free memory,
+//! to shrink the file, or to remove messages that retention or a purge has deleted.
 
 mod compaction;
 
@@ -86,6 +89,7 @@ impl PrepareLog {
     /// Whether another file may record `op` as applied. A restart assumes that the log's record at
     /// that op is the applied one, so a replaced record must have left the disk first.
     pub(crate) fn may_restart_at(&self, op: Op) -> bool {
+        // The deliberate bug `StaleRecordNames` trusts a record that has been replaced.
         !self.wal.as_ref().is_some_and(|wal| wal.is_outdated(op)) || vsr::mutated!(StaleRecordNames)
     }
 
@@ -215,7 +219,7 @@ impl PrepareLog {
     }
 
     /// Continues the log from `prepare`, to which a state transfer has brought this replica.
-    /// Returns `false` if that is not possible yet, and the caller must try again.
+    /// Returns `false` if that is not possible yet, and the call must be repeated.
     pub(crate) fn restart_at(
         &mut self,
         prepare: Message,
@@ -327,7 +331,8 @@ mod tests {
     use crate::log::testing::{batch_request, complete, partition};
     use crate::recovery::prepare_log::{self, RecoveredLog};
 
-    /// Returns a primary's new log, whose files are still being created.
+    /// Returns a primary's new log, whose files are still being created. `has_group_commit` says
+    /// that the node has redo files, so that a prepare and its witness row share one sync.
     fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
         part.state.log_storage = LogStorage::PrepareLog;

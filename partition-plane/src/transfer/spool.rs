@@ -9,6 +9,12 @@
 //! Verified bytes survive a failed attempt and a restart: the *progress log* records them. Any
 //! later offer that identifies its segments by sums continues them. If only the end of a local
 //! segment is missing, its local bytes are the *prefix*, and the pulled bytes the *tail*.
+//!
+//! An offer identifies its segments by their digests or by their sums (`is_summed`). The `frontier`
+//! of its entry is the segment's start offset. *Batch ids* are the base offsets and checksums of
+//! batches. A `PulledSegment` gathers the chunks of one segment for a write, and verifies them
+//! (`walk`). Its `contradicted_batch` is the last local batch, if the pulled segment has another
+//! one at that offset.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

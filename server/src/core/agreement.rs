@@ -29,7 +29,7 @@
 //! | `history` | which peers have data of this cluster, and whether this folder is an old copy |
 //! | `settings` | what happens if the number of nodes, the key or the root user differs |
 //! | `features` | which features all nodes understand, and when the feature level rises |
-//! | `freeze` | the phase of `biplane freeze`, which stops all writes for a final backup |
+//! | `freeze` | the phase of `biplane freeze`, which stops all writes before a cluster is copied |
 //! | `disk_health` | whether a node with a hung disk withdraws, so that its peers replace it |
 //! | `leadership` | which node should be the primary of the groups |
 //! | `heartbeats` | whether reports replace most heartbeats of idle partitions |
@@ -50,7 +50,7 @@
 //!    It writes the history id, and the cluster's root user if its own differs.
 //! 4. Only when those writes are durable may node 2's metadata replica act on its peers' answers.
 //!    It fetches the metadata, and the partitions open. Node 2 now reports that it is fit to lead.
-//! 5. An operator drains node 1. It raises the `round` in its report, and its peers echo that at
+//! 5. An operator drains node 1. It raises `round`, a counter in its report that its peers echo at
 //!    once. Node 2 is the next fit node in the ring, so node 1 hands all groups over to it.
 //!
 //! # Invariants, and the tests that guard them
@@ -163,7 +163,8 @@ pub(super) struct Agreement {
 }
 
 impl Agreement {
-    /// Reads the subjects' files from the data folder. No peer is known yet.
+    /// Reads the subjects' files from the data folder. No peer is known yet. `other_keys` are the
+    /// configured keys beside the one that encrypts, and `password` is root's configured password.
     pub(super) fn new(
         metadata: &MetadataPlane,
         settings: Settings,
@@ -228,8 +229,8 @@ impl Agreement {
         self.history.history()
     }
 
-    /// Returns the input that gives the shards a changed history id. The caller must queue it
-    /// before it opens any partition of that history.
+    /// Returns the input that gives the shards a changed history id. The core must queue it before
+    /// it opens any partition of that history.
     pub(super) fn take_history_change(&mut self) -> Option<shard::Input> {
         self.history.take_history_change()
     }
@@ -323,7 +324,7 @@ impl Agreement {
     }
 
     /// Records that all shards have reached this topology revision. Returns whether it is new, in
-    /// which case the caller must send barriers.
+    /// which case the core must send barriers.
     pub(super) fn on_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         self.incarnations.on_revision(revision, out)
     }
@@ -361,14 +362,16 @@ impl Agreement {
             .update(&mut self.peers, &mut self.condition, config, now.tick, out);
     }
 
-    /// Returns what the partition planes need to know for this tick. The caller adds the delays of
-    /// the links and the free disk space.
+    /// Returns what the partition planes need to know for this tick. `disk_pace` is the disk rule's
+    /// decision. The core adds the delays of the links and the free disk space.
     pub(super) fn conditions(
         &mut self,
         own_micros: u64,
         disk_pace: DiskPace,
         metadata: &MetadataPlane,
     ) -> Conditions {
+        // The deliberate bug `UnlinkedIsAbsent` ignores that a disconnected peer may have other
+        // links.
         let is_absent = |peer: &Peer| !peer.is_connected() && !mutated!(UnlinkedIsAbsent);
         let absent = self.peers.matching(is_absent);
         let connected = self.peers.iter().filter(|peer| peer.is_connected());
@@ -376,17 +379,21 @@ impl Agreement {
             clock: self.clock.majority(),
             disk_pace,
             is_cut_off: metadata.is_cut_off(),
+            // These are the disconnected peers that may have a link to another node.
             linked_elsewhere: PeerRecord::reached(
                 absent,
                 connected.map(Peer::known_clock_and_links),
             ),
+            // These are rounds of the read index: the next one, and the last that succeeded.
             next_round: metadata.next_round(),
             confirmed_round: metadata.confirmed_round(),
         };
         let mut conditions = Conditions::new(own_micros, coordination);
         self.features
             .fill_conditions(&self.peers, self.condition, &mut conditions);
+        // No partition that was created after this revision has run here before this start.
         conditions.past_revision = metadata.past_revision();
+        // A closed plane refuses the writes that wait.
         conditions.is_closed = self.freezing.admission().is_frozen();
         self.leadership.fill_conditions(&mut conditions);
         self.heartbeats.fill_conditions(&mut conditions);

@@ -4,6 +4,8 @@
 //! fits on its disk. Asking the partitions for their unwritten bytes is too slow for every send. So
 //! the node adds up what comes in, and recounts only when that sum exceeds a quarter of the free
 //! space or a send does not fit.
+//!
+//! This is only bookkeeping, and is separate from the reserve that a node keeps for a full disk.
 
 use biplane_partition_plane::PartitionPlane;
 use biplane_vsr::constants::ticks_from_millis;
@@ -89,7 +91,8 @@ impl DiskSpace {
         );
     }
 
-    /// Reports a leak only above the threshold, because a smaller sum is never recounted.
+    /// Names a reservation that is left after all clients are gone. It counts only above the
+    /// threshold, because a smaller sum is never recounted.
     pub(super) fn find_leak(&self) -> Leak {
         (self.reserved > self.free / 4).then_some("reserved disk space")
     }

@@ -1,5 +1,6 @@
-//! The record of `biplane freeze`, which stops applications so that a final backup is complete.
-//! Each node stores the record and sends it in its node reports.
+//! The record of `biplane freeze`, which stops applications so that the operator can take a backup
+//! with every confirmed write, and start a successor cluster from it. Each node stores the record,
+//! as JSON with a checksum (`checked_json`), and sends it in its node reports.
 //!
 //! ```text
 //!   Open ─ command ─► Closing ─► Sealed ─► Complete ─ command ─► Thawing ─► Open

@@ -3,6 +3,11 @@
 //!
 //! Each part checks its own state. The simulator runs these checks every few steps. A server does
 //! not, because they walk all connections and requests.
+//!
+//! Among the parts, `sessions` has the client connections, `pending` the requests that await a
+//! plane or a job, and `work` the tasks that a step has queued for itself. `backlog` is the write
+//! backlog, `space` the disk space for unwritten messages, and `monitor` what operators are shown.
+//! `orphans` cleans up the offsets of deleted consumer groups, and `stop` is the graceful stop.
 
 use super::Core;
 

@@ -3,6 +3,8 @@
 //! each node's build and which nodes have ever joined.
 //!
 //! Records merge to the same result in any order, so they need no log and no quorum.
+//!
+//! The file is JSON with a checksum (`checked_json`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,8 +108,8 @@ impl LevelRecord {
 
     /// Merges the record of a peer, in a cluster of `nodes` nodes.
     pub(super) fn merge(&mut self, other: &Self, nodes: u8) {
-        // The level is capped at this build's. Later builds suspend the features that this one
-        // lacks, so its folder contains nothing above its level.
+        // The level is capped at this build's. While this build runs, later builds do not use the
+        // features that it lacks, so its folder contains nothing above its level.
         self.level = self.level.max(other.level.min(Level::HIGHEST_KNOWN));
         self.identity = self.identity.max(other.identity);
         match (&mut self.never_joined, &other.never_joined) {

@@ -6,6 +6,11 @@
 //! trips the core computes the [`Delays`] that extend the timers of both planes. It also chooses
 //! shortcuts: backups to which a primary sends its prepares directly, because the replication ring
 //! reaches them through a slow link.
+//!
+//! A *bandwidth probe* measures an idle link with padding frames, and the peer answers the last one
+//! with a *receipt*. A `RingPath` is the route by which this node's prepares reach a backup:
+//! `Open`, with the throughput limit of its saturated link if any, or `Broken` if a node on it is
+//! silent. A `Moment` is a time both in ticks and by the wall clock.
 
 mod bandwidth_probe;
 mod control_queue;

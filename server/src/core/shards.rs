@@ -12,8 +12,12 @@
 //! [`ShardJob`](super::ShardJob), and its further inputs wait in order until it is back. Shard 0 is
 //! never lent.
 //!
-//! One group commit serves all shards and shard 0 writes the shared files, so nothing on disk
-//! depends on the number of shards.
+//! The *group commit* gathers the synced writes of all groups into the redo files, so that one sync
+//! covers them. There is one for all shards, and shard 0 writes the shared files, so nothing on
+//! disk depends on the number of shards.
+//!
+//! A `Recovery` is a job that reads the folders of partitions that are being opened. A `Replay` has
+//! the writes that were found in the redo files at the start.
 
 mod lending;
 mod partitions;
@@ -38,11 +42,13 @@ use super::shard::{Input, Output, Recovery, Shard, ShardMemory, index_of};
 /// The most shards of one node.
 pub const SHARDS_MAX: usize = 64;
 /// The distance between the disk queue numbers of two shards. A plane's own numbers stay far below
-/// it, and adding it does not change the class of a queue.
+/// it. It is a multiple of the period with which the purposes of queues (`QueueClass`) repeat, so
+/// adding it does not change the purpose of a queue.
 const QUEUE_SPAN: u64 = plane::QueueClass::PERIOD << 48;
 /// The bits of a queue's number below those that name its plane.
 const QUEUE_NUMBER: u64 = u64::MAX >> 2;
 
+/// The place of one shard, with the inputs that wait for it. This is not the slot of a group.
 struct Slot {
     /// The shard, or `None` while it is lent.
     shard: Option<Box<Shard>>,
@@ -81,15 +87,14 @@ enum StartupPhase {
 
 pub(super) struct Shards {
     slots: Vec<Slot>,
-    /// The group commit, which gathers the synced writes of all groups into the redo files.
     commit: GroupCommit,
-    /// The admission of polls, if the node has a memory budget.
+    /// Makes polls wait while their replies would not fit the memory budget, if the node has one.
     pub(super) polls: Option<PollAdmission>,
     /// The sum of the memory use of all slots.
     memory_use: ShardMemory,
     lending: Lending,
     startup: StartupPhase,
-    /// Questions that went to several shards, by token.
+    /// The answers so far to the core's questions that went to several shards, by token.
     partial_answers: BTreeMap<u64, PartialAnswer>,
     /// The number of scrub passes that all shards have completed.
     scrub_passes: u64,
@@ -182,7 +187,8 @@ impl Shards {
         self.relay_inputs(out);
     }
 
-    /// Starts the next recoveries, and one write for all that the group commit has gathered.
+    /// Ends a series of inputs from the driver: starts the next recoveries, and one write for all
+    /// that the group commit has gathered.
     pub(super) fn end_batch(&mut self, out: &mut Vec<Output>) {
         while let Some(recovery) = self.take_recovery(out) {
             out.push(Output::Recover(recovery));
@@ -305,6 +311,7 @@ impl Shards {
                     }
                 }
                 Output::Surveyed(number, task) if index + 1 < count => {
+                    // Each shard adds its groups to a survey (`Export`), and passes it to the next.
                     let next = (index + 1, Input::Export(number, task));
                     self.relayed.push_back(next);
                 }
@@ -377,6 +384,7 @@ impl Shards {
         self.slots.iter().map(of_slot).sum()
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(super) fn find_leak(&self) -> Leak {
         let away = self.slots.len() - self.not_lent().count();
         self.not_lent()

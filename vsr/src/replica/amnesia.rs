@@ -5,6 +5,11 @@
 //! again only once it is refilled. Meanwhile its caller keeps an *amnesia marker* on disk, so that
 //! a restart does not end the recovery. If the whole group turns out to be empty, the replica has a
 //! `JoinMode` instead of a refill. [`crate::role::amnesia`] has an example.
+//!
+//! The `JoinMode` is to start in view 0 (`FirstView`), to begin an `Election`, or to `Probe`.
+//! `FirstBoot` says when empty replicas may conclude that their group is new. After its query a
+//! replica *follows* (`is_following`): it probes for a primary and becomes its backup.
+//! `quorums.nack` is the number of replicas that must nack an op before it may be discarded.
 
 use biplane_wire::{
     Command, Message, Op, RepairRangeReplyHeader, ReplicaId, RequestPreparesHeader,
@@ -120,6 +125,7 @@ impl Replica {
                 .is_none_or(|entry| entry.is_durable())
         };
         !self.is_transferring()
+            // The state is partial if the plane lacks part of what the applied ops produced.
             && !self.controls.has_partial_state
             && !self.is_detached()
             && self.view_is_durable()
@@ -240,6 +246,7 @@ impl Replica {
                 && !self.is_detached(),
             is_normal: self.is_normal(),
             extent: Some(extent),
+            // This release tracks positions and exchanges node reports.
             has_positions: true,
             takes_reports: true,
             has_durable_views: !self.is_amnesic(),
@@ -279,7 +286,8 @@ impl Replica {
         self.finish_call(&mut cx);
     }
 
-    /// Handles a `RangeEvicted` frame, which may show that an older peer has no log.
+    /// Handles a `RangeEvicted` frame, by which a peer says that it lacks the requested prepares.
+    /// That may show that an older peer has no log.
     pub fn take_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.on_range_evicted(header);

@@ -5,6 +5,16 @@
 //! enough peers, it sends `DoViewChange` with the suffix of its log. The primary-elect merges a
 //! quorum of those, and fetches the prepares that it lacks while it keeps its old log view. Only
 //! then does it become Normal and broadcast the new log in `StartView`.
+//!
+//! Names from other modules:
+//!
+//! - `in_memory` is the position and membership of a replica whose log is only in memory.
+//! - `adoption` has the headers of the last adopted `StartView`.
+//! - `has_partial_state` says that the plane lacks part of the state that the applied ops produced.
+//! - `recovered_head` is the op that must commit before the state found at boot may answer clients.
+//! - The deliberate bugs: with `RecoveringVotes` a restarted replica votes at once, with
+//!   `LogViewAtMerge` a primary-elect raises its log view before it has the whole log, and with
+//!   `SuffixForgotten` a new primary drops the uncommitted ops.
 
 use biplane_wire::{DoViewChangeHeader, Op, ReplicaId, StartViewChangeHeader, Suffix, Typed, View};
 
@@ -104,6 +114,7 @@ impl Replica {
 
     /// Cleans up the current role before it is replaced.
     pub(super) fn leave_role<P>(&mut self, cx: &mut Context<'_, P>) {
+        // This is how long a comparison of the peers' positions stays valid.
         let ranking_ticks = self.ranking_ticks();
         if self.is_normal()
             && let Some(in_memory) = &mut self.in_memory
@@ -134,6 +145,7 @@ impl Replica {
     ) -> Handled {
         self.check_sender(&header.frame, header.group())?;
         let view = header.frame.view();
+        // A recovering replica joins the view change if all its peers have probed.
         self.join_election_of_probers(header.frame.replica(), view, cx);
         if self.role.status() == Status::Recovering && !mutated!(RecoveringVotes) {
             return Err(Ignored::Status);
@@ -149,6 +161,7 @@ impl Replica {
         let elect = view.primary(self.config.replica_count);
         election.record_start_view_change(header.frame.replica(), elect);
         let votes_now = is_member && election.try_vote(self.quorums);
+        // If this replica collects positions, it can now ask the sender for its own.
         self.on_peer_in_view(header.frame.replica(), cx);
         if votes_now {
             self.timers.start(TimerName::DoViewChange);
@@ -197,6 +210,7 @@ impl Replica {
         self.record_own_vote();
         let election = self.role.election_mut().ok_or(Ignored::Status)?;
         if !election.store_vote(Vote::of_frame(header, &suffix)) {
+            // The sender's vote was already counted.
             return Err(Ignored::Counted);
         }
         self.merge_votes(cx);
@@ -246,6 +260,7 @@ impl Replica {
                 return;
             }
         };
+        // Positions may show state, or a fork of the log, that the votes do not.
         if self.needs_positions(votes, &merged, cx.plane.extent()) {
             if election.census.is_none() {
                 self.ask_positions(self.peers.connected(), cx);
@@ -258,6 +273,7 @@ impl Replica {
         let commit_known = self.commit_max();
         self.commit.raise(merged.commit);
         self.set_elect(PrimaryElect::new(merged, self.commit_min()));
+        // Make the local log agree with the merged one.
         self.reconcile(commit_known, cx);
         if mutated!(LogViewAtMerge) {
             self.views.raise_log_view_to_view();
@@ -355,6 +371,7 @@ impl Replica {
         self.stop_view_change_timers();
         self.timers.start(TimerName::SendHeartbeat);
         self.become_primary();
+        // If this view may have lost ops, its first new op is an offset jump.
         self.prepare_loss_marker(cx);
         cx.out
             .push(Output::Role(RoleChange::Primary { view: self.view() }));

@@ -95,6 +95,7 @@ impl MajorityClock {
     /// Returns the node's time when its own clock shows `own`.
     #[inline]
     pub fn correct(&self, own: u64) -> u64 {
+        // The deliberate bug `OwnClockWins` ignores the peers' clocks.
         match self.bounds.filter(|_| !mutated!(OwnClockWins)) {
             Some(bounds) if is_far_behind(bounds.latest, own) => bounds.latest,
             Some(bounds) if is_far_behind(own, bounds.earliest) => bounds.earliest,

@@ -37,6 +37,7 @@ impl FolderOwners {
         self.history_id = id;
     }
 
+    /// Records when a partition was created. A `Log` is the host's description of one partition.
     pub(crate) fn record_creation(&mut self, log: &Log) {
         if let Some(time) = log.created_at {
             (self.creations).insert(log.group, (log.created_revision, time));

@@ -3,7 +3,8 @@
 //!
 //! When that age exceeds its bound, the node stops acknowledging from memory. So the
 //! acknowledgements that a crash can lose span at most that bound, whatever the disk does. Under
-//! overload, the producer throttle keeps the node away from the bounds.
+//! overload, the producer throttle keeps the node away from the bounds: it is a token bucket that
+//! grants producers a number of bytes in each tick (`DiskGrant`).
 
 use biplane_vsr::Timers;
 use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};

@@ -2,7 +2,10 @@
 //! 15.1 and 15.2).
 //!
 //! Only whole segments are due, and only from the start of the partition. This file changes
-//! nothing: the caller checks consumer offsets and carries out the removal.
+//! nothing: the parent module checks consumer offsets and carries out the removal.
+//!
+//! *Unwritten* batches are committed, and still wait in memory for their flush. A segment's `next`
+//! is the offset after its last message.
 
 use crate::config::limits::{Limits, TopicOptions};
 use crate::format::segments::{Segment, Segments};
@@ -33,9 +36,11 @@ pub(crate) struct RetentionPass {
 impl RetentionPass {
     pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
         let options = &part.spec.options;
-        // Such a group seals segments before they are full, so even its active one may expire.
+        // Such a group also rolls by age and by the topic's size limit, before a segment is full.
+        // So even its active segment may expire.
         let rolls_early = cx.rolls_early(part.id());
         Self {
+            // This is the time on which the nodes agree if that is known, or else the own clock.
             now_micros: cx.retention.clock_or(cx.wall_micros),
             expired_count: 0,
             expiry: expiry(options),
@@ -75,7 +80,6 @@ impl RetentionPass {
     /// Whether the unwritten messages affect the pass: the oldest has expired, or their size makes
     /// a segment due.
     pub(super) fn depends_on_unwritten(&self, part: &Partition) -> bool {
-        // The unwritten batches are committed, and still wait in memory for their flush.
         let Some(oldest) = part.unwritten_batches().next() else {
             return false;
         };

@@ -3,6 +3,10 @@
 //!
 //! The *head* is the part before the run, and stays in the old file. The *tail* is the part after
 //! it, and is verified and copied to a staged file. The parent module decides when each step runs.
+//!
+//! To *shed* gap batches is to remove them in this way. `manifest.synced` is the last synced
+//! segment, up to its synced end, and `manifest.needs_rewrite` says that a sync has failed.
+//! `summary` copies a segment with only its last index entry.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
@@ -264,7 +268,8 @@ impl Split {
         // Empty the index first: an empty log with a non-empty index would count as damage.
         vec![
             removal::trim(index, 0),
-            // `Reason::Shed` records that the truncated bytes are gap batches, or were copied.
+            // `RemovalReason::Shed` records that the truncated bytes are gap batches, or were
+            // copied.
             RemovalReason::Shed.truncate(log, self.gap_run.bytes.start),
         ]
     }

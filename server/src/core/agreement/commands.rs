@@ -4,6 +4,9 @@
 //! A `Steering` is one such command. None of them is an op in a log: they change this node's state
 //! or start a handover. A *thaw* undoes a freeze. The driver first asks `check`, so that it can
 //! tell the operator why a command would have no effect.
+//!
+//! An `Account` identifies the operator's user. A node reports `wants_lead` while it has a reset of
+//! root's password to run. A `Moment` is a time both in ticks and by the wall clock.
 
 use biplane_metadata_plane::{MetadataPlane, io};
 use biplane_wire::{ErrorCode, ReplicaId};
@@ -29,6 +32,7 @@ pub(super) fn check(
     command: Steering,
 ) -> Result<Option<&'static str>, ErrorCode> {
     if matches!(command, Steering::Freeze | Steering::Thaw) {
+        // These commands need the same permissions as a backup.
         may_back_up(metadata, operator)?;
         let level = agreement.level_report(metadata.replica().config());
         let is_rising = level.cluster < level.build && level.obstacles.is_empty();
@@ -81,8 +85,8 @@ fn obstacle(
     }
 }
 
-/// Runs the command, and returns `false` if an obstacle prevents that. `now` has the corrected
-/// time, which becomes the id of a new freeze.
+/// Runs the command, and returns `false` if an obstacle prevents that. `now` has the wall clock as
+/// corrected by the peers' clocks, which becomes the id of a new freeze.
 pub(super) fn run(
     agreement: &mut Agreement,
     metadata: &mut MetadataPlane,
@@ -117,6 +121,7 @@ pub(super) fn hand_over_for_root_reset(
     let askers = agreement
         .peers
         .with_condition(|peer| peer.wants_lead && peer.is_fit);
+    // The beat is the report interval, which also separates two attempts to hand over.
     let interval = metadata.replica().config().timers.beat();
     if let Some(successor) = askers.iter().next()
         && metadata.replica().leads()

@@ -5,6 +5,10 @@
 //! decrypt messages, and one with another root user would have different metadata. `comparison`
 //! finds such differences in the peers' reports. `keys` coordinates a change of the key,
 //! `root_user` compares and adopts root users, and `root_reset` resets root's password.
+//!
+//! `OtherKeys` are the configured keys beside the one that encrypts. The *used keys* are the record
+//! of every key with which the cluster has encrypted. `Audit` is the audit log, and a `Moment` is a
+//! time both in ticks and by the wall clock.
 
 mod comparison;
 mod keys;
@@ -81,6 +85,7 @@ impl SharedSettings {
 
     /// Whether this node must give up its primaries because of its encryption key.
     pub(super) fn has_key_mismatch(&self) -> bool {
+        // The second case is a wait to encrypt that may need an operator to end it.
         self.cluster_uses_other_key() || self.keys.must_leave()
     }
 
@@ -127,6 +132,7 @@ impl SharedSettings {
             return;
         }
         let preconditions = KeyPreconditions {
+            // Such a node would know of any key that is in use.
             is_informed: own.has_data && peers.hears_majority(config),
             may_change: features.has(Feature::KeyChanges),
         };

@@ -1,9 +1,13 @@
 //! Salvages redo files at the start, if they are damaged or have writes for folders that are
 //! missing.
 //!
-//! A lost batch of a redo file may have had writes for any prepare log, so the node no longer knows
-//! what it acknowledged. It keeps every write that is left and recovers from its peers, as after
-//! `recover rejoin`. Only nodes with peers have redo files.
+//! A lost record of a redo file may have had writes for any prepare log, so the node no longer
+//! knows what it acknowledged. It keeps every write that is left and recovers from its peers:
+//! `rejoin` marks the folder, so that the node neither votes nor leads until it has caught up. Only
+//! nodes with peers have redo files.
+//!
+//! A `Replay` has the writes that were read from the redo files. `Folder` gives blocking access to
+//! the data folder, and `name_suffix` makes the names of quarantined files unique.
 
 use biplane_journal::{DiskOp, DiskPath, Replay};
 use biplane_partition_plane::recovery::kept_writes;
@@ -52,7 +56,7 @@ pub(super) fn salvage_redo_files(
 /// Applies the intact writes of damaged redo files, and renames the files to `*.fenced`.
 fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Result<(), FileError> {
     // The node is marked first, so that a crash cannot remove the evidence of the damage and leave
-    // the node trusting its logs.
+    // the node trusting its logs. The deliberate bug `SalvageMarksLast` reverses the order.
     if !mutated!(SalvageMarksLast) {
         super::rejoin(folder)?;
     }

@@ -5,6 +5,10 @@
 //!
 //! A member *syncs* by asking for its assignment with `SyncConsumerGroup`. A poll with strategy
 //! `Next` starts after the group's stored offset.
+//!
+//! A `GroupAddress` is the ids of a stream, a topic and a consumer group. A `Delivery` records what
+//! one member was served from one partition, and a *batch* is the messages of one reply. The
+//! assertions call a member's history its *share*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +23,8 @@ use crate::core::shard::Cursor;
 /// The history of one client in one consumer group.
 #[derive(Default)]
 struct MemberHistory {
-    /// The creation time of the topic, and the generation of the group.
+    /// The creation time of the topic, and the group's generation, which rises with every change of
+    /// its assignment.
     version: (u64, u64),
     /// The partitions that the member may poll.
     pollable: BTreeSet<u32>,
@@ -137,8 +142,8 @@ impl AssignmentHistory {
         }
     }
 
-    /// Records a poll that would have returned the member's in-flight messages again, had the
-    /// partition not been paused.
+    /// Records a poll that would have returned the member's in-flight messages again, had the node
+    /// not answered it with no messages because of a coming rebalance.
     pub(super) fn record_reread(&mut self, cursor: Cursor, member: ClientId) {
         if let Some((membership, _)) = self.membership_mut(cursor, member) {
             membership.polling.rereads_messages = true;
@@ -212,6 +217,7 @@ impl AssignmentHistory {
         }
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([("the share of a member", self.0.len())])
     }

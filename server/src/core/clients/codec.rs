@@ -1,6 +1,10 @@
 //! Adapts client protocol 0.12 to handlers that are written for 0.11 (spec chapter 12 section 9).
 //! It names the 0.12 requests that are refused before dispatch, and converts each reply to the 0.12
 //! format.
+//!
+//! The body of a reply to a write begins with a `ResultSection`: a success with its payload, or a
+//! rejection with its error code. A `ClientFrame` is one buffer, or a header with a body in
+//! `Parts`.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_wire::v12::{self, Context, code, status};
@@ -58,6 +62,7 @@ pub(super) fn unsupported_error(header: &RequestHeader, body: &[u8]) -> Option<E
     }
     let is_poll = known == Some(C::PollMessages)
         || matches!(
+            // These are the reads of 0.12. A deferred poll waits for messages.
             command_code(header),
             Some(code::POLL_DEFERRED | code::FETCH)
         );
@@ -122,6 +127,7 @@ fn convert_write(
         Operation::CreateUser => Some(ClientCode::GetUser),
         _ => None,
     };
+    // A creation returns the new entity, which `v12_records` converts like the reply to its read.
     if !is_committed {
         if refusal_of(&reply) == ErrorCode::RequestAlreadyApplied.as_u32() {
             return Message::from_parts(header, &result::rejection(status::REQUEST_TOO_OLD));

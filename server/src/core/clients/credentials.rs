@@ -5,6 +5,10 @@
 //! at once. A node that cannot get a read index refuses a binary login. Over HTTP an operator must
 //! still be able to ask such a node what is wrong. So the result says how fresh the metadata was,
 //! and carries a [proof](Identified::proof) that a later check can compare with current metadata.
+//!
+//! An `Account` is a user's id and creation time, and `Identified` is the result of a successful
+//! check. An `Issued` token comes from this cluster's HTTP API, and a `Mapped` one from an external
+//! identity provider. `number` matches an answer to the driver's request.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -63,6 +67,7 @@ pub(super) fn is_session_alive(step: &mut Step<'_>, bound: Bound) -> bool {
 /// quorum, and has applied every change in its log.
 pub(super) fn has_all_changes(metadata: &MetadataPlane) -> bool {
     metadata.replica().is_caught_up_primary()
+        // The next round of the read index has no result yet.
         && metadata.freshness(metadata.next_round()).is_none()
         // `doubt` estimates the freshness from local knowledge, without asking a quorum.
         && metadata.doubt() != Freshness::Behind
@@ -77,6 +82,7 @@ pub(super) fn check_credential(
     freshness: Freshness,
 ) {
     let verifier = Verifier::new(step.metadata, freshness);
+    // `require_metadata` fails while this node's metadata is being refilled.
     let owner = match (require_metadata(step.metadata), credential) {
         (_, Credential::Issued(token)) => verifier.bearer_of(&token),
         (Err(code), _) => Err(code),

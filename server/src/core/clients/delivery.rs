@@ -5,8 +5,12 @@
 //! Official clients store their last offset of each partition on a timer and when they stop,
 //! however long ago they read it. The request does not say which poll it belongs to. A stale store
 //! could rewind the group after a rebalance, or skip new messages after a purge.
+//!
+//! Here a *member* is a consumer in a consumer group, and a *batch* is the messages of one reply.
+//! `may_poll_elsewhere` says that another node may serve the member's polls too.
 
-/// The metadata revision that created a partition, and its purge generation.
+/// The metadata revision that created a partition, and its purge generation. So in this file a
+/// purge also begins a new incarnation.
 pub(super) type Incarnation = (u64, u64);
 
 /// The offsets of the messages in one reply to a poll. This file calls them a batch.

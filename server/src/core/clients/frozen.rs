@@ -3,6 +3,9 @@
 //!
 //! Logins, pings and metadata reads are still served: a 0.11 client whose login is refused for 30 s
 //! never logs in again by itself.
+//!
+//! `shared_address` is the address of a load balancer in front of all nodes. Here a node *drains*
+//! (`is_draining`) when it is about to disconnect its clients, and accepts no further request.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::code;
@@ -82,6 +85,7 @@ impl FreezeRefusals {
         }
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([("a delayed refusal", self.delayed.len())])
     }
@@ -91,6 +95,7 @@ impl FreezeRefusals {
 pub(super) fn reads_partition(info: &RequestInfo) -> bool {
     use ClientCode::{GetConsumerOffset, PollMessages, PollMessagesOnPrimary};
     match info.header.code() {
+        // These are the reads of 0.12. A deferred poll waits for messages.
         code::POLL_DEFERRED | code::FETCH => info.protocol != Protocol::V11,
         other => matches!(
             ClientCode::from_u32(other),

@@ -8,6 +8,12 @@
 //! 11.5 call a member's in-flight messages a *hold*.
 //!
 //! None of this is replicated, so the assignments in the metadata equal those of any peer.
+//!
+//! In this file a *handover* or *move* is the reassignment of a partition between consumers, a
+//! *batch* is the messages of one reply, and an `Incarnation` also changes with a purge.
+//! `AssignmentHistory` records which partitions each member has gained and lost. Its `PollHistory`
+//! counts a member's polls, and says whether it has polled the same messages twice (*rereads*
+//! them).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,6 +174,7 @@ impl InFlightMessages {
     ) {
         let cursor = (group, query.key);
         let found = membership_status(state, cursor, member);
+        // The deliberate bug `WorkIsForgotten` records no in-flight messages.
         let Some((incarnation, _)) = found.filter(|_| !biplane_vsr::mutated!(WorkIsForgotten))
         else {
             return;
@@ -361,6 +368,7 @@ impl InFlightMessages {
         }
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([("a hold", self.all.len())])
     }

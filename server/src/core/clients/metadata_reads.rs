@@ -1,6 +1,9 @@
 //! Answers requests that read metadata or statistics, such as `GetTopic` (spec chapter 07 sections
 //! 7 and 8). Any node answers from the state that it has applied. It first catches up with what the
 //! connection has already seen, so that a client reads its own writes.
+//!
+//! Three calls put a request aside and dispatch it again: `queue_until_metadata` after the next
+//! metadata op, `run_job` with its `job_result`, and `ask_shard` with its `shard_answer`.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +57,7 @@ pub(super) fn read(
     {
         step.queue_until_metadata(request);
     } else if request.job_result.is_none() && matches!(code, GetStats | GetSnapshot) {
+        // The driver collects the information about the machine.
         let job = system::host_job(step.metadata, code, request.frame.body(), bound.user.id)?;
         step.run_job(request, job);
     } else if request.shard_answer.is_none()
@@ -64,6 +68,7 @@ pub(super) fn read(
         let (info, frame) = (request.info, request.frame.clone());
         let mut body = read_body(step, groups, request, code, bound)?;
         if is_v12 {
+            // The body is built in the 0.11 format, and converted here.
             body =
                 v12_records::convert_records(step.metadata, step.policy, code, frame.body(), body)
                     .or(Err(ErrorCode::Error))?;
@@ -157,6 +162,7 @@ fn read_body(
             state.read_groups(user, &target)
         }
         ClientCode::SyncConsumerGroup => {
+            // A member asks which partitions are assigned to it.
             let target = ConsumerGroupRequest::decode(body).map_err(malformed)?;
             Ok(groups.sync_group(step, bound.client, &target))
         }

@@ -32,7 +32,7 @@ pub(super) fn target_user<'a>(info: &RequestInfo, body: &'a [u8]) -> Option<Iden
     Identifier::decode(cursor.rest()).ok()
 }
 
-/// Returns the id of `subject`, if `caller` may act for that user.
+/// Returns the id of `target_user`, if `caller`, the requesting user, may act for that user.
 pub(super) fn authorize(
     state: &MetadataState,
     caller: u32,

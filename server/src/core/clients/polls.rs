@@ -2,6 +2,15 @@
 //! primary of a partition (spec chapter 06 sections 11 and 12, chapter 07 section 9.5). Only the
 //! primary can store an offset, so a consumer connects there and attaches that connection to its
 //! session.
+//!
+//! Names from other modules:
+//!
+//! - `resolve` finds a request's `target`: the partition, the key of the consumer offset, and the
+//!   `Ownership`, which is `None` if the partition is not assigned to this consumer group member.
+//! - `queue_until_metadata` dispatches a request again after the next metadata op, and `ask_shard`
+//!   does so with the partition's answer in `shard_answer`.
+//! - `RouteViews` adds a time to the view in a 0.12 route, and `Work::RenewTimestamp` commits a
+//!   metadata op only to advance that time.
 
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::{PollQuery, PollReply, Recency, Strategy};
@@ -30,7 +39,7 @@ use crate::core::shard::{Answer, Question};
 pub(super) const PARTITION_OPEN_TICKS: u64 = ticks_from_secs(1);
 
 /// The most bytes of records in an HTTP poll with auto-commit. As JSON they must fit into a
-/// response that another node relays, or the offset would pass messages that the caller never gets.
+/// response that another node relays, or the offset would pass messages that the client never gets.
 const RELAYED_BYTES_MAX: usize = 8 << 20;
 
 pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
@@ -99,11 +108,13 @@ pub(super) fn poll(
         return Err(ErrorCode::ConsumerGroupMemberNotFound.into());
     }
     let strategy = strategy(wanted.strategy);
+    // A member may have to get no messages, for example while its partition is being reassigned.
     if let Some(partition) = groups.empty_poll_reply(step, target, member, strategy) {
         step.succeed(&info, &PolledMessages::head(partition, 0, 0));
         return Ok(());
     }
     let is_http = info.protocol == Protocol::Http;
+    // A request can be relayed only if all nodes accept the same HTTP bearer tokens.
     let can_forward = is_http && step.policy.shares_http_tokens;
     let query = PollQuery {
         key: target.key,
@@ -152,6 +163,7 @@ pub(super) fn on_polled(
         let partition = group.unpack().map_or(0, |key| key.partition);
         step.succeed(info, &PolledMessages::head(partition, 0, 0));
     } else {
+        // These are the `op` and `commit` fields of the reply.
         let position = step.reply_position(info);
         let frame = reply::parts(&info.header, position, answer.body, answer.body_len);
         step.reply(info, frame);
@@ -159,7 +171,7 @@ pub(super) fn on_polled(
 }
 
 /// Handles `GetPollRouting` and `GetConsumerOffsetRouting`. The reply names the primary of a
-/// partition, and the session that the caller attaches to there.
+/// partition, and the session that the client attaches to there.
 pub(super) fn route(
     step: &mut Step<'_>,
     groups: &mut ConsumerGroups,
@@ -202,6 +214,8 @@ pub(super) fn route(
         && is_remote
         && groups.has_just_lost_unread(step, target.cursor(), bound.client)
     {
+        // The member has just lost the partition and has read nothing from it. Another node would
+        // mistake its store for the completion of in-flight messages.
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
     let primary = primary.and_then(|primary| step.policy.identity.member(primary));
@@ -226,6 +240,7 @@ pub(super) fn route_partition(
     bound: Bound,
 ) -> Served {
     let wanted = GetRoute::decode(request.frame.body())?;
+    // This fails until the node knows which partitions exist.
     require_topology(step.metadata)?;
     let state = step.metadata.state();
     let (stream, topic) = state.streams().topic(&wanted.stream, &wanted.topic)?;
@@ -268,6 +283,7 @@ pub(super) fn route_partition(
 /// node it distrusts that reply and keeps asking.
 fn must_read_roster(step: &Step<'_>, info: &RequestInfo) -> bool {
     let session = step.sessions.get(info.connection);
+    // A resize is a restore of a backup onto another number of nodes.
     step.agreement.is_restored()
         && metadata_leader(step.metadata) != Some(step.policy.identity.replica)
         && session.is_some_and(|session| !session.has_read_roster)

@@ -6,6 +6,10 @@
 //! its login. To bind a further link, the client presents that secret. So every node can verify a
 //! bind with the unchanged client table of 0.11. Operators see keys, but a key alone grants
 //! nothing.
+//!
+//! `WaitingReads` has the reads that wait for new messages. An `Account` is a user's id and
+//! creation time, and `v12::KEYS` is the range of client ids that are keys. Here a *member* belongs
+//! to a consumer group, and is *silent* if it sends no requests.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +56,7 @@ pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<
     let keys = ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS);
     step.metadata.sessions(keys).find_map(|it| {
         let (user, client, epoch) = (account_of(users.get(&it.user_id)?), it.client, it.epoch);
+        // `wanted.session` is the session's epoch, or 0 for any.
         let fits = key_of(user) == client && [0, epoch].contains(&wanted.session);
         fits.then_some(Bound::new(user, client, epoch))
     })

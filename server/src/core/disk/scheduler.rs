@@ -5,6 +5,9 @@
 //! requests has a bounded number of threads, so a burst in one class never starves another. When
 //! many syncs wait, they share one sync of the whole file system. While writes or syncs are late,
 //! uncached reads and state transfers run one at a time.
+//!
+//! Those two classes are *bulk* work, which `BulkThrottle` limits. A request is *late* after
+//! `LATE_TICKS`. `QueueClass` tells a queue's purpose from its number.
 
 mod bulk_throttle;
 #[cfg(test)]

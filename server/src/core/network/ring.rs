@@ -3,6 +3,11 @@
 //! reports the waits of its links.
 //!
 //! A timer is extended only for the links that its own frames cross.
+//!
+//! An `OutboundLink` is a node's report on its link to one peer. It has the ticks that prepares
+//! wait (`waits.live`), that repair and state transfer wait (`waits.catch_up`), and that control
+//! frames, such as heartbeats and acknowledgements, wait for each other (`crowded`). Here a peer is
+//! *silent* if nothing has arrived from it for several report intervals.
 
 use biplane_vsr::{Config, Delays, Quorums, Route};
 use biplane_wire::ReplicaId;
@@ -129,6 +134,7 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         .iter()
         .filter_map(|peer| peer.reported?.least_round_trip_micros);
     let distance = distances.max().unwrap_or(0);
+    // This is the time that one chunk of a state transfer should take.
     delays.chunk = ticks(distance + (CHUNK_ROUND_TRIPS * distance).min(CHUNK_MICROS_MAX)).into();
     delays
 }

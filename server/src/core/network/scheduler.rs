@@ -10,6 +10,10 @@
 //!
 //! The control frames of many groups can fill a narrow link by themselves. On such a *crowded* link
 //! they leave half of the bytes to the frames of priority 3 that were queued before them.
+//!
+//! Each priority has a queue. A `FairQueue` alternates between groups, and the `ControlQueue` lets
+//! a newer heartbeat or view change frame replace a queued one. Here a `batch` is the frames of one
+//! write, and `Ended` names the partitions that were deleted.
 
 #[cfg(test)]
 mod tests;

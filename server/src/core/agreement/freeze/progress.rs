@@ -24,8 +24,8 @@ pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezePro
     let metadata = planes.metadata;
     let groups = metadata.state().topology().map(|spec| spec.group);
     let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));
-    // Damage does not delay a freeze. It changes no op, and the backup may have a good copy of
-    // messages that this node can never repair.
+    // Damage does not delay a freeze. It changes no op, and the backup that the operator takes
+    // during the freeze may have a good copy of messages that this node can never repair.
     let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
     // The topology is settled once no deletion of partitions from before the boot is undecided.
     let mut is_applied = metadata.unready().is_none()

@@ -6,6 +6,10 @@
 //!
 //! Two facts of the level record matter. It *is complete* if only builds that keep it have taken
 //! part. `is_founding` means that its identity may still be replaced, as at a first boot.
+//!
+//! A `History` is a history id and an origin, either of which may be unknown. `Relation::Same` says
+//! that a peer counts as part of this node's history. `any_report` is a peer's last node report,
+//! even if that is old or the peer is foreign, and `Report::confirmed` is the history id in it.
 
 use biplane_partition_plane::{History, Kinship};
 

@@ -12,6 +12,10 @@
 //!       └─► Old ─► all nodes are here, too few are up to date ─► Excused ─┘
 //!            └───► a quorum is up to date ─► the node restarts, amnesic
 //! ```
+//!
+//! A `SmallFile` keeps one value on disk, and `stored` returns the durable one. A peer's
+//! `current_report` is fresh and arrived on the current link. `timers.beat()` is the report
+//! interval, and `Level::FIRST` is the last feature level whose builds have no counters.
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskView};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
@@ -189,7 +193,7 @@ impl OldCopyCheck {
             // An amnesic replica already admits that it has lost data, and needs no such check.
             self.counters.own = None;
         }
-        // `has_passed`: the node is known to have reached a higher counter than this folder has.
+        // The folder is an old copy if this node is known to have reached a higher counter.
         if self.age == FolderAge::Unjudged
             && self
                 .counters

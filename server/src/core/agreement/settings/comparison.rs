@@ -10,6 +10,9 @@
 //! | root user | stores that of a peer with data | warns |
 //!
 //! At a first boot, an empty node counts only the peers that agree in all three.
+//!
+//! The *key* is the one that encrypts messages. Root's *first* password is the one from a node's
+//! configuration, which is not replicated. The option `--fresh` empties the data folder first.
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
@@ -140,7 +143,7 @@ impl SettingsComparison {
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let absent = peers.matching(|_| true).minus(peers.linked());
         let mut found = self.differences(peers, absent);
-        // All nodes use the lowest pipeline depth, so a difference in it does no harm.
+        // All nodes use the lowest limit on prepares in flight, so a difference in it does no harm.
         let limits = peers.settings().limits.iter();
         for (key, own) in limits.filter(|(key, _)| *key != Settings::PIPELINE_DEPTH) {
             let differs = |it: &Report| it.settings.limits.get(key).is_some_and(|it| it != own);

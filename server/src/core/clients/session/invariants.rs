@@ -1,6 +1,12 @@
 //! Checks the invariants of the client connections, which the simulator does between two steps of
 //! the core. The main one is that exactly one part keeps each unanswered request, so that none is
 //! lost or answered twice.
+//!
+//! A request waits in its connection's `queue`, in `Sessions::queued` for the metadata to catch up
+//! (a *held* request), or in `Pending` for a plane or a job. An *ordered* request
+//! (`blocks_connection`) keeps its connection busy until it has its reply. A connection also pauses
+//! at `PAUSE_BYTES` of unread replies. `ready` and `due` are the connections and the requests to
+//! serve next. The *send order* keeps a connection's sends in order across retries.
 
 use biplane_wire::{Operation, v12};
 
@@ -79,6 +85,7 @@ impl Sessions {
         }
         assert_eq!(self.by_client.len(), logins, "each login is indexed");
         self.check_index();
+        // These are the access tokens with which 0.12 sessions have logged in here.
         self.v12_logins.check_invariants();
     }
 
@@ -137,6 +144,7 @@ impl Sessions {
         pending.waits().filter(counts).count()
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(in crate::core) fn find_leak(&self) -> Leak {
         first_leak([
             ("a connection", self.sessions.len()),

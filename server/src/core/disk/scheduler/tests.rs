@@ -1,5 +1,8 @@
-//! Tests the order in which the disk scheduler starts requests: the priority of classes, shared
-//! syncs, and the throttling of bulk work. Each request is identified by its token.
+//! Tests the order in which the disk scheduler starts requests, each identified by its token.
+//! Metadata goes first, then unsynced writes, then the syncs that acknowledgements wait for, and
+//! then other syncs. Many waiting syncs are *shared*: one sync of the file system serves them all.
+//! Uncached reads and state transfers are throttled while another request is *late*, which it is
+//! after `LATE_TICKS`.
 
 use biplane_journal::DiskPath;
 
