@@ -4,6 +4,8 @@
 //! The node that the client is connected to verifies the credentials. It forwards only the verified
 //! user id, over one hop, and matches the answer by nonce and client. If no answer arrives in time,
 //! the outcome is unknown, because the op may have committed.
+//!
+//! `Message::sealed` builds a frame with its seal, the checksum between replicas.
 
 use std::collections::BTreeMap;
 

@@ -14,9 +14,10 @@ use crate::state::topology::TopologyChange;
 /// An event that the plane must handle.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms have passed. The other fields of the last [`Tick`](crate::Tick) still apply.
+    /// 10 ms have passed. The other fields of the last [`Tick`](crate::Tick), with which the host
+    /// describes the node's state, still apply.
     Tick {
-        /// Microseconds since the epoch.
+        /// Microseconds since the Unix epoch.
         wall_micros: u64,
     },
     /// A frame of the metadata group from another replica.
@@ -34,7 +35,8 @@ pub enum Input {
     ///
     /// The header is a `RoutedRequestHeader`, in which the host has set the client and session of
     /// the connection, and the metadata group. The operations are the clients' metadata operations
-    /// (128 to 149), except that `TruncatePartition` replaces `DeleteSegments`.
+    /// (128 to 149), except that the host turns `DeleteSegments` into `TruncatePartition`, which
+    /// names the offset up to which segments are deleted.
     Submit {
         /// The host's id for this request, which the answer echoes.
         token: u64,
@@ -121,7 +123,8 @@ pub enum Output {
     },
     /// Execute a disk request.
     Disk(DiskRequest),
-    /// A committed change of the topology; the same on every replica, in commit order.
+    /// A committed change of the partitions, such as a creation or deletion. It is the same on
+    /// every replica, in commit order.
     Topology(TopologyChange),
     /// The committed log began, replaced or ended a session. Every replica emits this.
     Session(SessionChange),
@@ -147,9 +150,11 @@ pub enum Outcome {
         code: u32,
     },
     /// Nothing was committed for this submission. The usual codes are
-    /// `PersonalAccessTokenAlreadyExists`, `TransientNotCommitted`, `TransientNotAccepted` and
-    /// `RequestAlreadyApplied`. For a topic whose partition count is fixed it is
-    /// `InvalidPartitionsCount`, and the reply has `PARTITION_RESIZE_DISABLED` of protocol 0.12.
+    /// `PersonalAccessTokenAlreadyExists`, `TransientNotCommitted` (the write may yet commit),
+    /// `TransientNotAccepted` (this attempt did nothing) and `RequestAlreadyApplied` (the reply is
+    /// no longer cached). For a topic whose partition count is fixed it is
+    /// `InvalidPartitionsCount`, and the reply has the status `PARTITION_RESIZE_DISABLED` of
+    /// protocol 0.12.
     Refused(ErrorCode),
 }
 
@@ -212,8 +217,9 @@ pub enum HaltReason {
         /// What is wrong with it.
         reason: DecodeError,
     },
-    /// The consensus core found a contradiction. `ForkedLog` also stands for a committed history
-    /// that is not the cluster's: see [`MetadataPlane::conflict`](crate::MetadataPlane::conflict).
+    /// The consensus core found a contradiction. Its reason `ForkedLog`, a prepare that does not
+    /// chain to the previous one, also stands for committed ops that are not the cluster's: see
+    /// [`MetadataPlane::conflict`](crate::MetadataPlane::conflict).
     Replica(ReplicaHalt),
     /// The prepare log on disk can no longer be trusted or written.
     Journal(biplane_journal::WalError),

@@ -28,12 +28,14 @@
 //! 5. To write: authenticate the user, open a session with `Input::Register`, pass the request
 //!    through [`preflight`], and give it to the primary as `Input::Submit`. Hash passwords and
 //!    generate access tokens yourself.
-//! 6. To read, wait for a read index: get [`MetadataPlane::next_round`], call
-//!    [`MetadataPlane::ask_peers`], and wait for [`MetadataPlane::freshness`]. Otherwise the state
-//!    may be stale. While [`MetadataPlane::is_recovering`] it is incomplete, so answer no read or
-//!    login from it.
-//! 7. If you run partitions: pass `Output::Topology` and `Output::Confirmed` on to them, report
-//!    their views as `Input::PartitionView`, and store [`MetadataPlane::highest_partition_view`].
+//! 6. To read, wait for a read index: get the number of its next round of queries from
+//!    [`MetadataPlane::next_round`], call [`MetadataPlane::ask_peers`], and wait for
+//!    [`MetadataPlane::freshness`]. Otherwise the state may be stale. While
+//!    [`MetadataPlane::is_recovering`] it is incomplete, so answer no read or login from it.
+//! 7. If you run partitions: pass on to them `Output::Topology`, a committed change of the
+//!    partitions, and `Output::Confirmed`, which says that the state is recent. Report their views
+//!    as `Input::PartitionView`, and store the view floor,
+//!    [`MetadataPlane::highest_partition_view`].
 //! 8. Stop at `Output::Halt`. The process may also end at any other time;
 //!    [`MetadataPlane::begin_stop`] first hands the primary's role to another replica.
 //!
@@ -56,7 +58,9 @@
 //!
 //! # Updating and deleting a stream
 //!
-//! Every change is a request like the creation, with the next request number of its session.
+//! Every change is a request like the creation, with the next request number of its session. In the
+//! preflight, `Caller` is the request's sender, and `Supplied` is what the host has computed for
+//! it, such as a password hash.
 //!
 //! ```rust
 //! # use biplane_journal::{Disk, MemoryDisk};
@@ -162,6 +166,8 @@ mod sessions;
 pub mod snapshot;
 pub mod state;
 
+// `Expected` has the preconditions of a request, and `RESTORED_MARK` is the file that marks a
+// folder as restored from a copy. `FRESHNESS_TICKS` is the timeout of a read index.
 pub use plane::{
     BootOptions, Config, Expected, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane,
     OpenError, RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, TokenMark,

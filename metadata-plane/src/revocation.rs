@@ -4,14 +4,15 @@
 use biplane_wire::request::CompleteConsumerGroupRevocation;
 use biplane_wire::{ClientId, Codec, Identifier};
 
-/// Identifies a pending revocation: which member must give up which partition of which group.
+/// Identifies a pending revocation: which member must give up which partition of which consumer
+/// group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RevocationKey {
     /// Stream id.
     pub stream: u32,
     /// Topic id.
     pub topic: u32,
-    /// Group id.
+    /// Consumer group id.
     pub group: u64,
     /// Client id of the member that owns the partition.
     pub client: ClientId,

@@ -11,6 +11,9 @@
 //!
 //! `purge.floor` records a purge before anything is removed, and again when it has finished.
 //! Startup finishes a purge that was interrupted (see [`crate::recovery`]).
+//!
+//! `purge.gen` stores the purge generation of the files. An `IoSequence` is a list of disk
+//! operations that run in order. A *round* is one execution of the metadata's read index.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -101,6 +104,7 @@ impl Purge {
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
+        // `while_busy` asks for every tick while its argument is true, and otherwise for none.
         while_busy(self.is_due() || self.applied > self.committed)
     }
 
@@ -138,6 +142,7 @@ impl Purge {
 
     /// Whether messages that follow the marker are applied, but must wait for the new files.
     pub(crate) fn hides_messages(&self, part: &Partition) -> bool {
+        // `committed_next` is the offset after the last committed message.
         matches!(self.stage, Stage::ReplacingFiles(..)) && part.state.committed_next > 0
     }
 
@@ -191,6 +196,7 @@ impl Purge {
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
         (self.is_unverified, self.confirming_round) = (false, None);
+        // The mutation keeps the marker, so that the purge deletes the newer, installed state.
         self.reached_marker
             .take_if(|_| !vsr::mutated!(PurgeAfterInstall));
         self.update_pending_flag(part);
@@ -214,6 +220,7 @@ impl Purge {
             Stage::Idle if self.applied > self.committed => return self.check_generation(cx),
             Stage::Idle if !self.has_unapplied() => {}
             Stage::Idle if part.replica.is_primary() => self.propose_marker(part, cx),
+            // The mutation makes a backup purge without waiting for the marker.
             Stage::Idle if vsr::mutated!(PurgeAtOnce) => {
                 self.reach_marker(part.replica.commit_min(), self.committed);
             }
@@ -230,7 +237,8 @@ impl Purge {
     /// Finds out why the files are ahead of the metadata. Usually the marker has arrived first. But
     /// `purge.gen` may be damaged, or `recover force-lead` has discarded the purge from metadata.
     fn check_generation(&mut self, cx: &mut Context) -> Option<PurgeEvent> {
-        // A mistake would purge twice, so a proven purge yields only if the host allows that.
+        // A mistake would purge twice. So a generation that a checksummed file proves is lowered
+        // only if the host guarantees that, after a round, the plane knows every committed purge.
         if !self.is_unverified && !cx.read_index.confirms_purges {
             return None;
         }
@@ -249,6 +257,7 @@ impl Purge {
         tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
         (self.applied, self.is_unverified, self.confirming_round) = (self.committed, false, None);
         storage.checkpoints.set_generation(self.applied, part, cx);
+        // Asks for a sync round at once.
         storage.syncer.schedule_now(cx);
         let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
         let steps = part.paths.record_purge(self.applied, op, revision);
@@ -268,6 +277,7 @@ impl Purge {
     /// Proposes the purge marker on the primary, unless a queued op, or an unapplied op from an
     /// earlier view, may already be one.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
+        // `has_applied_view` says that all ops inherited from earlier views are applied.
         let may_have_marker =
             !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
         if !may_have_marker && !part.state.unapplied.has_purge() {
@@ -289,6 +299,7 @@ impl Purge {
         cx: &mut Context,
     ) -> Option<PurgeEvent> {
         self.stage = Stage::ResettingFrontier(target);
+        // The replica acknowledges no op until the purge has finished.
         part.state.withheld_acks.withhold(WithholdReason::Purge);
         storage.superblock.write(0, part, cx);
         let is_durable = storage.superblock.is_idle();
@@ -352,6 +363,7 @@ impl Purge {
         // No later batch can repeat one that the segments already have.
         state.segment_overlap = SegmentOverlap::Ended;
         state.reset(0, op);
+        // The receipts of idempotent producers refer to the purged batches.
         state.receipts.forget_producers();
         // The prepares that stay in memory for journal repair contain purged messages, so polls and
         // flushes must not use them.
@@ -374,7 +386,7 @@ impl Purge {
         Some(PurgeEvent::Emptied)
     }
 
-    /// Handles a disk completion of the partition's file queue.
+    /// Handles a completion of the disk queue that changes the partition's segments and folders.
     pub(crate) fn on_file(
         &mut self,
         done: &DiskCompletion,

@@ -13,6 +13,10 @@
 //!
 //! An *older* peer (Apache Iggy, or a Biplane release without queries) echoes the nonce unchanged.
 //! It does not track whether it has lost data, so it counts as a member.
+//!
+//! Besides its mark, a `QueryNonce` has a random `id`, the answer's `flags` and `extent`, and a
+//! `detail` field. That has a second mark or more random bits, or, in an answer with a position,
+//! the position's view.
 
 use biplane_wire::marks::{Mark, QueryNonce};
 use biplane_wire::{
@@ -23,7 +27,9 @@ use biplane_wire::{
 use crate::config::Config;
 use crate::quorum::ReplicaSet;
 
-// The flags in the nonce of an answer. An older peer sets none of them.
+// The flags in the nonce of an answer. An older peer sets none of them. `POSITIONS` and `REPORTS`
+// say that the sender's release tracks positions and exchanges node reports. `LOST_VIEWS` says that
+// it may have forgotten a view in which it voted.
 const ANSWER: u8 = 1;
 const NOT_MEMBER: u8 = 1 << 1;
 const BLANK: u8 = 1 << 2;

@@ -26,6 +26,7 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
             // A delayed `StartView` may rightly end below ops that were applied since. But an
             // answer to this boot's probe is newer than all ops found at boot, and newer than all
             // ops of earlier views.
+            // An answer to a probe echoes the incarnation of the replica that asked.
             let is_fresh = header.incarnation() == config.incarnation;
             let is_later = prefix.view() > replica.view();
             if is_fresh && header.op() < if is_later { applied } else { at_boot } {
@@ -63,6 +64,7 @@ pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<St
 /// Describes the conflict that a `later` state proves, which is about to replace `own`. Each of its
 /// partitions that was created at a revision applied here must also exist in `own`.
 pub(super) fn in_snapshot(own: &MetadataState, later: &MetadataState) -> Option<String> {
+    // `topology` lists all partitions of a state, each as a `PartitionSpec`.
     let identify = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);
     let known: BTreeSet<_> = own.topology().map(identify).collect();
     let revision = own.streams().revision();

@@ -4,6 +4,9 @@
 //! Deleting a token ends the sessions that logged in with it, but its expiry does not. The
 //! replicated state does not record which of the two removed a token. So each replica remembers the
 //! cause, in memory, for the removals that it has applied.
+//!
+//! "Token" always means an access token here. The plane is `halted` after a fatal error, and has a
+//! `conflict` if its committed ops contradict the cluster's.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -175,6 +178,8 @@ impl MetadataPlane {
     /// applied.
     #[doc(hidden)]
     pub fn are_users_changing(&self) -> bool {
+        // `queued_requests` wait for conflicting ops before they are admitted. `is_in_flight` looks
+        // for a matching op that is not applied yet.
         !self.queued_requests.is_empty()
             || self.is_in_flight(super::request_queue::changes_permissions)
     }
@@ -186,6 +191,8 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return;
         }
+        // Copies the replica's status and the log's capacity into the state machine, for
+        // `may_propose`, which requires a caught-up primary with space in its log.
         self.refresh_machine_status();
         let user = Identifier::Numeric(ROOT_USER_ID);
         let root = self.state().users().user(&user);

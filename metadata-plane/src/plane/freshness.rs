@@ -6,8 +6,12 @@
 //! acknowledged op is then at or below the primary's commit point or the local head, and the state
 //! is current once that op is applied. Requests that arrive together share one round of queries.
 //!
-//! An older primary builds a state transfer offer for every query, so it is not queried. The local
-//! head then replaces its commit point, which can miss an op whose prepare is still in flight.
+//! A primary that is an older peer builds a state transfer offer for every query, so it is not
+//! queried. The local head then replaces its commit point, which can miss an op whose prepare is
+//! still in flight.
+//!
+//! `liveness` tracks the links to the peers. The plane is `halted` after a fatal error, and
+//! `is_recovering` while it fetches data that it may have lost.
 
 use std::collections::VecDeque;
 
@@ -52,6 +56,7 @@ struct ReadIndexRound {
 /// The read index rounds of one replica, numbered from 1.
 #[derive(Default)]
 pub(super) struct ReadIndexRounds {
+    /// The random base of the queries' nonces.
     seed: u64,
     view: View,
     /// The number of the last round that began.
@@ -140,6 +145,7 @@ impl MetadataPlane {
         let Some(answer) = round.query.read(self.replica.config(), header) else {
             return false;
         };
+        // At a first boot the primary waits for enough members, and this answer may show one.
         self.first_boot_members
             .on_answer(header.frame.replica(), &answer);
         let is_member = answer.membership == Membership::Member;
@@ -180,6 +186,8 @@ impl MetadataPlane {
                     head: replica.op_head(),
                 }
             });
+            // `missing` has the peers still to query. It is `None` once a quorum that includes the
+            // primary has answered.
             if let Some(missing) = self
                 .liveness
                 .missing_from(round.peers_in_view, replica, now)

@@ -1,5 +1,10 @@
 //! The methods with which the host runs a node safely: readiness, recovery after data loss, history
 //! conflicts, and the handover of the primary's role at a stop.
+//!
+//! `machine` is the replicated state machine, and `core_outputs` collects the outputs of the
+//! consensus core. `liveness` tracks the links to the peers and their answers to peer queries.
+//! `lag` tracks whether the replica stays behind the commit point. The plane is `halted` after a
+//! fatal error.
 
 use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
@@ -28,6 +33,7 @@ impl MetadataPlane {
         ];
         let own = reasons.into_iter().find(|(applies, _)| *applies);
         match self.replica.unready() {
+            // So many peers are amnesic that the rest cannot elect a primary.
             Some(Unready::NoPrimary) if self.liveness.is_quorum_lost() && !self.is_recovering() => {
                 Some(Unready::QuorumLost)
             }
@@ -94,6 +100,7 @@ impl MetadataPlane {
     /// Returns a topology revision that covers every partition created before this start, or `None`
     /// until the replica has caught up that far.
     pub fn past_revision(&self) -> Option<u64> {
+        // `new_op_bound` separates the ops committed while this node was up from older ones.
         self.new_op_bound.last_old_revision()
     }
 
@@ -106,7 +113,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Returns the peers to which a quorum has lost its links for longer than a short grace period.
+    /// Returns the peers that count as *gone*: a quorum has lost its links to them for longer than
+    /// a short grace period.
     pub fn gone_peers(&self) -> ReplicaSet {
         self.liveness.gone(&self.replica, self.ticks)
     }
@@ -123,7 +131,8 @@ impl MetadataPlane {
         self.retire_to(None, out);
     }
 
-    /// Like [`MetadataPlane::begin_stop`], but lets the host choose the next primary.
+    /// Retires the replica, which means the same as [`MetadataPlane::begin_stop`], but lets the
+    /// host choose the next primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
             let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
@@ -147,6 +156,7 @@ impl MetadataPlane {
             tracing::error!(%conflict, "this node's metadata conflicts with the cluster's");
             self.conflict = Some(conflict);
             let op = self.replica.commit_min();
+            // `ForkedLog` stands for any log that contradicts the group's.
             self.halt(HaltReason::Replica(ReplicaHalt::ForkedLog { op }), out);
         }
         self.conflict.is_some()
@@ -160,9 +170,12 @@ impl MetadataPlane {
         }
         self.storage
             .record_first_boot_peers(self.replica.cofounders());
+        // The first primary waits until enough peers have become members.
         for (peer, answer) in self.liveness.answers() {
             self.first_boot_members.on_answer(peer, answer);
         }
+        // It was interrupted if no peer is Normal or knows of a commit, and the members are too few
+        // to elect a primary.
         if let Some(view) = first_boot::interrupted_view(&self.liveness, &self.replica) {
             // Forget the answers, so that each set of them causes only one attempt.
             self.liveness.forget_answers();
@@ -177,6 +190,8 @@ impl MetadataPlane {
         if self.storage.recovery_mark().state() != RecoveryMarkState::Set {
             return;
         }
+        // Losses are ordered by severity. Below `SinceRestore` (all that the cluster did since this
+        // folder's copy was restored), at most the snapshot is lost, and the replica still votes.
         let is_amnesic = self.storage.recovery_mark().loss() >= MetadataLoss::SinceRestore;
         let is_over = if is_amnesic {
             self.replica.is_refilled()
@@ -199,6 +214,7 @@ impl MetadataPlane {
 
     /// Whether a restart would find as much state as the lost snapshot and the log had together.
     fn has_recovered_state(&self) -> bool {
+        // `saved` is the op of the newest snapshot on disk.
         let saved = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
         let mut logged = (saved.0 + 1..=self.committed_at_boot.0).map(Op);
         self.replica.commit_min() >= self.committed_at_boot

@@ -27,7 +27,8 @@ pub(super) fn may_be_other_request(table: &ClientTable, request: &RoutedRequestH
         || first.op().0 < session.epoch && !has_same_body
 }
 
-/// Returns the operation as the client sent it, before the primary rewrote it.
+/// Returns the operation as the client sent it. The primary rewrites a creation into a
+/// `WithAssignments` operation, which also lists the new partitions.
 fn as_sent(operation: Operation) -> Operation {
     match operation {
         Operation::CreateTopicWithAssignments => Operation::CreateTopic,

@@ -23,7 +23,8 @@ fn deprecated_wrappers_keep_their_effects() {
         seed: 1,
     };
     let disk = MemoryDisk::new();
-    // On an empty disk, `open` assumes that the replica never ran, and `open_with` asks the peers.
+    // On an empty disk, `open` assumes that the replica never ran. `open_with` assumes that it may
+    // have lost data, so it is recovering until its peers have answered.
     let (trusting, _) = MetadataPlane::open(config(3), &disk, 1).unwrap();
     assert!(!trusting.is_recovering());
     let (asking, _) =
@@ -31,6 +32,7 @@ fn deprecated_wrappers_keep_their_effects() {
     assert!(asking.is_recovering());
 
     let (mut plane, _) = MetadataPlane::open(config(1), &disk, 1).unwrap();
+    // A silent node counts as cut off.
     for is_silent in [true, false] {
         plane.set_silent(is_silent);
         assert_eq!(plane.is_cut_off(), is_silent);
@@ -38,9 +40,11 @@ fn deprecated_wrappers_keep_their_effects() {
     let mut delays = biplane_vsr::Delays::default();
     // Any value but the default will do. `live` is the link delay of a prepare, in ticks.
     delays.live = 7;
+    // This gives the plane the link delays that the host has measured.
     plane.heed_delays(&delays);
     assert_eq!(plane.delays, delays);
-    // The count of refused logins exists only once a full client table refuses them.
+    // `keep_sessions` makes a primary with a full client table refuse a login instead of evicting a
+    // session. Only then does its state machine, `machine`, count refused logins.
     assert_eq!(plane.machine.logins_refused, None);
     plane.keep_sessions();
     assert_eq!(plane.machine.logins_refused, Some(0));

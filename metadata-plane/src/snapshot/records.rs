@@ -3,6 +3,9 @@
 //!
 //! Every record is a positional array. Fields are only ever appended; a field that older
 //! writers lack has a default (protocol specification, chapter 04, section 4.1).
+//!
+//! In this file a "token" is an access token, and a "group" or "member" is that of a consumer
+//! group.
 
 use std::collections::BTreeMap;
 
@@ -48,6 +51,7 @@ pub(super) struct UserRecord {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct PermissionsRecord {
+    /// The flags of the permissions that apply to the whole server.
     pub(super) global: [bool; 10],
     pub(super) streams: Option<BTreeMap<u32, StreamPermissionsRecord>>,
 }
@@ -60,6 +64,7 @@ pub(super) struct StreamPermissionsRecord {
     pub(super) read_topics: bool,
     pub(super) poll_messages: bool,
     pub(super) send_messages: bool,
+    /// The permission flags of single topics, by topic id.
     pub(super) topics: Option<BTreeMap<u32, [bool; 4]>>,
 }
 
@@ -139,10 +144,12 @@ pub(super) struct MemberRecord {
     pub(super) id: u32,
     pub(super) client: BigEndianU128,
     pub(super) partitions: Vec<u32>,
+    /// The member's partitions that are moving to other members.
     pub(super) pending: Vec<RevocationRecord>,
 }
 
-/// A pending revocation: the partition, the key of the target member, and the join's timestamp.
+/// A pending revocation: the partition, the key of the member that will get it, and the timestamp
+/// of the join that caused the move.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct RevocationRecord(pub(super) u32, pub(super) u32, pub(super) u64);
 
@@ -161,6 +168,7 @@ pub(super) struct SessionRecord {
     pub(super) epoch: u64,
     pub(super) user_id: u32,
     pub(super) watermark: u64,
+    /// The checksum of the request whose number is the watermark.
     pub(super) watermark_checksum: BigEndianU128,
     pub(super) reply: Bytes,
 }

@@ -1,10 +1,14 @@
 //! Builds the replies to metadata reads from the locally applied state.
 //!
 //! Each function answers one read command. It checks the user's permission, but reports a missing
-//! target as absent to every user. The caller supplies the counters of its partitions through
-//! [`Statistics`] (protocol specification, chapter 05, sections 8.2 and 11).
+//! target as absent to every user. The host supplies the counters of its partitions, such as sizes
+//! and message counts, through [`Statistics`] (protocol specification, chapter 05, sections 8.2 and
+//! 11).
 //!
 //! A *header* here is the record of a stream, topic, user or consumer group without its children.
+//!
+//! To *look up* a stream or topic is to read it with GetStream or GetTopic. `Rules` evaluates one
+//! user's permissions. The permission to send or to poll is enough to look up a topic.
 
 use biplane_wire::request::{ConsumerGroupRequest, DescribeOptions, OptionScope, TopicRequest};
 use biplane_wire::response::{OptionSpec, PersonalAccessTokenRecord, SyncReply};
@@ -212,7 +216,7 @@ impl MetadataState {
         Ok(out)
     }
 
-    /// Answers GetPersonalAccessTokens (41) with the name and expiry of each of the caller's
+    /// Answers GetPersonalAccessTokens (41) with the name and expiry of each of the user's access
     /// tokens. An expiry of 0 means never.
     pub fn read_tokens(&self, user_id: u32) -> Vec<u8> {
         let mut out = Vec::new();

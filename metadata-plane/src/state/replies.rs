@@ -4,7 +4,9 @@
 //! replicas. Reads use the same records, and add the counters of the answering node (protocol
 //! specification, chapter 05, sections 4.5 and 11).
 //!
-//! Here `Group` is a consumer group, and `Partition` is a partition's metadata.
+//! Here `Group` is a consumer group, and `Partition` is a partition's metadata. A *block* is the
+//! wire encoding of options (a TLV block) or of permissions. `Options32` is a block with a 32-bit
+//! length.
 
 use biplane_wire::request::CreateUser;
 use biplane_wire::response::{

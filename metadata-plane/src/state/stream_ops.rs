@@ -1,6 +1,9 @@
 //! Applies the operations that create, update and delete streams. Each runs all its checks before
 //! it changes anything, because a rejected operation must leave the state as it was (protocol
 //! specification, chapter 05, section 4.3).
+//!
+//! The result, `Applied`, has the payload of the reply and the *topology* changes: the partitions
+//! that the operation has created or deleted.
 
 use biplane_wire::request::{CreateStream, StreamRequest, UpdateStream};
 use biplane_wire::{ErrorCode, GroupId, Identifier};
@@ -20,13 +23,15 @@ impl MetadataState {
         if self.streams.names.contains_key(body.name.as_str()) {
             return Err(ErrorCode::StreamNameAlreadyExists);
         }
+        // An option value of a fixed-width kind, such as an integer, must have that width.
         check_value_widths(&body.options)?;
         let id = lowest_free(&self.streams.by_id);
         if id >= GroupId::STREAM_COUNT_MAX {
             return Err(ErrorCode::TooManyStreams);
         }
         let mut options = OptionsMap::default();
-        // `true` marks the options as set by the client, and not as defaults.
+        // `overlay` inserts or replaces options. `true` marks them as set by the client, and not as
+        // defaults.
         options.overlay(&body.options, true);
         let stream = Stream {
             id,
@@ -66,7 +71,8 @@ impl MetadataState {
         let stream = self.streams.by_id.remove(&id).expect("it was found");
         self.streams.names.remove(&stream.name);
         for topic in stream.topics.values() {
-            // The members of the topic's consumer groups leave the index of groups by client.
+            // The members of the topic's consumer groups leave the index that lists each client's
+            // consumer groups.
             self.forget_memberships(id, topic);
         }
         self.streams.raise_revision();

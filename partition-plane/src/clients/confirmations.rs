@@ -7,6 +7,8 @@
 //!
 //! Only an operator can free a full disk, so a send does not wait for that. It gets
 //! `NOT_COMMITTED`, which says that its outcome is unknown.
+//!
+//! Each consumer offset is stored in its own *offset file*, which a `ConsumerKey` identifies.
 
 use std::collections::VecDeque;
 
@@ -45,6 +47,8 @@ impl PendingReply {
     }
 
     fn must_wait(&self, cx: &Context) -> bool {
+        // A send waits while the disk is behind or producers are throttled. Other requests also
+        // wait while it is behind, unless it is full: they may be what frees space.
         match self.request.operation() {
             _ if self.is_durable => false,
             Operation::SendMessages => cx.disk.withholds_send_acks(),
@@ -55,6 +59,7 @@ impl PendingReply {
 
 #[derive(Debug, Default)]
 pub(crate) struct PendingReplies {
+    /// Replies that wait for a flush or for an offset file.
     waiting: VecDeque<(AwaitedWrite, PendingReply)>,
     /// Replies that wait for the node's write backlog to shrink.
     withheld: VecDeque<PendingReply>,

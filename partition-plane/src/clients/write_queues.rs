@@ -113,7 +113,8 @@ impl WriteQueues {
     }
 
     /// Removes and returns the writes that have timed out, and those that must follow a refused
-    /// write.
+    /// write. `refused` has the tokens of the latest refused writes, and gains those of the
+    /// returned ones.
     pub(crate) fn take_expired(
         &mut self,
         now: u64,

@@ -9,7 +9,7 @@ use biplane_journal::ReadBuffer;
 
 /// Length of a nonce.
 pub const NONCE_BYTES: usize = 12;
-/// Length of a tag.
+/// Length of an authentication tag.
 pub const TAG_BYTES: usize = 16;
 
 /// An authenticated cipher with its key. The planes of one node share it.

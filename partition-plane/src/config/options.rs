@@ -36,8 +36,9 @@ pub struct RecoveryOptions {
     /// The groups in which an operator accepts the loss of damaged data that no connected replica
     /// can repair.
     pub accept_damage: ForceLead,
-    /// Identifies the operating system's page cache for the data folder. It must stay the same only
-    /// while unsynced writes cannot have been lost. 0 means unknown.
+    /// Identifies the operating system's page cache for the data folder. If the next start gets the
+    /// same number, the machine has not rebooted, and the unsynced writes of a killed process have
+    /// survived. So it must change whenever they may have been lost. 0 means unknown.
     pub page_cache_id: u64,
     /// Offsets that a node without peers reserves ahead, and skips when it may have lost messages.
     /// With 0 it skips only the lost offsets of which its files still have a record.
@@ -92,7 +93,7 @@ impl Default for RecoveryOptions {
 }
 
 impl RecoveryOptions {
-    /// Returns the default plus the server's settings for the offset lease and the scrub. `Default`
+    /// Returns the default plus the server's settings for `offset_lease` and the scrub. `Default`
     /// is released API and leaves both off.
     pub(crate) fn with_all_rules() -> Self {
         Self {
@@ -120,8 +121,8 @@ pub struct ScrubTotals {
 
 /// A set of groups that an operator command applies to. As `force_lead`, it makes this node lead
 /// those groups with the data that it has if they elect no primary; see
-/// [`biplane_vsr::Replica::force_lead`]. A node without peers accepts the loss of their directories
-/// instead.
+/// [`biplane_vsr::Replica::force_lead`]. On a node without peers, it instead lets those groups
+/// start although their directories are missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ForceLead {

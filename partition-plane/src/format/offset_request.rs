@@ -4,6 +4,9 @@
 //! A prepare carries the client's body unchanged, so every replica decodes the same bytes. The
 //! decoder skips the stream, topic and partition in the body, because the group in the header
 //! already identifies the partition.
+//!
+//! The body ends in an *acknowledgement level*, by which the client asks for its reply after the
+//! commit (1) or does not insist on that (0). "Group" in `ConsumerKey` means a consumer group.
 
 use biplane_wire::{Operation, PartitionKey, xxh32};
 

@@ -24,8 +24,8 @@ pub(crate) const FILE_BYTES: u64 = 32;
 pub(crate) struct OwnerRecord {
     /// The metadata revision that created the partition.
     pub(crate) revision: u64,
-    /// The creation time. It distinguishes partitions that two forks of one history have created at
-    /// the same revision.
+    /// The creation time. It distinguishes partitions that were created at the same revision by two
+    /// copies of one cluster that have continued separately.
     pub(crate) created_at: u64,
     pub(crate) history_id: Option<u64>,
 }

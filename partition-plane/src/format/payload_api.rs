@@ -54,6 +54,7 @@ impl PollReply {
     /// A batch does not verify.
     pub fn messages(&self) -> Result<Vec<(u64, Vec<u8>)>, BatchError> {
         let body = concat_parts(&self.body);
+        // The body begins with the partition id, its last offset and the message count.
         let records = body.get(PREFIX_BYTES..).unwrap_or_default();
         let mut messages = Vec::new();
         for batch in Batches::new(records, Verify::Checksums) {

@@ -10,6 +10,9 @@
 //! peer's list of artifacts (its *manifest*) has an entry of the kind [`SUPPORTS_OFFSET_REQUESTS`],
 //! a chunk request may name a [`HoleEdge`] as its artifact, and a message offset instead of a byte
 //! position. The chunk repeats both.
+//!
+//! A `RangeRequest` names the segment, carries the `generation_tag`, and says whether a replica
+//! that is not up to date should answer too.
 
 pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;

@@ -8,6 +8,11 @@
 //!
 //! An index has about one entry for each *stride* of 64 KiB. A segment's *summary* is a copy with
 //! only its last index entry.
+//!
+//! A segment's *log file* has its batches, and its `next` is the offset after its last message.
+//! `BatchMeta` describes one batch without its bytes. The `Cursor` here is a copy of the last
+//! segment's fields, on which a plan tries out its appends. `Totals` has aggregates of the sealed
+//! segments, such as their sizes.
 
 mod cursor;
 mod totals;
@@ -125,6 +130,7 @@ pub struct Segments {
     segment_size: u64,
     /// Where the segments contain gap batches.
     pub(crate) gap_runs: GapRuns,
+    /// The sum of each segment, where it is known.
     pub(crate) sums: Sums,
     /// A cache, computed on first use and cleared when a sealed segment changes.
     totals: OnceLock<Box<Totals>>,
@@ -368,6 +374,8 @@ impl Segments {
         }
     }
 
+    /// Drops all but the last index entry of the segment at `start` from memory, unless it is
+    /// pinned.
     pub(crate) fn trim_index(&mut self, start: u64) {
         if let Ok(at) = self
             .list

@@ -4,6 +4,8 @@
 //! A record is appended only once the bytes that it describes are synced. So losing a record only
 //! means pulling those bytes again. An earlier build removes the log together with the staging
 //! files.
+//!
+//! A *word* is a `u64`. Each record is tied to the `revision` that created the partition.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +44,8 @@ pub(crate) enum RelationToLocal {
 /// A staged segment, up to its last verified batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StagedSegment {
-    /// A summary of the segment: its totals and its last index entry. Its `index_size` is that of
-    /// the staged index file.
+    /// A summary of the segment: its size, offsets and message count, and its last index entry. Its
+    /// `index_size` is that of the staged index file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
     pub(crate) relation: RelationToLocal,
@@ -166,9 +168,9 @@ impl ProgressLog {
         )
     }
 
-    /// Truncates the log at the first record of the segment at `start`, which drops all later
-    /// records too. The returned op must precede any write of different bytes to that segment's
-    /// staging files.
+    /// Truncates the progress log at the first record of the segment at `start`, which drops all
+    /// later records too. The returned disk operation must precede any write of different bytes to
+    /// that segment's staging files.
     pub(crate) fn truncate_at_segment(&mut self, start: u64, paths: &Paths) -> Option<DiskOp> {
         self.bytes = *self.firsts.get(&start)?;
         self.firsts.retain(|_, position| *position < self.bytes);

@@ -1,5 +1,8 @@
 //! Measures a group's memory by the reason for which it is kept, and frees it on request. The host
 //! uses both to keep all partitions within one memory budget.
+//!
+//! To *evict* here is to drop a cached prepare from memory. `offers.is_queueing_writes` says that
+//! new writes wait while a state transfer offer is prepared.
 
 use biplane_wire::{Message, Operation, PrepareHeader};
 
@@ -68,6 +71,7 @@ impl Group {
     pub(crate) fn poll_source(&self, query: &PollQuery, cx: &Context) -> PollSource {
         let state = &self.part.state;
         let is_encrypted = cx.options.cipher.is_some();
+        // `Start` is where the poll begins: at an offset, at a timestamp, or nowhere.
         match self.part.poll_start(query, state.last_committed_offset()) {
             Start::Nothing => PollSource::Nothing,
             start
@@ -84,6 +88,7 @@ impl Group {
     pub(crate) fn memory_use(&self) -> MemoryUse {
         let (state, replica) = (&self.part.state, &self.part.replica);
         let held = self.storage.deferred.bytes(&self.part);
+        // While the flush is still deferred, all unflushed ops are deferred ones.
         let unflushed = if self.storage.deferred.is_waiting() {
             held
         } else {
@@ -160,7 +165,8 @@ impl Group {
     fn may_commit_no_op(&self, cx: &Context) -> bool {
         let is_batch =
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;
-        // Peers understand a no-op marker if they understand drop markers (`is_logged`).
+        // Peers understand a no-op marker if they understand drop markers. A single node has no
+        // peers to consider.
         (cx.retention.uses_drop_markers || !cx.is_replicated())
             && self.accepts_requests()
             && !self.offers.is_queueing_writes()

@@ -1,6 +1,10 @@
 //! Connects segment repair and the scrub to the rest of a group, so that they leave the files alone
 //! while a purge or a state transfer uses them. The same code reads the local segments whose
 //! digests an incoming state transfer needs.
+//!
+//! `pending_offer` is a peer's offer that waits for those digests, and `faults.to_verify` lists the
+//! segments that have yet to be read. The files are *locked* while a purge, an install or a restart
+//! changes them.
 
 use std::cmp::Ordering;
 
@@ -22,14 +26,17 @@ impl Group {
     fn repair_conditions(&self) -> RepairConditions {
         let (part, purge) = (&self.part, &self.purge);
         RepairConditions {
+            // The tag identifies the incarnation and the files' purge generation.
             generation_tag: range_request::generation_tag(
                 part.spec.created_revision,
                 purge.applied(),
             ),
             is_locked: self.are_files_locked(),
-            // `is_wanted` means that a purge is committed and not applied yet.
+            // `has_unapplied` means that a purge is committed and not applied yet.
             has_obsolete_messages: part.replica.is_detached() || purge.has_unapplied(),
             is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
+            // A replica may lack messages from before its log until it has compared its own with
+            // the group's.
             is_up_to_date: part.replica.is_normal() && !self.may_lack_messages(),
         }
     }
@@ -52,6 +59,7 @@ impl Group {
         if part.faults.to_verify.is_empty()
             && let Some(offer) = self.pending_offer.take()
         {
+            // `Target` passes the peer and its offer to the puller.
             self.step_transfer(PullCommand::Target(offer.0, &offer.1), cx);
         }
     }
@@ -61,10 +69,12 @@ impl Group {
         match &self.segment_repair {
             Some(segment_repair) => segment_repair.wake(&self.part),
             None if self.pending_offer.is_some() => 0,
+            // `while_busy` asks for every tick while its argument is true, and otherwise for none.
             None => while_busy(SegmentRepair::is_needed(&self.part)),
         }
     }
 
+    /// Returns the damage that keeps the group from counting as ready, if any.
     pub(super) fn damage_reason(&self) -> Option<Unready> {
         self.segment_repair.as_ref()?.unready(&self.part)
     }
@@ -107,7 +117,8 @@ impl Group {
         })
     }
 
-    /// Performs one read of the scrub.
+    /// Performs one read of the scrub. `mode` says where the scrub starts, and whether it records
+    /// its progress.
     pub(crate) fn scrub(&mut self, mode: ScrubMode, cx: &mut Context) -> ScrubStep {
         if self.repair_conditions().is_locked {
             return ScrubStep::Waiting;
@@ -142,10 +153,13 @@ impl Group {
             let own = part.segments.get(entry.frontier);
             own.is_some_and(|own| match own.size.cmp(&entry.length) {
                 Ordering::Equal => own.digest.is_none(),
+                // The peer's segment is longer. The local one must be verified, to compare it with
+                // the beginning of the peer's.
                 Ordering::Less => {
                     Some(own.start) == last && part.current_verified_prefix().is_none()
                 }
                 Ordering::Greater => false,
+                // A segment with known or suspected damage is left out.
             }) && !part.faults.affects(entry.frontier)
         });
         let starts = listed.iter().map(|entry| entry.frontier);

@@ -2,6 +2,17 @@
 //!
 //! A write is queued only if load is the sole obstacle, such as a full pipeline or a flush that is
 //! behind. If waiting cannot help, it is refused at once, so that its client can try another node.
+//!
+//! - `offers` prepares state transfer offers for peers. While it waits for a flush, it keeps new
+//!   requests in a queue of its own (`is_queueing_writes`).
+//! - A *store* is a write of a consumer offset. Its `StoreDecision` says whether it becomes an op,
+//!   succeeds without one, is refused, or must `Wait` for an uncommitted store.
+//! - `is_closed_to_writes` says that the node is stopping or frozen.
+//! - `DiskPace::Stalled` says that the write backlog has been too old for so long that the node
+//!   refuses new requests.
+//! - `cx.refused_writes` has the tokens of the latest refusals, so that later sends of the same
+//!   client are refused too and stay in order.
+//! - The status `NOT_ACCEPTED` tells a client that this attempt did nothing.
 
 use biplane_wire::FrameBuffer;
 
@@ -70,7 +81,8 @@ impl Group {
                     self.refuse_write(&write, cx);
                     continue;
                 }
-                // The host may have measured the group's memory since the write arrived.
+                // The host may have measured the group's memory since the write arrived, so report
+                // these bytes to it again.
                 cx.record_loaded(self.part.id(), write.request.size());
                 self.decide(write, cx);
                 self.advance_log(cx);
@@ -128,6 +140,7 @@ impl Group {
     fn must_wait(&self, write: &QueuedWrite, cx: &Context) -> bool {
         let kind = WriteKind::of(write.request.header());
         let size = write.request.size();
+        // The free space and the size limit of the prepare log, if there is one.
         let space = self.storage.log.space(cx);
         let flusher = &self.storage.flusher;
         // The flusher is overfull while too many unflushed bytes are in memory.
@@ -194,6 +207,7 @@ impl Group {
         match self.clients.submit(request, inputs, &mut self.part, cx) {
             Submitted::Answered => false,
             Submitted::Proposed => true,
+            // The send may repeat a stored batch, which is read like a poll to compare the two.
             Submitted::PossibleDuplicate(possible_duplicate) => {
                 if let Some(polled) = self.polls.read_original(possible_duplicate, &self.part, cx) {
                     self.answer_poll(polled, cx);

@@ -4,6 +4,11 @@
 //! A request that fails several checks gets the status of the first, so their order follows the
 //! specification (chapter 06 sections 4.2 and 4.3). Where that leaves a request without a reply,
 //! this server answers with a status that says what is wrong.
+//!
+//! A send's *routing metadata* precedes its batch, and has the stream, the topic, the partitioning
+//! and the message count. `LogState` is the partition's state in memory. The status `NOT_ACCEPTED`
+//! says that this attempt did nothing, and `NOT_COMMITTED` that the write may yet commit.
+//! `AUTO_COMMIT_CLIENT` is the client id of the primary's own requests.
 
 use biplane_wire::{FrameBuffer, HEADER_SIZE, Operation, PartitionKey, RoutedRequestHeader};
 
@@ -51,6 +56,7 @@ pub fn convert(request: &mut FrameBuffer, partition: PartitionKey) -> Result<(),
     if found.count != announced {
         return Err(status::INVALID_COMMAND);
     }
+    // Moves the start of the frame forward, so that the new body begins at the batch.
     request.reframe(metadata);
     let mut moved = header;
     let size = u32::try_from(request.size()).map_err(|_| status::INVALID_COMMAND)?;
@@ -140,6 +146,8 @@ pub(crate) fn check(
         return AdmissionCheck::Refuse(status::INVALID_COMMAND);
     }
     let (client, request) = (header.client().0, header.request().0);
+    // The deduplication table knows whether a client's request number has committed, is in the
+    // pipeline, or is new.
     match state.dedup.check(client, header.user_id(), request) {
         Verdict::New => check_new(state, header, body, log_space),
         Verdict::InFlight => AdmissionCheck::Refuse(status::NOT_COMMITTED),
@@ -159,6 +167,7 @@ pub(crate) fn check_new(
     if log_space.is_some_and(|log_space| size as u64 > log_space.free_bytes) {
         return AdmissionCheck::Refuse(status::NOT_ACCEPTED);
     }
+    // A store or delete of a consumer offset is also checked against the stored offsets.
     match state.check_offset_request(header, body) {
         Ok(()) => AdmissionCheck::Admit,
         Err(status) => AdmissionCheck::Refuse(status),

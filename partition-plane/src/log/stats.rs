@@ -73,7 +73,8 @@ pub enum SealedEnd {
     UpTo(u64),
     /// Nothing is sealed: the request is a no-op.
     Nothing,
-    /// Nothing is sealed here, but this replica lags: reply `NOT_ACCEPTED`.
+    /// Nothing is sealed here, but this replica lags. The reply is `NOT_ACCEPTED`, which makes the
+    /// client retry.
     Lagging,
     /// The partition is not served here.
     Unknown,

@@ -1,5 +1,8 @@
 //! Test helpers that build a bare [`Partition`] and requests for it, so that unit tests can drive
 //! one state machine without a whole group.
+//!
+//! `PARTITION` is the sample partition of the tests, and `producer_batch` builds an unstamped batch
+//! from sample messages. The `tiny` limits and timers are small ones for tests.
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskReply, DiskRequest, DiskVerb};
 use biplane_vsr as vsr;
@@ -36,16 +39,23 @@ pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {
         group: GroupId::partition(1, 2, PARTITION.partition).unwrap(),
         created_revision: 7,
         created_view: View(0),
+        // The partition is being created right now, so it cannot have run elsewhere.
         is_new: true,
         options: TopicOptions::default(),
         purge_generation: 0,
+        // No client has asked to delete segments.
         deleted_up_to: 0,
     };
+    // A `Single` replica has no peers. A `Fresh` one belongs to a group that never ran, and is
+    // Normal at once.
     let boot = vsr::Boot::empty(match replica_count {
         1 => vsr::Start::Single,
         _ => vsr::Start::Fresh { view: View(0) },
     });
+    // The state in memory has room for 4 clients in its deduplication table, and for 2 consumer
+    // offsets.
     let data = (LogState::new(4, 2), vec![Segment::empty(0)]);
+    // It gets the disk queues of the first group that a node opens. `true` makes it a member.
     let part = Partition::open(spec, Queues::of_slot(1), (boot, true), data, &cx);
     (part.unwrap(), cx)
 }
@@ -69,7 +79,8 @@ pub(crate) fn complete(cx: &mut Context, error: Option<DiskErrorKind>) -> Vec<Di
     cx.out.drain(..).filter_map(answer).collect()
 }
 
-/// Returns a `SendMessages` of one message, already without its routing metadata.
+/// Returns a `SendMessages` whose body is only a batch of one message, without the stream, topic
+/// and partitioning that a client puts in front.
 pub(crate) fn batch_request(number: u64) -> FrameBuffer {
     let mut batch = producer_batch(&[0], 1);
     batch[..4].copy_from_slice(&PARTITION.partition.to_le_bytes());
@@ -77,7 +88,7 @@ pub(crate) fn batch_request(number: u64) -> FrameBuffer {
     request(Operation::SendMessages, number, &batch)
 }
 
-/// Applies the next committed operation.
+/// Applies the next committed op. `Applied` has its effects, such as the `new_bytes` to flush.
 pub(crate) fn apply_next(part: &mut Partition, cx: &mut Context) -> (PrepareHeader, Applied) {
     let prepare = part.replica.next_committed().unwrap().clone();
     let header = *prepare.header::<PrepareHeader>();
@@ -99,6 +110,7 @@ pub(crate) fn request(operation: Operation, number: u64, body: &[u8]) -> FrameBu
 
 /// Commits one message on a node without peers, and returns the size of its batch.
 pub(crate) fn commit_batch(part: &mut Partition, cx: &mut Context) -> u64 {
+    // `scratch.vsr` is the buffer for the outputs of the consensus core.
     let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
     let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
     apply_next(part, cx).1.new_bytes

@@ -4,6 +4,11 @@
 //! The plane writes nothing for such a group, so an operator only has to fix the cause. An
 //! unreadable folder is read again periodically. A missing one is refilled from the peers once the
 //! group has a primary, because that shows that the data exists elsewhere.
+//!
+//! An unreadable folder is called *unavailable*. A *recovery job* is the host's blocking read of
+//! partition folders, whose result is `Recovered`. `awaiting_job` has the groups that no job has
+//! taken yet, and `rereading` the refused groups that are being read again. `Disposal` says whether
+//! a folder is removed or quarantined when its group is closed.
 
 use biplane_vsr::PeerQuery;
 use biplane_vsr::constants::ticks_from_secs;
@@ -18,8 +23,8 @@ use crate::recovery::{Recovered, RecoveryOutcome};
 /// The interval between two attempts to read the unavailable folders.
 const RETRY_TICKS: u64 = ticks_from_secs(2);
 
-/// Whether the host calls `retry_unavailable`, and so runs recovery jobs that it did not start by
-/// opening a log.
+/// Whether refused folders are read again. That needs a host that calls `retry_unavailable` after
+/// its ticks, and so also runs recovery jobs at other times than when it opens a group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RereadPolicy {
     Never,
@@ -39,6 +44,7 @@ impl PartitionPlane {
             })),
         );
         self.refused_groups.insert(group);
+        // Refuses the requests that were parked for the group.
         self.refuse_waiting(group);
     }
 
@@ -62,9 +68,11 @@ impl PartitionPlane {
                 }
             }
             ReplicaFrame::Commit(_) | ReplicaFrame::Prepare(_) | ReplicaFrame::StartView(_) => {
-                // Wait, because the primary may be about to restart with the same operator error,
-                // and must not trigger a refill.
+                // Wait, because the primary may be about to restart with its folder missing too, by
+                // the same operator error, and must not trigger a refill.
                 let timeout = u64::from(cx.timers.heartbeat);
+                // `primary_heard` has the first and the last tick of an uninterrupted series of
+                // frames from a primary.
                 let unbroken = refused
                     .primary_heard
                     .filter(|(_, last)| cx.now - last < timeout);

@@ -1,6 +1,9 @@
 //! Read-only queries about the data that partitions retain: its timestamps, its gaps, and the
 //! consumer offsets that keep retention from deleting segments. They let an operator find out why a
 //! topic does not shrink.
+//!
+//! A stored consumer offset *pins* the segments with messages that its consumer has not read: they
+//! are not deleted. A segment is *due* if it would be deleted otherwise.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -70,6 +73,8 @@ impl PartitionPlane {
         let mut holds = Vec::new();
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
+            // A group that rolls by age or by its topic's size limit may also lose its only
+            // segment.
             if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
                 add_pinning_offsets(part, &self.cx, &mut holds);
             }
@@ -91,7 +96,8 @@ fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),
-                // A consumer group has two keys. Report the group itself.
+                // A consumer group has one key for its consumer offset and one for its external
+                // offset. `owner` gives the group itself for both.
                 key: key.owner(),
                 offset,
                 bytes,
@@ -108,5 +114,6 @@ fn count_due(part: &Partition, cx: &Context) -> usize {
     } else {
         0
     };
+    // `requested_below` is the offset below which a client has asked to delete segments.
     rule::count_below(&part.segments, expired.max(rule::requested_below(part)))
 }

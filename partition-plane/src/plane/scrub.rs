@@ -5,6 +5,11 @@
 //! Each partition records when its last pass began and how far it got, so restarts neither repeat
 //! nor postpone the work. The first pass after a start covers the partitions that are unfinished or
 //! due. The second begins when the earliest of the others is due.
+//!
+//! A `ScrubMode` says how a group is visited: `From` a recorded position (a `ScrubPosition`, not
+//! that of a log), or as an `Extra` check of a small group that is not due, which records no
+//! progress. A `ScrubStep` is the result of one visit: bytes were read, the group must wait, or it
+//! is done.
 
 use std::cmp::Reverse;
 
@@ -38,7 +43,7 @@ pub(super) struct Scrub {
     mode: Option<ScrubMode>,
     /// Tick at which the next pass begins, once the first has.
     due: Option<u64>,
-    /// When the last pass began, in microseconds since the epoch.
+    /// When the last pass began, in microseconds since the Unix epoch.
     began: u64,
     /// During the first pass: the bytes that may still be read from groups that are not due. It
     /// starts at one second's worth, so a small data folder is verified at each start.
@@ -104,6 +109,7 @@ impl Scrub {
         let mut passed = part
             .stored_segments()
             .take_while(|segment| segment.start < position.below);
+        // A segment with known or suspected damage is not expected to have a sum.
         let lacks_sum = passed.any(|segment| {
             part.segments.sums.of(segment).is_none() && !part.faults.affects(segment.start)
         });
@@ -136,6 +142,7 @@ impl Scrub {
 impl PartitionPlane {
     /// Returns the damage that is known and not repaired yet. It does not visit idle groups.
     pub fn damage(&self) -> impl Iterator<Item = Damage> + '_ {
+        // `active` has the running groups that were not idle at their last call.
         let groups = self.active.iter().filter_map(|id| self.running(*id));
         groups.flat_map(|group| group.part().faults.damage(group.part().id()))
     }
@@ -200,6 +207,7 @@ impl PartitionPlane {
         let due = self.scrub.due.unwrap_or(FIRST_TICK);
         let is_opening =
             !self.opening_or_closing.is_empty() && now < due.saturating_add(OPENING_TICKS);
+        // `reading_folders` has the groups whose folders recovery has yet to read.
         if now < due || is_opening || !self.reading_folders.is_empty() || self.slots.is_empty() {
             return None;
         }

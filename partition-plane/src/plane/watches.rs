@@ -2,6 +2,9 @@
 //! of offsets that it would find changes (chapter 12 section 13).
 //!
 //! A watch is checked only when its group is called for another reason, so it causes no ticks.
+//!
+//! A `PollQuery` says what a poll asks for, and a `Prospect` is the range of offsets that it would
+//! find now.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +45,7 @@ impl PartitionPlane {
     /// Reports what this poll would find, now and whenever that changes.
     pub fn watch(&mut self, token: u64, group: GroupId, query: PollQuery, terms: Terms) {
         if let Some(running) = self.slots.get(&group).and_then(Slot::running) {
+            // Counts the poll for operators if it starts beyond the end of the partition.
             running.record_out_of_range_poll(&query, &terms, &mut self.cx);
         }
         let watch = Watch {

@@ -1,5 +1,10 @@
 //! The offline check behind `biplane verify`. Unlike recovery, it reads every byte of a stopped
 //! partition, and lists what is damaged.
+//!
+//! `Recovered` is what the recovery of a normal start finds in a folder. Among the damaged or
+//! missing files, its `lost_files` may have cost data, and its `redundant_files` have content that
+//! other files have too. A segment's `next` is the offset after its last message. An `IndexCheck`
+//! compares the entries of an index file with the batches of a segment walk.
 
 use biplane_journal::{DiskError, DiskOp, DiskView};
 
@@ -34,6 +39,7 @@ pub(crate) fn verify_found(
     disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
+    // The folder is too damaged to keep, cannot be used, or cannot be read now.
     if let RecoveryOutcome::Quarantine { reason, .. }
     | RecoveryOutcome::Refused { reason }
     | RecoveryOutcome::Unavailable { reason } = &found.outcome
@@ -92,6 +98,7 @@ fn verify_segment(
         progress(end - std::mem::replace(&mut done, end));
     })?;
     progress(segment.size - done);
+    // `good` is the segment as far as it has verified. Whatever follows is a hole too.
     let (good, mut holes) = walk.finish();
     holes.extend(Hole::after_good_prefix(&good, segment));
     let mut damage: Vec<_> = holes
@@ -99,10 +106,11 @@ fn verify_segment(
         .map(|it| Damage::of_hole(spec.group, it))
         .collect();
     // An index is synced only once its segment is sealed, so an incomplete one is not damage before
-    // that.
+    // that. All segments before `manifest.synced` are completely synced.
     let is_torn = segment.start >= found.manifest.synced.start
         && check.is_good_as_far_as_written()
         && disk.len(&index)?.is_some();
+    // Recovery has found entries in that segment's index that are wrong, not merely unwritten.
     let has_wrong_entries =
         found.has_wrong_index_entries && segment.start == found.manifest.synced.start;
     let is_unusable = !is_torn

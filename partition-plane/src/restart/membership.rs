@@ -58,7 +58,8 @@ impl Membership {
         part: &Partition,
         cx: &mut Context,
     ) {
-        // `unapplied` has the ops above the applied one, including the purge marker.
+        // `unapplied` has the ops above the applied one, including the purge marker. `highest_next`
+        // is the highest next offset after any of them, even if a purge follows.
         let next_offset = match is_purging {
             _ if cx.is_replicated() => None,
             true => Some(
@@ -83,6 +84,8 @@ impl Membership {
                 wanted.reserved_until = row.map_or(0, RegistryRow::folder_replacements);
                 Stage::Refilled
             }
+            // A row is outdated once half of its reserved offsets are used, a purge has reset the
+            // offsets, or the machine has rebooted.
             Stage::Member(row, None)
                 if row.is_outdated(next_offset, &cx.options)
                     && (!is_purging || wanted.reserved_until > row.reserved_until) =>
@@ -94,7 +97,8 @@ impl Membership {
         cx.files.registry.put(part.id(), wanted);
     }
 
-    /// Records that a member's row is durable. Returns whether that ends the amnesia.
+    /// Records that a member's row is durable in the registry. Returns whether that ends the
+    /// amnesia.
     pub(crate) fn on_registered(&mut self, row: RegistryRow) -> bool {
         let ends = self.0 == Stage::Refilled;
         if ends || matches!(self.0, Stage::Member(_, Some(asked)) if asked == row) {

@@ -1,7 +1,13 @@
-//! Serves a peer that is repairing a damaged segment, or lost consumer offsets (`OFFSETS`). The
-//! exchange uses the frames of a state transfer: this replica sends a manifest of what it has, and
-//! the peer requests chunks by byte position, or by the offset at one `HoleEdge` of its hole. Each
-//! batch is verified after it is read, so that local damage never spreads to the peer.
+//! Serves a peer that is repairing a damaged segment, or lost consumer offsets. The exchange uses
+//! the frames of a state transfer: this replica sends a transfer manifest of what it has, and the
+//! peer requests chunks by byte position, or by the offset at one end of its hole (a `HoleEdge`).
+//! Each batch is verified after it is read, so that local damage never spreads to the peer.
+//!
+//! The nonce of a request is a `RangeRequest`, which names a segment or `CONSUMER_OFFSETS_REQUEST`.
+//! A `Lookup` does the reads that answer a request by offset. `RepairConditions` says whether a
+//! purge, an install or a restart is changing the files (`is_locked`), whether the local messages
+//! are not the group's or are about to be purged (`has_obsolete_messages`), and whether the replica
+//! is Normal and has compared its messages with the group's (`is_up_to_date`).
 
 use std::collections::BTreeMap;
 
@@ -36,6 +42,7 @@ pub(super) struct Server {
 struct Search {
     token: u64,
     nonce: u128,
+    /// The epoch of the segment manifest when the search began.
     epoch: u64,
     lookup: Lookup,
 }
@@ -45,7 +52,7 @@ struct Search {
 struct Read {
     token: u64,
     requester: Requester,
-    /// The number of purges and installs when the read began. A later one makes it obsolete.
+    /// The epoch of the segment manifest when the read began. A change makes the read obsolete.
     epoch: u64,
     segment: u64,
     position: u64,
@@ -61,8 +68,9 @@ fn decode_if_allowed(
     conditions: RepairConditions,
     part: &Partition,
 ) -> Option<RangeRequest> {
-    // `lineage` names the incarnation and purge generation. A peer `insists` once no up-to-date
-    // replica had the data. A segment whose size is only an estimate is not served.
+    // `lineage` and `generation_tag` name the incarnation and purge generation, of the peer and of
+    // this replica. A peer `insists` once no up-to-date replica had the data. A segment whose size
+    // is only an estimate is not served.
     RangeRequest::decode(nonce).filter(|request| {
         request.lineage == conditions.generation_tag
             && !(conditions.is_locked || conditions.has_obsolete_messages)
@@ -103,6 +111,7 @@ pub(super) fn send_manifest(
     send_target(requester, &entries, part, cx);
 }
 
+/// Encodes the consumer offsets as an artifact, without a purge generation or a prepare.
 fn offsets(part: &Partition) -> Vec<u8> {
     let offsets = offers::consumer_offsets(part, 0, Checkpoint::Unknown);
     offsets.encode().unwrap_or_default()
@@ -303,8 +312,9 @@ impl Server {
             self.read(Read { len, ..read }, part, cx);
             return true;
         }
-        // A gap batch need not begin where the peer's batches do, so this does not prove damage. It
-        // only has the segment verified.
+        // The peer's position is not the start of a valid batch here. A gap batch need not begin
+        // where the peer's batches do, so this does not prove damage. It only has the segment
+        // verified.
         if good == 0
             && part
                 .segments

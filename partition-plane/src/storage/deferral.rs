@@ -38,7 +38,7 @@
 //! ```
 //!
 //! 1. A segment shows that its messages are committed, which a prepare log does not. So the
-//!    partitions that defer record their commit points together, in one write of
+//!    partitions that defer record their commit points together, in one write of the shared file
 //!    `views.superblocks`.
 //! 2. The load of the whole node decides when, so this may also come after the flush. Until then a
 //!    restart copies the write from the redo file into the prepare log.
@@ -50,8 +50,8 @@
 //! # Invariants
 //!
 //! Each is followed by the test that guards it, in `partition-plane/tests` unless the path says
-//! otherwise. In the names of the tests, "held" means deferred, and "takes nothing" means that no
-//! message is lost.
+//! otherwise. In the names of the tests, "held" means deferred, a "holder" is a partition that
+//! defers, and "takes nothing" means that no message is lost.
 //!
 //! - A deferral begins only when the files lack nothing else, and is released as a whole. Later ops
 //!   take the usual path until the files have caught up. So the files never have a hole. `held.rs`:
@@ -110,7 +110,8 @@ struct Deferral {
     unsynced: Option<Applied>,
     /// The tick at which the commit point is recorded next.
     record_at: u64,
-    /// Bytes of the deferred prepares from the first batch on, which cannot be evicted from memory.
+    /// Bytes of the deferred prepares from the first batch on, which cannot be evicted (dropped
+    /// from memory).
     bytes: usize,
     /// Bytes of the deferred prepares before the first batch. The partition could evict them, but
     /// the tail log keeps them in memory.
@@ -169,7 +170,9 @@ fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
             let offsets = &part.state.offsets;
             // A consumer's first offset creates a file.
             offsets.committed(key)?;
-            // Each additional offset file delays a stop about as much as an additional partition.
+            // Each additional offset file delays a stop about as much as an additional partition,
+            // so it costs a partition's average part of the budget. `is_dirty` says that some
+            // offset file is out of date, and `is_behind` that this key's file is.
             let is_additional = offsets.is_dirty() && !offsets.is_behind(key);
             Some(if is_additional {
                 MEAN_DEFERRED_BYTES_MAX
@@ -217,8 +220,8 @@ impl DeferredOps {
         deferral.map_or(0, |deferral| deferral.bytes)
     }
 
-    /// Returns the additional memory that the tail log uses for these ops. Eviction does not free
-    /// it.
+    /// Returns the additional memory that the tail log uses for these ops. Dropping the partition's
+    /// cached prepares does not free it.
     pub(crate) fn tail_log_bytes(&self) -> usize {
         self.0
             .as_ref()
@@ -282,6 +285,8 @@ impl DeferredOps {
             op: header.op(),
             tick: cx.now,
         };
+        // `cx.deferrals` is the plane's budget for deferrals. If it admits the group, `join`
+        // returns the tick at which the group must flush.
         if self.is_empty()
             && part.is_flushed()
             && !part.state.offsets.is_dirty()

@@ -13,8 +13,8 @@ use crate::format::removal;
 use crate::format::segment_manifest::TABLE_NAME;
 use crate::log::partition::Partition;
 
-/// The temporary name of a new table. A restart removes a leftover one. An install may use
-/// `segments.table.tmp` at the same time.
+/// The temporary name of a new table, which is called the *draft* until it is renamed. A restart
+/// removes a leftover one. An install may use `segments.table.tmp` at the same time.
 const DRAFT_FILE: &str = "segments.table.draft.tmp";
 
 /// A table below this size, about 3,000 segments, is rewritten after every change.
@@ -56,6 +56,8 @@ impl TableWriter {
     /// segments can be postponed.
     pub(super) fn decide(&mut self, part: &Partition, is_stopping: bool, now: u64) -> TableAction {
         let revision = part.spec.created_revision;
+        // The rest of the table lists the gap batches, the damaged segments and the files of
+        // consumer offsets.
         let rest_hash = xxh3(&part.table_without_segments().encode(revision));
         if self.inputs == Some([part.manifest.table_checksum, part.manifest.epoch, rest_hash]) {
             if self.changes == part.segments.change_count() {
@@ -96,6 +98,7 @@ pub(super) fn draft(bytes: Vec<u8>, paths: &Paths) -> [DiskOp; 2] {
     ]
 }
 
+/// Returns the operation that renames the draft to `segments.table`.
 pub(super) fn put_in_place(paths: &Paths) -> DiskOp {
     removal::rename_temporary(paths.file(DRAFT_FILE), paths.file(TABLE_NAME))
 }

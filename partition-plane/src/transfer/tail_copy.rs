@@ -29,7 +29,8 @@ pub(super) struct TailCopy {
 }
 
 impl TailCopy {
-    /// Returns the copies for a segment's log file and its index file.
+    /// Returns the copies for a segment's log file, which has its batches, and for its index file.
+    /// `own` is the local segment, and `staged` describes the segment with the fetched tail.
     pub(super) fn both(
         own: &Segment,
         staged: &StagedSegment,

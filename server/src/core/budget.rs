@@ -3,6 +3,9 @@
 //! No share needs memory from another in order to free its own, so they cannot deadlock. The core
 //! enforces the shares of prepares, where it admits writes to a shard, and of replies, where it
 //! admits polls. The shares belong to the whole node, so one busy shard may use all of them.
+//!
+//! `Setup` has the settings with which a core is opened. A shard's `prepare_budget` accounts for
+//! the memory of its prepares. *Eviction* here means dropping cached prepares from memory.
 
 use super::{Core, Setup};
 
@@ -67,12 +70,15 @@ impl Setup {
         // A partition whose files cannot be written must leave part of the share to the others.
         let unflushed = (shares.pending / 4 * 3) as u64;
         limits.unflushed_bytes_max = limits.unflushed_bytes_max.min(unflushed);
+        // `park_bytes` limits the frames and requests that are parked for partitions that are not
+        // open.
         let parked = shares.pending.max(limits.message_bytes_max);
         limits.park_bytes = limits.park_bytes.min(parked);
     }
 }
 
-/// The backpressure that the driver must apply, which it reads after each batch of inputs.
+/// The backpressure that the driver must apply, which it reads each time it has passed in the
+/// waiting inputs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pressure {
@@ -89,11 +95,13 @@ pub(crate) struct MemoryReport {
     pub(crate) waiting: usize,
     /// Prepares that are not committed or not flushed.
     pub(crate) pending: usize,
+    /// Flushed prepares that are kept for repair and for polls of recent messages.
     pub(crate) cached: usize,
     /// The last batch of each partition, which an election needs and eviction cannot free.
     pub(crate) last_batches: usize,
     pub(crate) writes_refused: u64,
     pub(crate) evictions: u64,
+    /// The polls that have waited for memory, and those whose replies were shortened.
     pub(crate) polls_delayed: u64,
     pub(crate) polls_truncated: u64,
 }
@@ -108,8 +116,8 @@ impl Core {
         }
     }
 
-    /// Whether the driver should stop passing on frames of partitions until a shard's job has
-    /// ended.
+    /// Whether so many frames wait for lent shards that the driver should pass on no more frames of
+    /// partitions.
     pub fn is_backlogged(&self) -> bool {
         self.shards.is_backlogged()
     }

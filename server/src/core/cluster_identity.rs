@@ -1,11 +1,12 @@
 //! The random id that distinguishes a cluster from every other, even one with the same names and
-//! addresses. A caller can name the id, so that it does not act on another cluster by mistake.
+//! addresses. A client or an operator's tool can name the id, so that it does not act on another
+//! cluster by mistake.
 
 use biplane_partition_plane::{History, Kinship};
 use biplane_wire::xxh3;
 use serde::{Deserialize, Serialize};
 
-/// The HTTP header in which a caller names the cluster that it means, and the body of a ping that
+/// The HTTP header in which a client names the cluster that it means, and the body of a ping that
 /// asks for the identity.
 pub(crate) const KEYWORD: &str = "biplane-cluster";
 
@@ -30,8 +31,8 @@ impl ClusterIdentity {
         }
     }
 
-    /// Returns the confirmed `number`, with a view that also makes older builds prefer it to
-    /// `known`.
+    /// Returns the identity for `number`, a history id that a majority has confirmed. Older builds
+    /// only compare views, so its view is chosen to make them prefer it to `known`.
     pub(super) fn of_confirmed(number: u64, known: Option<Self>) -> Self {
         let outranking = |known: Self| known.view.saturating_add((known.number != number).into());
         Self {

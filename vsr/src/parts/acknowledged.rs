@@ -13,7 +13,8 @@ use crate::log::{Log, PrepareEntry, Storage, Trust};
 pub(crate) struct Acknowledged {
     /// Every op up to here was acknowledged or skipped in this view.
     through: Op,
-    /// The number of appends requested so far.
+    /// The number of appends to the journal requested so far. Each entry stores this count as its
+    /// *append number*, which orders the writes.
     appends: u64,
     /// The highest append number among the ops that were skipped while they were being written.
     late_append: u64,

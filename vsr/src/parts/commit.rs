@@ -41,6 +41,7 @@ pub(crate) struct CommitPoint {
 }
 
 impl CommitPoint {
+    /// Starts from `boot`, the state that was recovered from disk.
     pub(crate) fn new(boot: &Boot) -> Self {
         let max = boot.commit_max.max(boot.commit_min);
         Self {
@@ -124,6 +125,7 @@ impl CommitPoint {
 
     /// Returns the commit point to record with the older log view that the superblock still has.
     pub(crate) fn of_recorded_log_view(&self) -> Op {
+        // The mutation records the newer log's commit point beside the older log view.
         if mutated!(LaterCommitRecorded) {
             self.logged
         } else {

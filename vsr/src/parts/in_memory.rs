@@ -13,6 +13,10 @@
 //! A replica is *detached* while its plane's state is not the result of its log: the group has
 //! continued without ops that it applied, or it is unknown which ops produced that state. It then
 //! accepts no prepare until the primary's state is installed.
+//!
+//! `Applied` is the highest applied op with its identity, and `Views` has the replica's current
+//! view and the head with which it started. *Answers* are those of peers to a query for their
+//! positions.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -32,8 +36,8 @@ pub struct ElectedByPosition {
     pub may_have_lost: bool,
     /// Whether every replica answered.
     pub was_complete: bool,
-    /// Whether the plane's state had no position, and now counts as the result of a newly invented
-    /// applied op.
+    /// Whether it was unknown which ops had produced the plane's state. The replica has then
+    /// invented an applied op, its *base*, and treats the state as the result of that op.
     pub has_new_base: bool,
 }
 
@@ -79,8 +83,8 @@ pub(crate) struct InMemory {
     may_pass_at: u64,
     /// The peers that the caller knows to track positions too.
     pub(crate) peers_with_positions: ReplicaSet,
-    /// The result of the last election by position, until [`crate::Replica::take_election`] returns
-    /// it.
+    /// The result of the last election by position, until the caller collects it with
+    /// [`crate::Replica::take_election`].
     pub(crate) election_result: Option<ElectedByPosition>,
 }
 
@@ -170,7 +174,7 @@ impl InMemory {
         self.contiguous_op = self.contiguous_op.min(Op(op.0 - 1));
     }
 
-    /// Records that a view starts. It has yet to confirm the entries above `commit_min`.
+    /// Records that a view starts. The entries above `commit_min` have yet to be verified in it.
     pub(crate) fn begin_normal(&mut self, commit_min: Op) {
         self.on_truncated(commit_min.next());
         self.quorum_since = None;

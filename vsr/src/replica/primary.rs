@@ -1,6 +1,19 @@
 //! The primary in normal operation: it admits requests, turns them into prepares, counts
 //! acknowledgements, retransmits lost prepares and sends heartbeats (chapter 03 sections 6.1, 6.2,
 //! 6.6, 6.7, 6.8).
+//!
+//! - To *promote* a queued request is to turn it into a prepare, if the plane agrees.
+//! - To *bypass* a slow backup is to also send prepares directly to its successor in the ring. A
+//!   prepare is `SizeClass::Small` if a second copy of it is cheap.
+//! - `leads` says that the replica acts as its view's primary, and `is_primary` that it also
+//!   accepts requests. It is `halted` once it has stopped after a fatal error.
+//! - `controls` has the caller's settings and commands.
+//! - `finish_call` ends every call: it requests the superblock write, and sends the messages that
+//!   are now allowed.
+//!
+//! The mutations here take timestamps from the clock alone (`TimestampUnordered`), count
+//! acknowledgements of an older view (`StaleAcknowledgement`), and turn off retransmissions or
+//! heartbeats (`NoRetransmission`, `NoHeartbeat`).
 
 use biplane_wire::{
     Checksum, Command, FrameBuffer, Op, Operation, PrepareHeader, PrepareOkHeader, ReplicaId,
@@ -74,6 +87,8 @@ impl Replica {
             return Some(Refusal::Transferring);
         }
         let client = request.header::<RoutedRequestHeader>().client();
+        // The metadata group allows each client only one request in the pipeline and the queue
+        // together.
         if self.config.single_in_flight && primary.has_client(client) {
             return Some(Refusal::InFlight);
         }
@@ -301,6 +316,7 @@ impl Replica {
             // it, so their absence proves nothing.
             self.timers.suppress_next_tick(TimerName::HeartbeatTimeout);
         }
+        // Congestion means that even small control frames wait in the queue of some link.
         if delays.is_congested() && !self.config.group.is_metadata() {
             self.delay_timers_for_congestion(delays);
         }
@@ -447,8 +463,8 @@ impl Replica {
             && self.requests_queued() == 0
     }
 
-    /// Returns the heartbeats to their normal interval, and sends the next one within it. It is
-    /// called when there is a new op or a newly connected peer.
+    /// Returns the heartbeats from the longer interval of an idle group to the normal one, and
+    /// sends the next one within it. It is called when there is a new op or a newly connected peer.
     pub(super) fn end_idle_heartbeats(&mut self) {
         if let Some(primary) = self.role.primary_mut() {
             primary.end_idle();

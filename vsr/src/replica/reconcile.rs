@@ -5,6 +5,15 @@
 //! that contradicts them is truncated, together with its descendants. An entry that can be neither
 //! confirmed nor refuted stays as a suspect: it may be the only copy of a committed op, and it may
 //! be wrong.
+//!
+//! - An entry's `Trust` is verified, suspect, stray or `FromPeer`: a peer has sent it, but the hash
+//!   chain does not connect it to a verified entry yet.
+//! - `forward_due` says that an entry must still be forwarded along the ring. `acknowledge_due`
+//!   says that it was retransmitted during its write, and is acknowledged once it is durable.
+//! - `target_head` is the head of the merged log on a primary-elect, and otherwise the own head.
+//! - `adoption` has the headers of the last adopted `StartView`.
+//! - `in_memory` tracks the position of a log that is only in memory.
+//! - *Recorded* means durable in the superblock.
 
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
@@ -36,6 +45,7 @@ impl Replica {
         let durability = cx.plane.durability(header);
         let storage = match durability {
             Durability::Memory => Storage::Memory,
+            // The mutation counts a prepare as durable before it is on disk.
             Durability::Disk if mutated!(HeldBeforeSync) => Storage::Durable,
             Durability::Disk => Storage::Writing,
         };
@@ -45,6 +55,7 @@ impl Replica {
         }
         let stored = PrepareEntry {
             message,
+            // This number orders the writes to the journal.
             append_number: self
                 .acknowledged
                 .next_append_number(durability == Durability::Disk),
@@ -109,6 +120,7 @@ impl Replica {
     pub(super) fn truncate_from<P: Plane>(&mut self, from: Op, cx: &mut Context<'_, P>) {
         assert!(from > self.commit_min(), "applied ops are never taken out");
         let damaged = self.damaged_between(from, self.target_head());
+        // The mutation also truncates the valid entries above a wrong one from the disk.
         let (kept, uncertain) = if mutated!(CutTakesWhatItKeeps) {
             (None, Vec::new())
         } else {
@@ -135,6 +147,7 @@ impl Replica {
             let op = stored.header().op();
             let is_right = stored.trust == Trust::Verified && op <= self.target_head();
             let is_uncertain = uncertain.contains(&op);
+            // `Restored` tells the plane that a truncation has just removed this prepare.
             let goes_back = (is_right || is_uncertain)
                 && cx.plane.accept(&stored.message, Source::Restored).is_ok();
             let is_kept = goes_back && is_right;
@@ -232,6 +245,7 @@ impl Replica {
         self.mark_suspect_above(commit_known);
         let lowest_wrong = self.verify_entries();
         let above = self.target_head().next();
+        // The mutation keeps the old entries above the new log's head.
         if self.log.has_entry_from(above) && !mutated!(LeftoversStay) {
             self.truncate_from(above, cx);
         }
@@ -288,6 +302,7 @@ impl Replica {
     /// removed. As primary it would otherwise have no parent for its next prepare, and no backup
     /// would accept that prepare.
     fn identify_applied_from_view(&mut self) {
+        // The mutation leaves the identity unknown.
         if self.commit.applied().identity.is_some() || mutated!(AppliedUnnamed) {
             return;
         }

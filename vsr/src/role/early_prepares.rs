@@ -3,8 +3,9 @@
 //! A backup appends only at its head, so after one lost frame it cannot accept the following
 //! prepares (chapter 03 section 6.4 row 10b). If it dropped them, it would be behind again after
 //! each repair, by the prepares sent meanwhile, until the load pauses. So it buffers the newest of
-//! them. When the gap is filled, it handles them as if they had just arrived, which is safe because
-//! the network may delay any frame. It acknowledges none of them before that.
+//! them. Once the missing ops are in its log, it handles the buffered prepares as if they had just
+//! arrived, which is safe because the network may delay any frame. It acknowledges none of them
+//! before that.
 
 use std::collections::VecDeque;
 
@@ -43,8 +44,9 @@ impl EarlyPrepares {
         self.bytes = 0;
     }
 
-    /// Buffers a prepare of `view`, unless one with its op is already buffered. Above the limits
-    /// the lowest ops are dropped, since repair works upward and fetches those first.
+    /// Buffers a prepare of `view`, unless one with its op is already buffered. Above the limits on
+    /// their number (`early_prepares`) and size (`early_bytes`), the lowest ops are dropped, since
+    /// repair works upward and fetches those first.
     pub(crate) fn keep(&mut self, message: Message, view: View, limits: &Limits) {
         if view != self.view {
             self.clear();

@@ -3,6 +3,10 @@
 //!
 //! A *frame* here is one encoded message. The batch builders take indexes into the four sample
 //! messages `FRAMES`, and `T` is the base time of the vectors.
+//!
+//! `producer_batch` builds a batch as a client sends it. `stamped` also takes the partition id,
+//! base offset and base timestamp that the primary writes. A *slice* is a batch cut down to some of
+//! its messages, with a new header. The *golden* segment is a reference file in the repository.
 
 use biplane_wire::xxh3;
 
@@ -93,6 +97,7 @@ fn each_kind_of_damage_has_its_status() {
         bytes[at] ^= byte;
         verify(&bytes).unwrap_err().status()
     };
+    // 4027 is a wrong message checksum, 4039 a wrong batch checksum, and 3 a malformed body.
     assert_eq!(with(batch.len() - 1, 1), 4027);
     assert_eq!(with(40, 1), 4039);
     assert_eq!(with(48, 1), 3);

@@ -3,6 +3,9 @@
 //!
 //! A node has thousands of groups, and one event, such as a peer's restart, can make all of them
 //! want the same work.
+//!
+//! A *split* rewrites a segment as several, to remove a run of gap batches from it. A *repair
+//! session* is one group's fetch of missing prepares from a peer.
 
 use biplane_repair as repair;
 use biplane_state_transfer::PullBudget;
@@ -40,13 +43,14 @@ impl UnwrittenTransferBytes {
     }
 }
 
-/// One plane's share of the node's limits.
+/// One plane's part of the node's limits.
 pub(crate) struct Budgets {
     /// Limits the sessions of journal repair.
     pub(crate) repairs: repair::Budget,
     /// Limits the groups that fetch state from a peer.
     pub(crate) transfer_pulls: PullBudget,
     pub(crate) unwritten_transfers: UnwrittenTransferBytes,
+    /// Limits the elections that run at once, and queues the groups that wait for one.
     pub(crate) elections: ElectionLimit,
     planes: usize,
     /// The tick until which some group has the exclusive right to split a segment.

@@ -36,7 +36,8 @@ impl Findings {
         std::mem::take(&mut self.losses)
     }
 
-    /// Asks the plane to quarantine the group's folder, and to open the group again without data.
+    /// Asks the plane for a *reset*: to quarantine the group's folder, and to open the group again
+    /// without data. `reason` is the evidence that the replica has diverged.
     pub(crate) fn ask_reset(&mut self, group: GroupId, reason: Divergence) {
         self.resets.push((group, reason));
     }

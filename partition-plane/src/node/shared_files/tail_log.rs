@@ -14,6 +14,11 @@
 //!
 //! A record is *covered* once the partition's own files have synced its op, or no longer need it.
 //! The writer keeps a record until then, and reports it as write backlog until it is synced.
+//!
+//! A *batch* here is not one of messages: a `TailBatch` has one plane's requests to the writer
+//! during one tick. The writer's `Status` says whether the log accepts records (`Intake`), and how
+//! far each plane's records are synced. `TailContext` has the parts of the plane's context that the
+//! log borrows for a call.
 
 mod file;
 mod inherited;
@@ -79,7 +84,8 @@ impl TailLog {
         quarantined.for_each(recovery::tail_log::log_quarantined);
     }
 
-    /// Returns the records from before the restart that continue a partition's checkpoint.
+    /// Returns the records from before the restart that continue a partition's checkpoint. `found`
+    /// is what recovery has read from the partition's folder.
     ///
     /// Records that cannot be replayed because of damage are quarantined. A folder that needs the
     /// tail log of another node counts as a possible loss.
@@ -94,8 +100,8 @@ impl TailLog {
             .recovered_records
             .get((spec.group, spec.created_revision));
         if records.is_empty() {
-            // A clean stop clears this flag in all folders of its node, so this folder must be a
-            // copy.
+            // `uses_tail_log` says that the tail log may have later ops than the folder. A clean
+            // stop clears it in all folders of its node, so this folder must be a copy.
             if let Some(checkpoint) = found.checkpoint.as_ref().filter(|it| it.uses_tail_log)
                 && options.stopped_cleanly
             {
@@ -149,7 +155,9 @@ impl TailLog {
         self.batch.quiet_partitions += 1;
     }
 
-    /// Queues a record for the next tick's write, and returns its serial number.
+    /// Queues a record for the next tick's write, and returns its serial number. `revision` is the
+    /// one that created the partition, and `views` has the view and the log view to record for the
+    /// op.
     pub(crate) fn append(
         &mut self,
         prepare: Message,

@@ -5,6 +5,9 @@
 //! uses a background queue, where it also writes the replacement of a long file under a temporary
 //! name (the *draft*). Flushes pause only while the draft receives the newest entries and is
 //! renamed, which needs no sync.
+//!
+//! A *token* here identifies a disk request. `queues.files()` is the disk queue in which flushes
+//! run. The `Condition` below is that of the file, not of a node.
 
 use std::collections::VecDeque;
 
@@ -219,6 +222,7 @@ impl File {
 
     fn sync_written(
         &mut self,
+        // The sync of the folder, which makes a rename durable.
         sync_of_name: Option<DiskOp>,
         part: &Partition,
         cx: &mut Context,

@@ -6,6 +6,17 @@
 //! nodes merge from each other's reports. The record also lists the nodes that have *joined*, which
 //! means that they have had data. A feature's *gate* is open, closed by a certain node, or
 //! undecided.
+//!
+//! A node's *cap* is the highest level that its setting `node.feature_level_max` allows. A peer's
+//! report is *current* if it is recent and arrived on the present link. `Support` says whether a
+//! peer has a feature, lacks it, or has not told yet. A `SmallFile` keeps one value on disk. Each
+//! feature has a `Requirement`:
+//!
+//! - `Level`: the cluster has reached this level, and no node was last seen with a build below it.
+//! - `Roster`: every configured peer has reported the feature since this node started.
+//! - `Majority`: a majority has it, and no peer is known to lack it.
+//! - `Connected`: every connected peer has it.
+//! - `Link`: the other end of the link in question has it.
 
 mod table;
 
@@ -181,7 +192,8 @@ impl Features {
                 .map(Output::Disk),
         );
         peers.set_level_record(&self.record);
-        // Release 0.2.0 learns of level 1 from these two flags.
+        // Release 0.2.0 learns of level 1 from these two flags, which say that the primaries put
+        // retention markers and offset jumps into their logs.
         own.logs_retention = self.has(Feature::RetentionMarkers);
         own.logs_jumps = logs_jumps;
     }
@@ -201,11 +213,13 @@ impl Features {
         conditions.features.fingerprints = self.has(Feature::Fingerprints);
         conditions.features.segment_sums = self.has(Feature::SegmentSums);
         conditions.features.tail_log = self.has(Feature::TailLog);
+        // `FileRecords` makes a plane record which files must exist, so that it notices a lost one.
         conditions.features.file_records = self.has(Feature::FileRecords);
         // With that feature, a read index round also proves that the plane knows of every committed
         // purge.
         conditions.rounds_confirm_purges = conditions.features.file_records;
         conditions.features.jumps = own.logs_jumps;
+        // `DeepPipelines` allows more than 32 prepares of a partition in flight.
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
             peers.least_pipeline_depth()
         } else {

@@ -12,6 +12,9 @@
 //!
 //! The result is a `Lead`: the partitions that this node leads stay (`Keep`), move gradually to one
 //! node (`Gather`), or move away at once (`Leave`).
+//!
+//! The re-exported `front_warning` tells the operator that no topic is spread while clients use a
+//! single address in front of the cluster (`cluster.front`).
 
 mod spread;
 
@@ -112,6 +115,7 @@ impl Leadership {
     /// Tells the partition planes where their groups belong in this tick.
     pub(super) fn fill_conditions(&self, conditions: &mut Conditions) {
         conditions.lead = Some(self.lead);
+        // These are the peers that may lead their part of the spread topics.
         conditions.spread_hosts = self.spread.candidates();
     }
 
@@ -239,6 +243,7 @@ impl Leadership {
                 successor => Lead::Leave(successor),
             };
         }
+        // The mutation leaves each group with the node that won its election.
         let stable = self
             .stable_view(interval, now)
             .filter(|_| !mutated!(GroupsStayApart));

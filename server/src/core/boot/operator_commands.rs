@@ -1,7 +1,7 @@
 //! The operator commands that `biplane recover force-lead` and `biplane recover accept-damage`
 //! leave in the folder of a stopped node, for its next start. A command is a text file with one
-//! line per group, or the line `all`. The type `Order` and the `.order` files are named after
-//! another word for it.
+//! line per group, or the line `all`. "Order", as in the type `Order` and the `.order` files, is a
+//! synonym for such a command. A `Folder` gives blocking access to the node's data folder.
 
 use std::collections::BTreeSet;
 use std::io;

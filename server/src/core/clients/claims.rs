@@ -1,9 +1,10 @@
 //! Checks ops and partition incarnations that a client claims to have seen, but that this node's
 //! metadata has not reached.
 //!
-//! Either this node lags, or the client saw them in another cluster history: the official clients
-//! keep these numbers across logins, even after a restore or `--fresh`. A read index tells the two
-//! cases apart. Without it, the client's requests would wait for an op that does not exist.
+//! Either this node lags, or the client saw them in another cluster history: Apache Iggy's clients
+//! keep these numbers across logins, even after a restore or a start with `--fresh`, which deletes
+//! the data folder. A read index tells the two cases apart. Without it, the client's requests would
+//! wait for an op that does not exist.
 
 use std::collections::BTreeMap;
 
@@ -51,6 +52,7 @@ impl Claims {
         if metadata.freshness(*round) == Some(Freshness::Current) {
             ClaimStatus::OtherHistory
         } else if now >= *ask_at {
+            // `FRESHNESS_TICKS` is the timeout of one round.
             *ask_at = now + FRESHNESS_TICKS;
             ClaimStatus::NeedsReadIndex
         } else {

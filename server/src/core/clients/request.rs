@@ -13,8 +13,8 @@ use super::send_order::WAIT_TICKS;
 use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
 
-/// How long an HTTP write may wait for its turn. The listener allows a write 10 s, and its caller
-/// needs the refusal before that.
+/// How long an HTTP write may wait for its turn, behind earlier writes or for capacity. The HTTP
+/// listener allows a write 10 s, and its client needs the refusal before that.
 pub(crate) const HTTP_WAIT: Duration = Duration::from_secs(8);
 
 /// The client protocol of a connection.
@@ -40,8 +40,8 @@ pub(super) struct RequestInfo {
     /// The number of messages, if the request is a send.
     pub(super) message_count: u32,
     pub(super) protocol: Protocol,
-    /// What became of a write's earlier attempts. It is not set in protocol 0.12, whose sessions
-    /// have several connections.
+    /// This transmission of a write, with what became of its earlier ones (`history`). It is not
+    /// set in protocol 0.12, whose sessions have several connections.
     pub(super) attempt: Option<Attempt>,
     /// The request is a send that its connection keeps in order with the others, across retries.
     pub(super) is_in_send_order: bool,
@@ -88,6 +88,7 @@ impl RequestInfo {
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) info: RequestInfo,
+    /// The frame, whose header has been validated.
     pub(super) frame: Typed<RequestHeader>,
     /// The tick at which the request is refused if it is still queued.
     pub(super) deadline: Option<u64>,
@@ -96,7 +97,8 @@ pub(super) struct Request {
     pub(super) job_result: Option<JobResult>,
     pub(super) shard_answer: Option<Answer>,
     pub(super) freshness: Option<Freshness>,
-    /// The reply to a committed purge, withheld until each partition has logged the purge.
+    /// The reply to a purge that the metadata has committed, withheld until each partition has
+    /// logged its purge marker.
     pub(super) withheld_reply: Option<Box<Message>>,
 }
 

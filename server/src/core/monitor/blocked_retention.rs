@@ -1,6 +1,6 @@
-//! Warns about consumers whose stored offsets block retention. A segment is not deleted while an
-//! offset pins it, so an abandoned consumer can fill the disk. Each warning names the consumer, and
-//! the command that releases its offset.
+//! Warns about consumers whose stored offsets block retention. An offset *pins* the segments that
+//! its consumer has not read, and they are not deleted, so an abandoned consumer can fill the disk.
+//! Each warning names the consumer, and the command that removes its offset.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -35,6 +35,7 @@ impl Planes<'_> {
     pub(super) fn retention_warnings(self) -> Vec<OperatorWarning> {
         let mut bytes: BTreeMap<_, u64> = BTreeMap::new();
         for pin in self.retention_pins() {
+            // `pin.group` is the partition's group id, which encodes its stream and topic.
             if let Some(at) = pin.group.unpack() {
                 *bytes.entry((at.stream, at.topic, pin.key)).or_default() += pin.bytes;
             }

@@ -156,6 +156,7 @@ impl Planes<'_> {
             page.matched += 1;
             if on_page {
                 let report = found.map(|(group, replica)| {
+                    // This says how the replica is catching up with its group, if it lags.
                     let catch_up = self.partition_catch_up(group);
                     let name = format!("{stream}/{}/{}", topic.name, partition.id);
                     group_report(name, replica, catch_up)
@@ -189,7 +190,9 @@ mod tests {
             commit_max: Op(9),
             primary: ReplicaId(primary),
             is_primary: false,
-            // The filters read none of the remaining fields but `transfer_stage`.
+            // The filters read none of the remaining fields but `transfer_stage`. `ceded` marks a
+            // replica that has not been Normal since its start, and `recovery_barrier` is the op
+            // that must commit before recovered state may answer clients.
             ceded: false,
             recovery_barrier: Op(0),
             transfer_stage: TransferStage::Idle,

@@ -2,6 +2,11 @@
 //!
 //! Building a page blocks the node's event loop. So it visits each partition and each stored offset
 //! once, and does not cost partitions times consumers.
+//!
+//! "Group" means a consumer group here, except in a `GroupId`, which names a partition. A stored
+//! offset *pins* the segments that its consumer has not read, so that retention keeps them;
+//! `held_bytes` is their size. A partition's `current_offset` is that of its last committed
+//! message. `Traffic` has the request counters of each topic.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,7 +121,7 @@ pub(crate) struct PartitionLag {
 /// reused.
 pub(crate) type GroupKey = (u64, u32);
 
-/// The position of a consumer group in a part of its topic. It changes when the group advances.
+/// How far a consumer group has read in a part of its topic. It changes when the group advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConsumerPosition {
     /// One partition in which the group has stored an offset.
@@ -162,6 +167,8 @@ struct LaggingTopics(BTreeSet<(u32, u32)>);
 
 impl LaggingTopics {
     fn of(planes: Planes<'_>) -> Self {
+        // `unready` lists the partitions that are not fully in service, each with the reason. A
+        // full disk or damaged files do not make the figures outdated.
         let unready = planes.partitions.unready().filter(|(group, why)| {
             let is_about_files = matches!(
                 why,
@@ -474,6 +481,7 @@ impl<'a> Planes<'a> {
                         .unwrap_or(0),
                     ..whole
                 });
+                // `LastRead` is an ordinary consumer offset, which names the last message read.
                 match key.meaning() {
                     Meaning::LastRead => row.stored_offset = Some(offset),
                     Meaning::External => row.external_offset = Some(offset),

@@ -4,6 +4,11 @@
 //!
 //! Both reuse the header of a state transfer chunk. Its `offset` has the tick at which the run
 //! began, and its `artifact` the number of frames that follow.
+//!
+//! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
+//! carries. Padding frames have a body of zeros, and each is one *piece* of a run. A `Moment` is a
+//! time both in ticks and by the wall clock. "Probe" and "receipt" have only the meanings given
+//! here.
 
 use biplane_vsr::Config;
 use biplane_vsr::constants::ticks_from_secs;

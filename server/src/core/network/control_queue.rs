@@ -20,14 +20,16 @@ enum ReplacementKey {
     /// The view is part of the key, so that a heartbeat cannot overtake the `StartView` of its
     /// view.
     Heartbeat(GroupId, View),
-    /// The hash of a query or of its answer. Several run at once, so only an identical frame
-    /// replaces one.
+    /// The hash of a peer query or of its answer, which are state transfer frames without a body.
+    /// Several run at once, so only an identical frame replaces one.
     Query(u64),
 }
 
 #[derive(Debug)]
 enum Entry {
+    /// A frame that nothing replaces.
     Frame(Message),
+    /// Stands for the newest frame with this key, which is in `latest`.
     Latest(ReplacementKey),
 }
 

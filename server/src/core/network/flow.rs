@@ -13,11 +13,13 @@ const GRACE_PER_TIMEOUT: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Flow {
+    /// The total bytes and whole frames that this direction has carried.
     moved: Moved,
     /// The ticks since the last byte.
     idle_ticks: u64,
     /// The tick at which the frame in transit was first seen.
     frame_since: Option<u64>,
+    /// The tick until which the link counts as *occupied*, that is, blocked by a long frame.
     occupied_until: u64,
     /// The tick and the byte count at which the current measuring period began.
     period_start: Option<(u64, u64)>,

@@ -4,6 +4,13 @@
 //! Prepares normally travel from backup to backup along a ring. On a *shortcut* a primary also
 //! sends them directly to a backup that the ring serves much worse. That costs a second copy, so
 //! the link must first prove to be faster.
+//!
+//! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
+//! carries. An idle link is measured by a *probe*, which here is a burst of padding frames.
+//! `LinkLoad` has the link's counters and queue waits in one tick. A `Flow` measures one direction:
+//! its throughput from the bytes and frames `Moved`, and whether one long frame *occupies* it. A
+//! `Peak` is the longest recent wait. In `Waits`, `live` is that of prepares, and `catch_up` that
+//! of repair and state transfer frames. "Backlog" means the queued prepares.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
@@ -19,16 +26,17 @@ const BEHIND_TICKS: u64 = ticks_from_millis(250);
 /// whole second over which its throughput was last measured.
 const SLOW_TICKS: u32 = ticks_from_secs(2) as u32;
 
-/// The path along which this node's prepares reach a position in the ring.
+/// The path along which this node's prepares reach a node in the ring.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RingPath {
     /// The lowest rate of the saturated links on the path, and the sum of their waits in ticks.
     Open { limit: Option<u64>, waited: u64 },
-    /// A node on the path is silent.
+    /// This node no longer receives the reports of a node on the path.
     Broken,
 }
 
 impl RingPath {
+    /// The empty path, which ends at this node.
     pub(super) const SOURCE: Self = Self::Open {
         limit: None,
         waited: 0,
@@ -82,6 +90,7 @@ impl Link {
         self.saturation.record(load, excess_micros);
         match self.saturation.limit() {
             Some(limit) => self.probe.on_saturated(limit, now),
+            // An unsaturated shortcut carries all prepares, so its measured rate stays valid.
             None if self.is_shortcut => self.probe.confirm(now),
             None => {}
         }
@@ -122,7 +131,8 @@ impl Link {
         self.queued_bytes == 0 && self.saturation.limit().is_none()
     }
 
-    /// Whether prepares pile up for the link while it carries less than two thirds of `busiest`.
+    /// Whether prepares pile up for the link while it carries less than two thirds of `busiest`,
+    /// the throughput of the node's busiest link.
     pub(super) fn is_slow(&self, busiest: u64) -> bool {
         self.backlog_ticks >= SLOW_TICKS && (1..busiest / 3 * 2).contains(&self.sent.per_second())
     }

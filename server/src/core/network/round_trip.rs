@@ -1,7 +1,8 @@
 //! Measures the round trip time of a link with the node reports, without extra frames.
 //!
-//! Each report echoes the serial of the last report that its sender received, and says how long ago
-//! that was. So the clock of one node is never compared with that of another.
+//! Each report has a serial number. It echoes the serial of the last report that its sender
+//! received, and says how long ago that was. So the clock of one node is never compared with that
+//! of another.
 
 use std::collections::VecDeque;
 

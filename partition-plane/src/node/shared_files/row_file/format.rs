@@ -3,6 +3,10 @@
 //!
 //! Each batch names its cluster and replica, so that a file from another node is refused.
 //! `docs/protocol/storage.md` has the layout.
+//!
+//! A *batch* here is a list of changes that are written together, and has no messages. A `Change`
+//! stores or removes the row of one partition, which it names by its group and the revision that
+//! created it. `NodeIdentity` is the cluster id, the replica id and the number of replicas.
 
 use std::collections::BTreeMap;
 
@@ -97,9 +101,9 @@ fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
 
 /// Decodes a file into its rows.
 ///
-/// An incomplete last batch was never confirmed, and is ignored. A bad batch that an intact one
-/// follows is damage. No row can be trusted then, because the node may have told its peers what
-/// that batch recorded.
+/// The write of an incomplete last batch never completed, so it is ignored. A bad batch that an
+/// intact one follows is damage. No row can be trusted then, because the node may have told its
+/// peers what that batch recorded.
 pub(super) fn decode<R: Row>(
     bytes: &[u8],
     identity: NodeIdentity,
@@ -141,6 +145,7 @@ mod tests {
     use super::*;
     use crate::node::shared_files::rows::DormantViews;
 
+    // The tests use the rows that store the view and log view of dormant partitions.
     type Change = super::Change<DormantViews>;
 
     fn decode(
