@@ -5,6 +5,10 @@
 //! replicated, so apply does not depend on a replica's own defaults.
 //!
 //! Streams and users accept no options (protocol specification, chapter 05, section 9).
+//!
+//! `PROMPT_RETENTION_KEY` is a hidden option that lets retention roll a topic's segments before
+//! they are full. `TopicFieldOptions` are the options that are also fields of a topic. In the
+//! descriptions for clients, "journal" means the committed batches that are not flushed yet.
 
 mod setting;
 mod stored;

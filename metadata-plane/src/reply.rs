@@ -71,7 +71,7 @@ pub fn code_of(reply: &Message) -> u32 {
     }
 }
 
-/// Adds the new access token to the reply to its successful creation.
+/// Adds the new access token to the reply to its successful creation. "Token" means that here.
 ///
 /// Only the node that generated the token knows it. The log has only its hash, and the cached reply
 /// lacks it. The reply's other fields are unchanged.

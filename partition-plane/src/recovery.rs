@@ -5,6 +5,11 @@
 //! bring the files in line with that state. The plane runs them before the replica takes part in
 //! its group. A damaged file costs only the data in it, and damaged data that leaves the folder is
 //! quarantined.
+//!
+//! The `RecoveryOutcome` of a folder is `Usable`, `Absent`, `Stale` (it belongs to another
+//! partition with the same ids), `Unavailable` (it cannot be read now), `Refused` (it can be
+//! neither used nor replaced), or `Quarantine` (the replica moves it away and starts empty). A
+//! *foreign* folder here is one of another incarnation or history.
 
 mod batch_ids;
 mod checkpoint;
@@ -99,6 +104,8 @@ pub(crate) fn recover_with(
         key,
     };
     let mut found = folder.recover();
+    // If the folder names no partition, only the registry can tell later whether it is foreign.
+    // This records whether it is then removed or quarantined.
     found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
     found
 }
@@ -158,6 +165,7 @@ impl Folder<'_> {
         let read = self.read_all(&mut found);
         match read.and_then(|()| self.replace_superblock(is_damaged, &mut found)) {
             Ok(()) => found,
+            // The deliberate bug treats a folder that cannot be read as damaged.
             Err(error) if error.is_damage() || biplane_vsr::mutated!(UnavailableIsDamaged) => {
                 self.damaged(error, found.superblock)
             }
@@ -371,6 +379,7 @@ impl Folder<'_> {
 /// of its last view.
 pub(crate) fn without_data(record: SuperblockRecord) -> SuperblockRecord {
     SuperblockRecord {
+        // The deliberate bug keeps the log view.
         log_view: if biplane_vsr::mutated!(EmptyFolderClaimsView) {
             record.log_view
         } else {

@@ -85,8 +85,8 @@ pub struct Limits {
     /// How far above the applied op a repaired prepare may lie. It bounds the memory that a peer
     /// can make this replica allocate.
     pub repair_window: u32,
-    /// The maximum number of prepares that a backup buffers above a gap. The metadata plane buffers
-    /// none: each client has one request in flight there, so a gap closes by itself.
+    /// The maximum number of prepares that a backup buffers above a hole in its log. The metadata
+    /// plane buffers none: each client has one request in flight there, so a hole closes by itself.
     pub early_prepares: u16,
     /// The maximum size of those buffered prepares, in bytes.
     pub early_bytes: usize,
@@ -326,7 +326,7 @@ pub struct Boot {
     /// The highest op known to be committed: at least the one that the superblock recorded with the
     /// log view. The commit fields of the recovered prepares may raise it.
     pub commit_max: Op,
-    /// The journal, ascending by op. Gaps are allowed and are holes.
+    /// The journal, ascending by op. Missing ops are allowed, and become holes.
     pub log: Vec<LogEntry>,
     /// A lower bound for the timestamps of later prepares.
     pub last_timestamp: u64,

@@ -84,6 +84,7 @@ impl PrepareEntry {
     }
 }
 
+/// What the log has for one op.
 #[derive(Clone, Debug, Default)]
 enum Slot {
     #[default]
@@ -302,7 +303,8 @@ impl Log {
         op
     }
 
-    /// Inserts an entry, replacing any entry at its op. The op must not have been evicted.
+    /// Inserts an entry, replacing any entry at its op. The op must not have been dropped from
+    /// memory.
     pub(crate) fn insert(&mut self, entry: PrepareEntry) {
         let op = entry.header().op();
         self.put(op, Slot::PrepareEntry(entry));
@@ -395,7 +397,7 @@ pub(crate) fn has_parent(child: &PrepareHeader, below: Checksum) -> bool {
     below.is_zero() || child.parent() == below
 }
 
-/// Lets the caller evict applied entries. The caller decides how long they stay in memory.
+/// Lets the caller evict applied entries from memory. The caller decides how long they stay.
 #[derive(Debug)]
 pub struct LogMut<'a> {
     pub(crate) log: &'a mut Log,

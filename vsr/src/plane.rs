@@ -61,7 +61,7 @@ pub trait Plane {
     /// prepares in ascending order. None of them was applied.
     fn truncated(&mut self, from: Op, removed: &[Message]);
 
-    /// Decides what happens to the request at the front of the queue.
+    /// Decides whether the first of the requests that wait for room in the pipeline becomes an op.
     fn promote(&mut self, request: &FrameBuffer) -> Promotion;
 
     /// Whether acknowledgements may be sent now. The replica withholds them until this is true.

@@ -11,8 +11,8 @@ use thiserror::Error;
 
 use crate::snapshot::SnapshotError;
 
-/// The fewest free log slots at which a checkpoint may start. A deeper pipeline raises it to the
-/// pipeline's depth.
+/// The fewest free slots of the prepare log, each for one op, at which a checkpoint may start. A
+/// deeper pipeline raises it to the pipeline's depth.
 const CHECKPOINT_MARGIN_MIN: u64 = 64;
 
 /// The user that every replica creates for itself if it has no snapshot.
@@ -104,9 +104,9 @@ pub struct Timers {
     pub replica: biplane_vsr::Timers,
     /// The time without progress after which a repair or transfer request is sent again.
     pub repair_retry_ticks: u32,
-    /// How long a gap in the log must last before a repair starts.
+    /// How long a hole in the log must last before a repair starts.
     pub repair_gap_debounce_ticks: u32,
-    /// The timeout of a forwarded login or logout.
+    /// The timeout of a login or logout that a backup has forwarded to the primary.
     pub forward_ticks: u32,
     /// The interval between two scans for expired access tokens; 0 disables them.
     pub token_cleaner_ticks: u32,

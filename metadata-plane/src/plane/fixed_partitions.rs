@@ -24,6 +24,7 @@ pub(super) fn resizes(operation: Operation) -> bool {
 /// Whether this operation may change the result of [`is_forbidden`].
 pub(super) fn depends_on(operation: Operation) -> bool {
     use Operation::{CreateTopic, CreateTopicWithAssignments, UpdatePermissions};
+    // After some operations, such as a deletion, the request's names may mean another topic.
     preconditions::may_rebind_names(operation)
         || matches!(
             operation,

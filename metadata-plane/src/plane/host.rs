@@ -20,8 +20,8 @@ pub struct Start {
     /// [`MetadataPlane::highest_partition_view`]. New partitions start above it, so that frames of
     /// deleted ones are dropped. 0 for a host that runs no partitions.
     pub partition_view: View,
-    /// The boot options. By default a new cluster waits for all of its replicas, and `force_lead`
-    /// is off.
+    /// The boot options. By default a new cluster waits for all of its replicas, and there is no
+    /// forced lead.
     pub options: BootOptions,
     /// Whether a login that finds the client table full is refused. The host then watches
     /// [`MetadataPlane::logins_refused`], and frees slots by logging out sessions of its choice. By
@@ -94,8 +94,10 @@ impl MetadataPlane {
         let (mut plane, mut out) =
             Self::boot(config, Some(start.options), disk, start.wall_micros)?;
         if start.vets_peers {
+            // No peer is approved yet.
             plane.trust(ReplicaSet::EMPTY, true, &mut out);
         }
+        // `machine` is the replicated state. It refuses and counts logins if this is `Some`.
         plane.machine.logins_refused = start.keeps_sessions.then_some(0);
         plane.step(Input::PartitionView(start.partition_view), &mut out);
         Ok((plane, out))

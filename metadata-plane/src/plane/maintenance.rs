@@ -3,6 +3,9 @@
 //!
 //! This file also handles the frames and timeouts of logins and logouts that a backup forwards to
 //! the primary.
+//!
+//! `machine` is the replicated state: the metadata and the client table. `liveness` tracks which
+//! peers answer, and `credential_ages` how many ticks ago each user and access token was created.
 
 use biplane_vsr as vsr;
 use biplane_vsr::sessions::REQUEST_DISCONNECT;
@@ -23,8 +26,8 @@ use crate::revocation::RevocationKey;
 use crate::sessions;
 use crate::snapshot::encode_snapshot;
 
-/// The most tokens that one scan collects, for each of the two ways to expire (by timestamp, and by
-/// age in ticks).
+/// The most access tokens that one scan collects, for each of the two ways to expire: by timestamp,
+/// or by having existed here for their whole lifetime in ticks.
 const EXPIRED_TOKENS_MAX: usize = 256;
 
 impl MetadataPlane {
@@ -52,7 +55,8 @@ impl MetadataPlane {
         let is_cut_off = self.is_cut_off();
         self.replica
             .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);
-        // An idle primary commits nothing, so the answers to its queries confirm its state.
+        // The notifier tells the host when this replica's state is known to be recent. An idle
+        // primary commits nothing, so the answers to its peer queries have to show that.
         let since = self.recent_state_notifier.next_quorum_tick();
         if self.replica.is_caught_up_primary()
             && self.liveness.had_quorum_since(&self.replica, since)
@@ -180,6 +184,7 @@ impl MetadataPlane {
         body: &[u8],
     ) -> bool {
         let frame = own_request(operation, client, session, request, 0, body);
+        // At a first boot, the primary appends nothing until enough peers have become members.
         self.first_boot_members
             .has_enough_members_to_append(&self.replica)
             && self.admit(frame, Waiter::OwnOpWithoutReply).is_ok()
@@ -193,6 +198,7 @@ impl MetadataPlane {
             .due(|client, session| machine.has_session(client, session));
         for (client, session) in due {
             if self.primary() == self.config.replica {
+                // This request number marks a logout that the server issues itself.
                 let request = REQUEST_DISCONNECT;
                 self.submit_logout(ReplyTo::Nobody, client, session, request, out);
             } else if self.is_normal_backup() {

@@ -4,6 +4,8 @@
 //! The core knows a request only by a number that the plane assigns. The number stands for a
 //! request of a local client, for a local or forwarded login or logout, or for a proposal of the
 //! plane itself, which gets no answer.
+//!
+//! `Admission` is the core's immediate answer: whether it has accepted the request.
 
 use std::collections::BTreeMap;
 

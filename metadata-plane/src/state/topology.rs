@@ -89,7 +89,7 @@ pub enum TopologyChange {
         stream: u32,
         /// Topic id.
         topic: u32,
-        /// Group id.
+        /// The id of the consumer group.
         group: u64,
     },
     /// The whole topology may have changed, for example by a state transfer. The host must compare

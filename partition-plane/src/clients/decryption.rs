@@ -62,6 +62,7 @@ impl Decryption {
         cipher: &dyn Cipher,
         mut reply: PollReply,
     ) -> Result<PollReply, u64> {
+        // The first part is the reply's prefix, which has no batch and is not encrypted.
         self.stored.extend(reply.body.drain(1..));
         while !self.is_done() {
             self.advance(cipher);

@@ -1,11 +1,11 @@
-//! Executes one poll. It finds the first message by the index or by a *bookmark* (the position at
-//! which an earlier poll stopped), reads the segments piece by piece, and continues with the
-//! batches in memory. The `Selection` collects the messages of the reply.
+//! Executes one poll, as a *job* of the partition plane. It finds the first message by the index or
+//! by a *bookmark* (the position at which an earlier poll stopped), reads the segments piece by
+//! piece, and continues with the batches in memory. The `Selection` collects the reply's messages.
 //!
 //! A job reads only bytes that were flushed when it issued the read, and switches to memory as soon
-//! as memory has its next message. So a flush or an eviction between two reads cannot make it skip
-//! messages. On damage, a disk error or its deadline, the job ends with the messages that it has.
-//! If it has none, the poll is refused.
+//! as memory has its next message. So it skips no messages if batches are flushed or dropped from
+//! memory between two reads. On damage, a disk error or its deadline, the job ends with the
+//! messages that it has. If it has none, the poll is refused.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
@@ -38,7 +38,8 @@ const PAUSE_POSITION: u64 = 1 << 40;
 pub(super) struct PollJob {
     pub(super) token: u64,
     pub(super) query: PollQuery,
-    /// Set if the job serves no consumer, but reads a stored batch to compare it with this send.
+    /// Set if the job serves no consumer, but reads a stored batch to learn whether a send is a
+    /// retry.
     pub(super) possible_duplicate: Option<Box<PossibleDuplicate>>,
     pub(super) selection: Selection,
     pub(super) decryption: Decryption,
@@ -279,6 +280,8 @@ impl PollJob {
         cx: &Context,
     ) -> JobStep {
         let length =
+            // `rest` has the bytes that this poll has read and not used, if they include a whole
+            // batch.
             BatchHeader::read(&bytes.as_bytes()[consumed..]).map_or(0, |header| header.length);
         let rest = bytes
             .slice(consumed..bytes.len())
@@ -388,6 +391,7 @@ impl PollJob {
         let estimate = bytes
             .div_ceil(messages.max(1))
             .saturating_mul(end.saturating_sub(from));
+        // `INDEX_STRIDE` is the number of segment bytes between two entries of the index in memory.
         // A read that ends inside a large batch is repeated, so only small ones are read ahead.
         let is_large = location.span > INDEX_STRIDE / 4;
         let least = if is_large {
@@ -437,6 +441,7 @@ impl PollJob {
         let left = end - location.position;
         let walk = bytes.map_or(BatchScan::Damaged, |bytes| self.select_from(bytes, 0, cx));
         if let (BatchScan::Full { consumed }, Some(bytes)) = (&walk, bytes) {
+            // The bookmark keeps these bytes, so they count against the host's memory budget.
             cx.record_loaded(part.id(), bytes.len());
             return self.stop(location, (bytes, bytes.len()), *consumed, part, cx);
         }

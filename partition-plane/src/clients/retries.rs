@@ -4,6 +4,10 @@
 //! After a new login, a client with a fixed id may either retry an old request or restart its
 //! numbers at 1. Only the content shows which. So replicas remember a *fingerprint* of recent
 //! requests: the login that sent the request, and a digest of its content.
+//!
+//! A login is identified by its session epoch, the header's `session`. `Dedup` is the partition's
+//! table of the request numbers that each client has used. `cx.fingerprints` is the node's cache of
+//! content digests, and an entry without a digest means that the replica never saw the content.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::{self, Producer};
@@ -153,7 +157,8 @@ pub(super) fn find_first_copy(
         .rev()
         .take(SEARCHED_OPS_MAX)
         .find(is_copy)?;
-    // A purge or a state transfer has made the offsets of earlier ops meaningless.
+    // `no_effect_through` is the op of the last purge or state transfer, which has made the offsets
+    // of earlier ops meaningless.
     (copy.op > state.no_effect_through).then_some(BatchLocation {
         op: copy.op,
         base_offset: copy.base_offset,
@@ -189,12 +194,13 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
         .into_iter()
         .flat_map(|key| cx.fingerprints.contents(key));
     let latest = login_window.content_of(number).map(Some);
+    // A state transfer brings the used numbers, but not their content.
     let mut is_unseen = number <= login_window.content_unknown_through;
     let mut has_other = false;
     for content in latest.into_iter().chain(remembered) {
         match content {
             Some(known) if is_same(known) => return Comparison::Same,
-            // Only the latest store counts, because it has overwritten the earlier ones.
+            // Of two requests to store a consumer offset, only the later one counts.
             Some(_) if operation != Operation::SendMessages => return Comparison::Different,
             Some(_) => has_other = true,
             None => is_unseen = true,
@@ -275,6 +281,8 @@ mod tests {
             let mut header = *frame.header::<RoutedRequestHeader>();
             header.set_session(login);
             frame.set_header(&header);
+            // Nothing refuses the request, no prepare log limits its size (`space`), a consumer
+            // offset would become an op (`store`), and its age is unknown (`created_after`).
             let inputs = AdmissionInputs {
                 refusal: None,
                 space: None,

@@ -25,7 +25,7 @@ pub struct Config {
     pub seed: u64,
 }
 
-/// The identity of this node. Its superblocks must match it.
+/// The cluster and the replica id of this node. Its superblocks must record the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// The cluster.

@@ -17,7 +17,7 @@ use super::consumer_offsets::ConsumerKey;
 /// The key with which `biplane backup` polls. Only its polls return gap batches too. No consumer
 /// group has this id.
 pub(crate) const BACKUP_COMMAND_KEY: ConsumerKey = ConsumerKey::Group(u32::MAX);
-/// A gap batch has the origin timestamp `base_timestamp ^ MARK`.
+/// A gap batch has the origin timestamp `base_timestamp ^ GAP_TAG`.
 const GAP_TAG: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
 /// The target size of one gap batch.
 const TARGET_BYTES: u64 = 256 << 10;

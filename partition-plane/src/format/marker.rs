@@ -15,7 +15,7 @@ use super::consumer_offsets::ConsumerKey;
 use super::offset_request::OffsetRequest;
 use super::own_request::{self, AUTO_COMMIT_CLIENT};
 
-// Group ids count up from 1 and are never used again, so no group has one of these.
+// The ids of consumer groups count up from 1 and are never reused, so none has one of these.
 const PURGE: ConsumerKey = ConsumerKey::Group(u32::MAX);
 const NO_OP: ConsumerKey = ConsumerKey::Group(u32::MAX - 1);
 const DROP_OR_ROLL: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);

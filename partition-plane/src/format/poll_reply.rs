@@ -14,7 +14,7 @@ pub enum BodyPart {
     Body(Message),
     /// Some of the messages of a batch, as a byte range of a prepare's body.
     BodyRange(Message, Range<usize>),
-    /// A rewritten batch header, or the prefix of the body.
+    /// A rewritten batch header, or the 16-byte prefix with which every poll body begins.
     Bytes(Arc<[u8]>),
     /// Bytes read from a segment.
     Read(ReadBytes),
@@ -43,7 +43,7 @@ pub fn concat_parts(parts: &[BodyPart]) -> Vec<u8> {
 pub struct PollReply {
     /// 0 on success. Otherwise a status code, and the body is empty.
     pub status: u32,
-    /// The body: the 16-byte prefix, then batch records.
+    /// The body: the prefix (partition id, last committed offset and message count), then batches.
     pub body: Vec<BodyPart>,
     /// Length of the body.
     pub body_len: usize,

@@ -28,7 +28,7 @@ pub(crate) const NOT_OWNED: u32 = 5009;
 /// A file could not be made durable.
 pub const CANNOT_SYNC: u32 = 10009;
 /// The send may be a retry that the replica can no longer recognise: it may have been created
-/// before the replica last forgot a receipt, going by
-/// [`Terms::created_after`](crate::Terms::created_after). The client must reconnect. This code is
-/// only for the host, and is not part of the client protocol.
+/// before the *horizon*, the last time at which the replica forgot a receipt. The host gives the
+/// earliest possible time of creation in [`Terms::created_after`](crate::Terms::created_after). The
+/// client must reconnect. This code is only for the host, and is not part of the client protocol.
 pub const BEFORE_HORIZON: u32 = u32::MAX;

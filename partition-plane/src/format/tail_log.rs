@@ -114,8 +114,8 @@ impl Name {
         file
     }
 
-    /// Decodes all intact batches of a file. `listed_len` is the synced length in the tail log's
-    /// manifest, or zero.
+    /// Decodes all intact batches of a file. `listed_len` is its synced length according to
+    /// `tail.manifest`, the list of all tail log files, or zero.
     pub(crate) fn decode(self, file: &[u8], listed_len: u64) -> Content {
         let mut records = Vec::new();
         let mut first_defect = None;

@@ -1,6 +1,14 @@
 //! Coordinates a group's disk work. It routes each disk completion to the state machine that issued
 //! the request, and decides when flushes, retention, purges and installs may touch the files,
 //! because they must not change the same segments at the same time.
+//!
+//! Besides those, these parts of a group appear here:
+//!
+//! - `splitter` splits a segment in two, to remove the gap batches in it.
+//! - `syncer` runs the sync rounds.
+//! - `offers` provides state transfers to peers, and `transfer` pulls them.
+//! - `membership` tracks whether the registry lists this replica as a member or as amnesic.
+//! - `pending_replies` has the replies that wait for a write to disk.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -71,6 +79,7 @@ impl Group {
     /// log each have their own queue and tokens. All other tokens are unique, so a state machine
     /// can ignore those of the others on its queue.
     pub(crate) fn on_disk(&mut self, done: DiskCompletion, cx: &mut Context) {
+        // A successful write that is not the last of its flush needs no further work.
         if done.queue == self.part.queues.files() && self.storage.flusher.try_complete_early(&done)
         {
             return;
@@ -91,6 +100,7 @@ impl Group {
         match storage.splitter.complete(&done, part, cx) {
             SplitProgress::NotMine => {}
             SplitProgress::Continued => return,
+            // Messages have moved to another file, so the reads in flight are invalid.
             SplitProgress::Moved => return self.polls.abandon(&self.part, cx),
         }
         storage.checkpoints.complete(&done, part);
@@ -163,6 +173,7 @@ impl Group {
         }
         let part = &mut self.part;
         self.storage.log.drain(record.checkpoint_op, part, cx);
+        // The replica learns that its views are durable. It does not use the revision, here 0.
         part.step(Views::of(0, &record).persisted_input(), cx);
     }
 
@@ -240,6 +251,7 @@ impl Group {
         }
     }
 
+    /// Ends the deferral on the next tick.
     pub(crate) fn flush_deferred(&mut self, cx: &mut Context) {
         self.storage.deferred.release_soon(cx.now);
         self.settle(cx);
@@ -255,6 +267,7 @@ impl Group {
         self.sync_committed(cx);
     }
 
+    /// Starts to flush and sync everything committed, without the usual delays.
     pub(crate) fn sync_committed(&mut self, cx: &mut Context) {
         self.storage.deferred.release();
         self.storage.flusher.force();
@@ -311,9 +324,11 @@ impl Group {
         let (part, storage) = (&mut self.part, &mut self.storage);
         let is_flushing = storage.flusher.is_busy();
         if !is_flushing {
+            // Unfinished segments are those that only failed flushes have written to.
             storage.flusher.remove_unfinished(reason, part, cx);
         }
         let count = part.segments.count() - usize::from(is_flushing);
+        // This removes the oldest `count` segments.
         storage.retention.remove_covered(count, reason, part, cx);
     }
 
@@ -347,6 +362,7 @@ impl Group {
                     .begin(target, &mut self.part, &mut self.storage, cx);
                 self.on_purge(event, cx);
             }
+            // The purge has emptied the partition, so all that refers to old offsets is dropped.
             Some(PurgeEvent::Emptied) => {
                 cx.transfer_provider.forget(self.part.id());
                 self.polls.abandon(&self.part, cx);

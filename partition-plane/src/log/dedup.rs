@@ -4,6 +4,10 @@
 //! Each client has one entry: its highest committed request number, and a 128-bit window of the
 //! numbers below it. The table changes only when an op commits, so it is equal on all replicas. The
 //! primary separately tracks the requests that are prepared or queued and not yet committed.
+//!
+//! A client can log in again under the same id. A `login` is the session epoch of one such login,
+//! and a `LoginWindow` has the numbers that the latest one has used. A `ContentDigest` is the hash
+//! of a request's body, and `Fingerprints` is the node's cache of those hashes.
 
 use std::collections::BTreeMap;
 
@@ -83,6 +87,7 @@ impl Dedup {
         let Some(entry) = self.entry(client).filter(|entry| entry.user_id == user_id) else {
             return Verdict::New;
         };
+        // The deliberate bug executes a retry of the client's newest request again.
         let is_forgotten = biplane_vsr::mutated!(DedupForgetsNewest) && request == entry.watermark;
         if entry.covers(request) && !is_forgotten {
             Verdict::Duplicate
@@ -257,6 +262,7 @@ impl Dedup {
     pub fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
         self.entries = rows
             .into_iter()
+            // A transfer has no content digests, so they are unknown up to the watermark.
             .map(|(client, entry)| (client, (entry, LoginWindow::transferred(entry.watermark))))
             .collect();
         self.fingerprint_scope = None;

@@ -1,6 +1,9 @@
 //! The health of the node, in both directions. The plane reports unready groups, data loss and its
 //! write backlog to the host. And it passes changes in the host's view of the peers on to the
 //! groups, because idle groups are not visited and would not notice them.
+//!
+//! The plane has a `Coordinator` if its host leaves the node-wide rules, such as the disk rule and
+//! barriers, to the plane. Otherwise the host *coordinates*: it applies those rules itself.
 
 use biplane_vsr::{ReplicaSet, Unready};
 use biplane_wire::{GroupId, ReplicaId};
@@ -19,6 +22,8 @@ impl PartitionPlane {
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let of_node = self.coordinator.as_ref().and_then(Coordinator::unready);
         let all = of_node.map(|reason| self.groups().map(move |id| (id, reason)));
+        // These groups have unusable files, are opening or closing, or wait for their recovery.
+        // `active` has the running groups that are not idle.
         let groups = [
             &self.refused_groups,
             &self.opening_or_closing,
@@ -51,7 +56,7 @@ impl PartitionPlane {
     }
 
     /// Sets the nodes that send coalesced heartbeats. The groups led by a node that has stopped
-    /// doing so return to their own heartbeats.
+    /// doing so return to their own heartbeats, and count `age` ticks as already passed.
     pub(super) fn change_coalesced_heartbeats(&mut self, nodes: ReplicaSet, age: u32) {
         let stopped =
             std::mem::replace(&mut self.cx.peers.coalescing_heartbeats, nodes).minus(nodes);
@@ -83,6 +88,7 @@ impl PartitionPlane {
         self.cx.transfer_provider.heed_delays(delays);
     }
 
+    /// Limits the pipeline of every group to `depth` prepares.
     pub(super) fn change_pipelines(&mut self, depth: u16) {
         if std::mem::replace(&mut self.cx.peers.pipeline_depth_max, depth) != depth {
             for group in self.groups().collect::<Vec<_>>() {

@@ -128,7 +128,8 @@ impl Parking {
         let (count, bytes) = buffer.map_or((0, 0), |buffer| (buffer.frames, buffer.bytes));
         let group_is_full = count >= limits.park_frames || bytes >= limits.park_bytes_group;
         let is_full = count > 0 && group_is_full || self.bytes >= limits.park_bytes;
-        // The host itself limits the memory of the writes that may wait for capacity.
+        // The host itself limits the memory of the writes that may wait in a full queue, which are
+        // those with `wait_ticks`.
         let is_bounded_by_host =
             matches!(&parked, Parked::Request(request, _) if request.terms.wait_ticks > 0);
         if is_full && parked.footprint() > 0 && !is_bounded_by_host {

@@ -3,6 +3,8 @@
 //! There are three such files: the registry of the partitions that have run on this node, the views
 //! of partitions with files, and the views of dormant ones. A group may open, vote or create its
 //! own files only once its row is durable.
+//!
+//! A `Change` is a partition's row that has become durable, or `None` as its row for a removal.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -23,7 +25,7 @@ impl PartitionPlane {
             for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
                 self.on_registry_written(change);
             }
-            // `pump` starts the next write, with the changes that have accumulated.
+            // This starts the next write, with the changes that have accumulated.
             self.cx.files.registry.advance_writes(now, &mut self.cx.out);
         } else if done.queue == Views::QUEUE {
             for change in self.cx.files.views.complete(done, now, &self.cx.limits) {
@@ -53,16 +55,20 @@ impl PartitionPlane {
     }
 
     pub(super) fn on_registry_written(&mut self, change: Change<RegistryRow>) {
+        // The loss detector finds the replicas that may have lost data.
         self.loss_detector.on_registered(&change, &mut self.cx);
         let group = change.group;
         match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
+            // The replica may have lost data, and waited for the registry to call it amnesic.
             (Some(Slot::MarkingAmnesic(_)), Some(true)) => {
                 if let Some(Slot::MarkingAmnesic(marking)) = self.slots.remove(&group) {
                     self.opening_or_closing.remove(&group);
                     self.begin_opening(marking.0, marking.1);
                 }
             }
+            // The group's files were unusable. Now that it is amnesic, it can open and refill.
             (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
+            // The group's files are ready, and it waited only for its row.
             (Some(Slot::Registering(_)), Some(_)) => self.start_running(group),
             (Some(Slot::Running(_)), Some(false)) => {
                 if let Some(registry_row) = change.row {
@@ -76,6 +82,7 @@ impl PartitionPlane {
     pub(super) fn on_dormant_written(&mut self, change: Change<DormantViews>) {
         let group = change.group;
         match (self.slot_of(&change), change.row) {
+            // The group opens as dormant, and waited for the row with its views.
             (Some(Slot::Opening(opening)), Some(_)) if opening.row.is_some() => {
                 self.start_running(group)
             }

@@ -1,5 +1,8 @@
 //! Tests the scheduling of groups. A partition with ten sends a second must be visited on few
 //! ticks, and must still meet its flush deadline.
+//!
+//! `group_ticks` counts those visits. `World::settle` delivers all frames and disk completions, and
+//! `host::REVISION` is the fixed topology revision of the test's host.
 
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -89,6 +92,7 @@ fn deferred_ops_take_no_ticks() {
     let before = group_ticks(&world)[2];
     world.tick(1_000);
     let status = world.status(2).unwrap();
+    // These are the offsets after the last committed message, and after the last one on disk.
     assert_eq!((status.committed_next, status.flushed_next), (2, 1));
     assert!(group_ticks(&world)[2] - before < 20);
 }

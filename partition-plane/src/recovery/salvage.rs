@@ -4,6 +4,9 @@
 //! they are *stranded*. But their batches still continue the segments by offset, and their consumer
 //! offset stores still name offset files. Recovery writes both to those files, so that they count
 //! in an election that compares the number of messages. This does not give the replica a position.
+//!
+//! `Recovered` is what recovery has found in the partition's folder. A *store* is an op that sets a
+//! consumer offset.
 
 use std::collections::BTreeMap;
 
@@ -46,6 +49,7 @@ impl Recovered {
             }
         }
         if !stranded.is_empty() && !self.lost_files.contains(&CHECKPOINTS_FILE) {
+            // Redundant files are the damaged ones that cost no data, which no longer holds here.
             self.redundant_files
                 .retain(|name| *name != CHECKPOINTS_FILE);
             self.lost_files.push(CHECKPOINTS_FILE);
@@ -127,6 +131,7 @@ impl Recovered {
             paths::write(index, index_position, vec![Chunk::from(entries)], false),
         ]);
         self.sums.set(segment, sum);
+        // The next sync round must not assume that the segment's last bytes are on disk.
         self.manifest.has_uncertain_bytes = true;
     }
 }

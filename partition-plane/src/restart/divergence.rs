@@ -30,6 +30,7 @@ impl DivergenceDetector {
     /// were committed, but their presence in a segment proves it.
     pub(crate) fn recovered(found: &Recovered, part: &Partition) -> Self {
         let recorded = part.replica.commit_max();
+        // `batch_ids` has the base offsets and checksums of the last batches in the segments.
         let is_stored = |batch: BatchHeader| {
             found
                 .batch_ids
@@ -68,7 +69,6 @@ impl DivergenceDetector {
             && view >= replica.view();
         // No quorum elects the first primary, which may have restarted with an empty disk.
         let has_quorum = view > part.spec.created_view || header.commit() > Op::ZERO;
-        // `is_persisted`: the replica has a prepare log.
         if !(part.state.has_prepare_log() && is_of_primary && has_quorum) {
             return None;
         }
@@ -76,6 +76,7 @@ impl DivergenceDetector {
         let applied = if view > replica.view() {
             self.committed.max(replica.commit_max())
         } else if header.incarnation() == config.incarnation {
+            // The message answers a probe of this boot, whose incarnation it echoes.
             self.committed
         } else {
             // Later prepares of the same view may have overtaken this message.

@@ -4,8 +4,9 @@
 //! resumes from it. Each change appends an entry to the `checkpoints` file. A *full* entry has the
 //! whole state, and any other only its changes. The entry for a flush is queued ahead of its
 //! messages, so a killed process loses no complete flush.
-//!
 //! Appends are not synced, and no reply waits for them. A sync round makes them durable before it
+//! records the end of the segments. It also replaces a file that is too long, or *broken* because a
+//! write has failed. `Condition` here is the state of the file.
 //! records the end of the segments. It also replaces a file that is long or whose write has failed.
 
 mod file;
@@ -95,7 +96,8 @@ impl Checkpoints {
     }
 
     /// Returns the op that `segments.end` should record once the entries are synced, if it has
-    /// changed. Nothing is recorded without one of the two features: an older build may delete the
+    /// changed. Nothing is recorded until the feature level allows the tail log, or records of
+    /// which files must exist (`lists_required_files`). Before that, an older build may delete the
     /// checkpoints, which would then appear to be lost.
     pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
         let op = self.state.as_ref()?.op;
@@ -136,9 +138,10 @@ impl Checkpoints {
         }
     }
 
-    /// Flags the checkpoint once the group's ops qualify for the tail log, so that a copy of the
-    /// folder shows that it is incomplete. An op that is not deferred gets an entry anyway, so only
-    /// a deferred one costs an extra write.
+    /// Sets `uses_tail_log` in the checkpoint once the group's ops may go to the tail log, so that
+    /// a copy of the folder shows that it is incomplete. A stopping or frozen node
+    /// (`is_closed_to_writes`) does not. An op that is not deferred gets an entry anyway, so only a
+    /// deferred one costs an extra write.
     pub(super) fn on_tail_log_use(
         &mut self,
         is_deferred: bool,
@@ -281,6 +284,7 @@ impl Checkpoints {
     pub(super) fn stop(&mut self, part: &mut Partition, cx: &mut Context) {
         self.needs_stop_entry = false;
         self.advance(part, cx);
+        // `suspend` returns the views and the prepares that the replica needs to resume from here.
         let (Some(state), mut log) = (&mut self.state, part.replica.suspend()) else {
             return;
         };
@@ -310,8 +314,8 @@ impl Checkpoints {
         true
     }
 
-    /// Resets the checkpoint to `op` after a purge or an install. The returned disk operation must
-    /// be durable before the group writes anything else.
+    /// Resets the checkpoint to `op` and the purge `generation`, after a purge or an install. The
+    /// returned disk operation must be durable before the group writes anything else.
     pub(crate) fn restart_at(
         &mut self,
         op: Op,
@@ -410,6 +414,7 @@ impl Checkpoints {
                 (self.unwritten, self.written_ahead) = (None, None);
                 self.file.replace(entries, part, cx)
             }
+            // A draft is a new file under a temporary name. The old file stays valid meanwhile.
             (Some(_), Some(base)) => self.file.draft(base, part, cx),
         }
     }
@@ -475,6 +480,8 @@ fn update_views(state: &mut Checkpoint, record_views: &[(Op, OpViews)], part: &P
     state.log_view = views.log_view;
 }
 
+/// Returns the views for a checkpoint at `op`. Its view is the log view once `op` has reached the
+/// head with which that view started, and `earlier_view` until then.
 fn views_at(op: Op, earlier_view: View, part: &Partition) -> OpViews {
     OpViews {
         view: part.replica.view_of_checkpoint(op).unwrap_or(earlier_view),

@@ -50,6 +50,7 @@ impl Unsynced {
 #[derive(Debug, Clone, Copy)]
 struct Coverage {
     view: View,
+    /// The epoch of the segment manifest.
     epoch: u64,
     op: Op,
 }
@@ -95,9 +96,11 @@ struct Round {
     /// The file position of the bytes that are being read for a rewrite.
     position: u64,
     coverage: Coverage,
+    /// The tokens of the disk requests that the current stage waits for.
     waiting: Vec<u64>,
     has_failed: bool,
-    /// The active segment when the round began, if `segments.end` is out of date.
+    /// The active segment when the round began, if `segments.end` is out of date. It is a
+    /// `summary`: a copy with only the last index entry.
     end: Option<Segment>,
     end_sum: Option<u64>,
     /// The encoded segment table at that time and its checksum, if its file is out of date.
@@ -122,7 +125,7 @@ enum Stage {
     Syncing,
     /// The checkpoint file is synced, after the messages that it describes.
     Checkpointing,
-    /// The new segment table is written under a temporary name.
+    /// A *draft* of the new segment table is written: a file under a temporary name.
     Drafting,
     /// The table is renamed, and `segments.end` is written, with this sequence number if the
     /// segments have changed.
@@ -270,6 +273,7 @@ impl Syncer {
         cx: &mut Context,
     ) -> bool {
         self.early_sync.start_if_needed(part, cx);
+        // `needs_rewrite` says that a sync has failed, so that its bytes must be written again.
         if part.manifest.needs_rewrite {
             self.schedule_now(cx);
         }
@@ -289,6 +293,7 @@ impl Syncer {
                 None
             }
         };
+        // A busy node may put off the replacement of a long checkpoint file.
         let is_postponed = !is_stopping && self.backlog.bytes > 0 && checkpoints.may_grow(part, cx);
         if is_postponed {
             // A round without new messages will replace the checkpoint file, so that an idle
@@ -350,7 +355,8 @@ impl Syncer {
             return false;
         }
         match &done.result {
-            // A failed draft of the checkpoint file leaves the old file valid.
+            // If only a new checkpoint file has failed, the old one stays valid and is not
+            // "broken".
             Err(_) if round.stage == Stage::Checkpointing && !checkpoints.is_broken() => {}
             // A missing file is no failure: it was purged, replaced or deleted meanwhile.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
@@ -494,8 +500,11 @@ impl Round {
         let mut folders: BTreeSet<_> = files.iter().filter_map(|path| path.parent()).collect();
         if let Some(end) = &self.end {
             let manifest = &part.manifest;
+            // Bytes are uncertain if they were found unsynced at startup, or their sync has failed.
             let is_dirty = manifest.has_uncertain_bytes || !part.spec.options.needs_prepare_log();
             let recent = part.segments.iter().rev();
+            // The segments below `indexed_below` have a synced index, and `dir_synced_for` is the
+            // segment that was active at the last sync of the folder.
             let first = manifest.synced.start.min(manifest.indexed_below);
             for segment in recent.take_while(|segment| segment.start >= first) {
                 let [log, index] = part.paths.segment(segment.start);
@@ -553,9 +562,9 @@ impl Round {
             manifest.synced = end;
             manifest.synced_sum = self.end_sum;
         }
-        // Where flushes sync one slot of `segments.end`, an unsynced write of the other would leave
-        // no durable record. A single node otherwise never syncs the file, which must know of every
-        // sealed segment.
+        // `segments.end` has two copies of its record. Where flushes sync one, an unsynced write of
+        // the other would leave no durable record. A single node otherwise never syncs the file,
+        // which must know of every sealed segment.
         let is_new_table = self.table.is_some() && !cx.is_replicated();
         let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_new_table, cx);
         self.stage = Stage::Recording(Some(part.manifest.sequence));

@@ -1,6 +1,10 @@
 //! One segment that a state transfer is pulling into staging files. It collects chunks into large
 //! writes, verifies each batch after it is written, builds the index, and notices batches that
 //! contradict the replica's own.
+//!
+//! A pull may fetch a whole segment, or only the end of one whose first bytes the replica has.
+//! `RelationToLocal` says whether the staged bytes continue that local segment, replace it, or are
+//! fetched whole because its first bytes did not match (`Contradicts`).
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_state_transfer::{SegmentWalk, WalkedBatch};
@@ -187,6 +191,7 @@ impl PulledSegment {
             .as_mut()
             .filter(|work| !work.gathered.is_empty())?;
         let chunks = std::mem::take(&mut work.gathered);
+        // `local_bytes` are in the local segment, and so not in the staging file.
         let position =
             std::mem::replace(&mut work.written, work.received) - self.staged.local_bytes();
         work.unverified_writes += 1;
@@ -241,6 +246,7 @@ impl PulledSegment {
                 .feed(chunk.body(), on_batch)
                 .map_err(|_| work.mismatch_error())?;
         }
+        // `summary` keeps only the last index entry, so that the index does not grow in memory.
         self.staged.segment = self.staged.segment.summary();
         self.staged.gap_runs = work.gaps.runs_in(&self.staged.segment);
         Ok(())
@@ -256,10 +262,12 @@ impl PulledSegment {
             if work.ending == Some(Ending::Interrupted) {
                 return Ok(PullNeed::Save(Ending::Interrupted));
             }
+            // An entry identifies its segment either by the sum or by the digest.
             if !checksum_scheme::is_summed(&work.entry) {
                 // The puller has already verified the digest.
                 self.staged.segment.digest = Some(work.entry.checksum);
             } else if biplane_vsr::mutated!(DigestUnchecked) {
+                // This deliberate bug accepts the fetched data without comparing its sum.
                 self.staged.sum = work.entry.checksum;
             }
             return self

@@ -12,9 +12,10 @@
 //! therefore sees the metadata of the moment in which the request takes effect.
 //!
 //! Only `dispatch.rs` sees all parts. Every handler gets a `Step`, which has the planes and the
-//! agreement to read, the connections, the pending tokens, and the queues of work and outputs. Any
-//! other part that a handler touches is a parameter. The files import each other in one order, with
-//! data below `Step` and handlers above it; `server/tests/tidy/folders.rs` checks that order.
+//! agreement to read, the connections, the pending tokens, and the queues of outputs and of `Work`
+//! (inputs for the planes). Any other part that a handler touches is a parameter. The files import
+//! each other in one order, with data below `Step` and handlers above it;
+//! `server/tests/tidy/folders.rs` checks that order.
 //!
 //! | Part | State that it owns |
 //! |---|---|
@@ -26,10 +27,26 @@
 //! | `ConsumerGroups` | the members' nodes and in-flight messages, and partitions that move |
 //! | `FreezeRefusals` | the refusals that a freeze delays |
 //! | `SessionEviction` | the evictions from a full session table |
-//! | `RouteViews` | the time that is added to the views told to clients, so that they never fall |
+//! | `RouteViews` | a number added to the views in routing replies, so that they never fall |
 //!
 //! Each part has a `check_invariants`. Exactly one part keeps each unanswered request, so a new
 //! place in which requests wait must report them to `session/invariants.rs`.
+//!
+//! The less obvious modules and exports are:
+//!
+//! - `assignment_history`: the partitions that each 0.11 group member has gained and lost.
+//! - `attempts`: the earlier attempts of a write, so that the retry of a refused one is executed.
+//! - `claims`: checks ops that a client claims to have seen, and that this node has not reached.
+//! - `delivery`: the messages that this node has served to a 0.11 group member.
+//! - `on_behalf`: what an administrator may do with another user's password and access tokens.
+//! - `session_links`: attaches connections to 0.12 sessions; `is_bind` detects that request.
+//! - `unlocated_members`: finds the node of a group member where the metadata does not show it.
+//! - `v12_records`: converts replies from the layout of 0.11 to that of 0.12.
+//! - `is_cancel`: whether a request cancels a waiting read.
+//! - `AS_MANAGER`: the owner generation that marks an operator's move of a group's offset.
+//! - `BEFORE_START`: the offset that such a move stores to make the group read offset 0 next.
+//! - `HTTP_WAIT`: how long an HTTP write may wait for its turn.
+//! - `FeatureGate`: whether the peers allow a feature.
 
 mod admission;
 mod assignment_history;

@@ -4,6 +4,9 @@
 //!
 //! The node keeps no state between two queries. It exports only committed state, and messages as
 //! the batches that are stored.
+//!
+//! An `Export` is a query with the `Account` (user id and creation time) that asks, and `Exported`
+//! is its answer. "Backup" here means the copy that the command makes, and not a replica.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
@@ -74,6 +77,7 @@ impl Core {
         }
         let task = match export.query {
             Query::Metadata => {
+                // The exported snapshot has an empty client table.
                 let (op, table) = (metadata.commit_min(), TableImage::default());
                 let payload = encode_snapshot(self.wall_micros, op, metadata.state(), &table);
                 return answer(Ok(Reply::Metadata(payload)));
@@ -90,6 +94,7 @@ impl Core {
                 let knows = metadata.commit_min().0 >= query.op;
                 let status = |it: &Incarnation| {
                     if knows && !exists(metadata, it) {
+                        // The partition has been deleted or purged since.
                         SurveyStatus::Superseded
                     } else {
                         SurveyStatus::Unknown
@@ -98,8 +103,10 @@ impl Core {
                 let survey = Survey {
                     cluster: self.policy.identity.cluster_name.clone(),
                     node: self.policy.identity.own().name.clone(),
+                    // These identify the cluster's current and earlier encryption keys.
                     key_fingerprint: self.agreement.used_keys().latest(),
                     used_keys: self.agreement.used_keys().clone(),
+                    // The driver fills in the id that `biplane restore` gave to the data folder.
                     restore: None,
                     history: self.agreement.history().id,
                     // This is a digest of the hash that root's password had when the node was set
@@ -143,6 +150,8 @@ pub(super) fn answer_to_read(token: u64, reply: PollReply) -> Output {
 /// Checks the permissions for a backup. It needs all three, because it contains every message and
 /// every password hash.
 pub(super) fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCode> {
+    // The topology is settled once the node knows whether each deletion in the log that it found at
+    // boot was committed.
     if metadata.is_recovering() || !metadata.is_topology_settled() {
         return Err(ErrorCode::TransientNotAccepted);
     }

@@ -3,6 +3,22 @@
 //!
 //! Tests fail when a real or simulated folder has a file that this table lacks, and when
 //! docs/protocol/storage.md differs from it. The simulator chooses its damage by [`Role`].
+//!
+//! The files whose names do not explain them are:
+//!
+//! - `*.order`: an operator's command that waits for the next start.
+//! - `disk.probe`: the target of the writes that test the disk.
+//! - `runtime/format.*`, `runtime/levels`, `roster.jumps`: empty files for upgrades and downgrades.
+//! - `roster.progress`: the counters that detect an old copy.
+//! - `partitions.view`: the view floor.
+//! - `restore.*`, `metadata/restored`: the id, the origin and the progress of a restore.
+//! - `metadata/refilled`: the topology revision up to which partitions may have run before a loss.
+//! - `encryption.*`: the record of which encryption keys are and were in use.
+//! - `standby.prom`: the metrics of a standby.
+//! - `tail.manifest`: the list of the tail log's files.
+//! - `owner`: the incarnation and the history that a partition's folder belongs to.
+//! - `refills`: how often the node has replaced a lost folder of the partition.
+//! - `install.begun`: exists while an install is unfinished.
 
 /// Stands for the folder of any partition in a [`FileKind::pattern`].
 const PARTITION: &str = "P/";

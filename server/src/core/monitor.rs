@@ -39,6 +39,7 @@ pub(super) struct Monitor {
     health: health::ReadinessTracker,
     losses: losses::Losses,
     warnings: warnings::Warnings,
+    /// The progress of the replicas that lag behind their primaries.
     catch_ups: catch_up::CatchUps,
     /// The tick at which the progress of lagging groups is checked next.
     catch_ups_due: u64,
@@ -49,6 +50,7 @@ pub(super) struct Monitor {
     pub(super) traffic: traffic::Traffic,
     /// The audit log, which records who changed what, and who was refused.
     pub(super) audit: Audit,
+    /// How long each consumer group has had unread messages without advancing its offsets.
     consumer_stalls: consumer_stalls::ConsumerStalls,
     /// Warnings about consumer offsets that block retention.
     retention_warnings: warnings::Warnings,
@@ -129,6 +131,7 @@ impl Monitor {
                 self.traffic
                     .on_partition_deleted(metadata.state().streams(), *group);
             }
+            // The whole topology may have changed, for example by a state transfer.
             TopologyChange::Replaced => {
                 let streams = metadata.state().streams();
                 (self.views.last)
@@ -192,6 +195,7 @@ impl Monitor {
             encryption_keys: Vec::new(),
             disk: DiskReport::default(),
             possible_losses: self.losses.total,
+            // This counts the polls that started beyond the end of their partition.
             polls_beyond_end: planes
                 .partitions
                 .planes()

@@ -3,6 +3,9 @@
 //! `commit_max` is the highest op known to be committed, and `commit_min` is the highest op applied
 //! here. The caller raises `commit_min` by one for each op that it applies. It skips ahead when
 //! transferred state, or data that the disk already has, replaces a range of ops.
+//!
+//! The *view's log* is the merged log on a primary-elect, and otherwise the headers that the
+//! replica has adopted from a `StartView`. `view_log_header` looks an op up in it.
 
 use biplane_wire::{Checksum, Message, Op};
 
@@ -25,6 +28,7 @@ impl Replica {
         if self.commit_min() >= self.commit_max() || self.halted.is_some() {
             return None;
         }
+        // The deliberate bug `SuspectApplied` applies an entry that is not verified.
         match self.log.entry(self.commit_min().next()) {
             Some(stored) if stored.trust == Trust::Verified || mutated!(SuspectApplied) => {
                 Some(&stored.message)
@@ -127,6 +131,7 @@ impl Replica {
             self.truncate_unchained_above_floor(&mut cx);
             self.extend_head();
         }
+        // Like every call, this ends by sending the frames and writes that have become possible.
         self.finish_call(&mut cx);
     }
 
@@ -171,10 +176,12 @@ impl Replica {
         if self.is_normal() {
             self.adoption.advance(&self.log, self.commit_max());
         }
+        // The adopted headers are freed once the log has all their prepares.
         self.adoption
             .release_if_fetched(&self.log, self.commit_min());
     }
 
+    /// Handles the caller's confirmation that the journal has been truncated at `from`.
     pub(super) fn on_truncated(&mut self, from: Op) -> Handled {
         if self.superblock.truncation_done(from) {
             Ok(())

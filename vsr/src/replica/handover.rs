@@ -8,6 +8,10 @@
 //! A primary that is cut off must not do that. It could not receive the outcome, and would force
 //! the others into one view change after another. It only stops its heartbeats, and the others
 //! elect a primary without it.
+//!
+//! Here the pipeline *drains* when its ops commit. `controls` is the state that the caller sets,
+//! and `reachable` are the connected peers. `finish_call` sends the frames that have become
+//! possible.
 
 use biplane_wire::{Op, ReplicaId, View};
 

@@ -6,6 +6,10 @@
 //! it is the parent of a verified prepare, or its op is committed and it chains to a verified one.
 //! A committed prepare that cannot be proven yet enters the log as `Trust::FromPeer`. The *repair
 //! window* is the range of ops above the applied one that the log accepts.
+//!
+//! The *view's log* is that adopted or merged log. A `NeedKind` says which ops are missing:
+//! committed ones (`Gap`), uncommitted ones of the adopted log (`Suffix`), or those that a
+//! primary-elect needs to start its view (`Elect`).
 
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
@@ -36,6 +40,7 @@ impl Replica {
         }
     }
 
+    /// Returns the ops that a Normal replica lacks, whether it is the primary or a backup.
     fn need_of_follower(&self) -> Option<RepairNeed> {
         let view = self.view();
         let need = |kind, from, to| RepairNeed {
@@ -45,6 +50,7 @@ impl Replica {
             sources: Vec::new(),
             view,
         };
+        // This deliberate bug keeps the replica from requesting the ops that it lacks.
         if mutated!(GapUnreported) {
             return None;
         }
@@ -74,8 +80,8 @@ impl Replica {
     ///
     /// A peer's prepare cannot overrule a suspect entry; only the hash chain from above can. So
     /// holes come first, wherever they are. Then come the suspects from the top down, each as soon
-    /// as the prepare above it is verified. Asking for the lowest suspect first would bring the
-    /// same refused chunk again and again, if there are more suspects than fit a chunk.
+    /// as the prepare above it is verified. A peer sends only a limited number of prepares at once,
+    /// so asking for the lowest suspect first could bring the same refused ones again and again.
     ///
     /// Suspects are requested from below only if the prepare that would prove them is outside the
     /// repair window. Most of them are right, and each one that a peer confirms lets the window
@@ -226,6 +232,7 @@ impl Replica {
     /// Decides whether a repaired prepare enters the log, and with which trust.
     fn decide_trust(&self, header: &PrepareHeader) -> Result<RepairDecision, IngestRefusal> {
         let op = header.op();
+        // The deliberate bug `RepairUnchecked` accepts a repaired prepare without any proof.
         if mutated!(RepairUnchecked) && self.log.entry(op).is_none() {
             return Ok(RepairDecision::Enter(Trust::Verified));
         }
@@ -233,6 +240,7 @@ impl Replica {
             .view_log_header(op)
             .is_some_and(|listed| !has_same_identity(listed, header))
         {
+            // `NotNamed`: the view's log has another prepare here, or nothing identifies this one.
             return Err(IngestRefusal::NotNamed);
         }
         let is_here = |stored: &PrepareEntry| {
@@ -274,6 +282,8 @@ impl Replica {
         let op = header.op();
         let is_committed = op <= self.commit_max();
         let is_of_view = self.is_normal() && header.frame.view() == self.view();
+        // If the `StartView` had no header at its commit point, no known header anchors the hash
+        // chain from above. The chain from below must then suffice.
         let has_no_header = is_committed && self.adoption.lacks_commit_header();
         self.view_log_header(op).is_some()
             || self.verified_header_above(op).is_some()
@@ -330,6 +340,8 @@ impl Replica {
             self.verify_ancestors(op);
         } else {
             self.log.set_trust(op, Trust::FromPeer);
+            // A later prepare that chains to this one may show by its `commit` that it is
+            // committed.
             self.verify_by_commit_field(op);
         }
     }

@@ -28,6 +28,7 @@ pub(crate) enum Progress {
 #[derive(Debug)]
 pub(crate) struct IoSequence {
     queue: QueueId,
+    /// The remaining operations, with the backoff of the current one.
     steps: Steps,
     /// Whether the sequence only removes files, so that a missing path counts as a success.
     is_removal: bool,
@@ -89,6 +90,8 @@ impl IoSequence {
             .steps
             .current()
             .is_some_and(removal::quarantines_segment);
+        // The removal of a folder begins with a rename, so that a crash leaves no partial
+        // partition.
         let renamed = (self.steps.current()).filter(|op| removal::begins_folder_removal(op));
         let may_be_missing = self.is_removal || is_quarantine || renamed.is_some();
         if let (Some(rename), Err(error)) = (renamed, &done.result)
@@ -102,8 +105,9 @@ impl IoSequence {
             self.tick(cx);
             return Progress::Running;
         }
-        // The folder's `owner` file and the record that a purge has finished are optional, so that
-        // a full disk blocks neither a start nor a purge.
+        // Two writes are optional, so that a full disk blocks neither a start nor a purge: the
+        // `owner` file, which says which incarnation the folder belongs to, and the record that a
+        // purge has finished.
         let may_fail = (self.steps.current())
             .is_some_and(|op| owner::is_write(op) || purge_record::is_finished_write(op));
         if let Err(error) = &done.result

@@ -24,7 +24,8 @@ pub(crate) struct DiskState {
     /// has stalled.
     pub(crate) pace: DiskPace,
     pub(crate) backlog: PlaneBacklog,
-    /// The bytes that producers may add to the backlog during this tick.
+    /// The host's allowance for this tick: the `bytes` that producers may add to the backlog, and
+    /// the backlog from which groups sync without a pause (`sync_from`).
     grant: DiskGrant,
     /// The total bytes that had entered the backlog when the current grant arrived.
     accepted_before: u64,
@@ -51,8 +52,8 @@ impl DiskState {
             || accepted >= self.accepted_before.saturating_add(self.grant.bytes)
     }
 
-    /// Whether the backlog is so large that groups sync without a pause. Each of the node's
-    /// `planes` has an equal share of the threshold.
+    /// Whether the backlog is so large that groups sync without a pause. The node has `planes`
+    /// partition planes, one for each shard, and each gets an equal part of the threshold.
     pub(crate) fn has_large_backlog(&self, planes: usize) -> bool {
         self.backlog.totals().backlog() >= self.grant.sync_from / planes as u64
     }

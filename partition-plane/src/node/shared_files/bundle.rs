@@ -1,7 +1,9 @@
 //! Bundles the files that all partitions of a node share, so that the plane can read, write and
 //! hand them over together.
 //!
-//! Sharing a file lets thousands of partitions share one write and one sync.
+//! Sharing a file lets thousands of partitions share one write and one sync. A *row file* is one of
+//! the three files with a row for each partition. Each shard has its own plane: one of them, the
+//! *writer*, writes the row files, and the others, its *followers*, send it their changes.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -68,9 +70,11 @@ impl SharedFiles {
 
     /// Marks a folder as stale, to be removed or quarantined, if it does not identify its partition
     /// and the registry lacks that partition. A partition is registered before it accepts any op,
-    /// so such a folder is the remains of an interrupted removal or creation.
+    /// so such a folder is left over from an interrupted removal or creation.
     pub(crate) fn mark_leftovers_stale(&self, spec: &GroupSpec, found: &mut Recovered) {
         let (group, revision) = (spec.group, spec.created_revision);
+        // Recovery sets `disposal_if_foreign` only for a folder that names no partition. It says
+        // whether to remove or to quarantine the folder.
         if let (Some(disposal), Some(key)) = (found.disposal_if_foreign, group.unpack())
             && self.registry.surely_lacks(group, revision)
             && self.dormant.row(group, revision).is_none()

@@ -1,10 +1,10 @@
 //! Deletes the files of the segments that retention has dropped from the partition's list.
 //!
-//! The segment manifest file `segments.end` has two slots, which are written in turn. Both must
-//! name the new first segment before a file is deleted, or a restart would report the segments as
-//! lost. In a partition whose log is in memory, a late flush stops the node's acknowledgements. So
-//! only those two writes share the queue of the flushes, and their syncs and the deletions run in
-//! the background.
+//! The segment manifest file `segments.end` has two *slots*, copies of its record that are written
+//! in turn. Both must name the new first segment before a file is deleted, or a restart would
+//! report the segments as lost. In a partition whose log is in memory, a late flush stops the
+//! node's acknowledgements. So only those two writes share the queue of the flushes, and their
+//! syncs and the deletions run in the background.
 //!
 //! A failed step never aborts a removal, because a full disk needs the removal most.
 
@@ -18,6 +18,7 @@ use crate::node::context::Context;
 #[derive(Debug, Default)]
 pub(crate) struct Remover(Option<Box<Job>>);
 
+/// One run of the removal: it updates both slots, and then deletes the files.
 #[derive(Debug)]
 struct Job {
     stage: Stage,
@@ -106,6 +107,7 @@ impl Job {
 
     fn sync_end(&mut self, sequence: u64, part: &Partition, cx: &mut Context) {
         // The first remaining segment needs a durable name before the others are deleted.
+        // `dir_synced_for` is the segment that was active when the folder was last synced.
         if self.slots.contains(&true) && part.manifest.dir_synced_for < Some(part.segments.start())
         {
             cx.submit(part.queues.removal(), part.paths.sync_dir());

@@ -17,6 +17,7 @@ fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
         Recovered::empty(RecoveryOutcome::Absent),
         Checkpoints::default(),
     );
+    // The round needs a superblock, which is built from the recovery of an absent folder.
     let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
     let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
     let batch = BatchMeta {
@@ -35,6 +36,7 @@ fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
     for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
         assert!(syncer.complete(&done, false, &mut checkpoints, &mut part, &mut cx));
     }
+    // The segment manifest still records no synced bytes.
     assert!(cx.out.is_empty() && part.manifest.synced.size == 0);
     assert_eq!(syncer.unsynced().since, Some(0));
     cx.now += 2;

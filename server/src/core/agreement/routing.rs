@@ -3,6 +3,10 @@
 //! The subjects own their state, but their decisions affect the planes, the clients and the stop.
 //! This file feeds them frames, link changes, disk completions and ticks, and carries out their
 //! results. `Core::update_agreement` fixes the order in which they run.
+//!
+//! `incarnations` is the subject that keeps the frames of a deleted partition from a new one with
+//! the same id, by barriers and the view floor. `network` measures the links, and `stop` tracks the
+//! node's shutdown, in which it is *offline* once it talks to no peer or client.
 
 use biplane_journal::DiskCompletion;
 use biplane_metadata_plane::io as metadata;
@@ -37,7 +41,7 @@ impl Core {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
                 let now = self.moment();
-                // The padding frames that measure a link's bandwidth, and their receipts, end here.
+                // The padding frames that measure a link's bandwidth, and their answers, end here.
                 if self.network.on_probe_frame(from, frame, config, now, out) {
                     return false;
                 }
@@ -53,6 +57,7 @@ impl Core {
             {
                 return true;
             }
+            // A node whose folder may be an old copy neither sends nor accepts metadata votes.
             _ if self
                 .agreement
                 .withholds_vote(frame.message().command(), self.tick)
@@ -137,6 +142,7 @@ impl Core {
     /// Runs the agreement for one tick, and refreshes the warnings once per report interval.
     pub(in crate::core) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
         let Agreement { peers, clock, .. } = &mut self.agreement;
+        // A link is occupied while it carries one long frame, which delays the peer's reports.
         peers.tick(self.network.occupied(self.tick), self.tick);
         // After all nodes were suspended together, each would take its own clock for wrong until
         // the next report. So a jump of the clock is reported at once.
@@ -192,6 +198,7 @@ impl Core {
         self.share_view_floor(out);
         // The steps above may have left outputs in the metadata plane, such as for a handover.
         self.route_metadata(out);
+        // Once per process, the shards clean up the folders that belong to no known partition.
         if !self.stop.is_stopping()
             && let Some(folder_cleanup) = self.agreement.history.take_folder_cleanup(&self.metadata)
         {
@@ -290,21 +297,23 @@ impl Core {
     /// Updates the state of each peer, and tells the planes of the changes.
     fn update_peer_states(&mut self) {
         let it = &mut self.agreement;
+        // These are the peers whose roster has another number of nodes.
         let other_node_count = it.settings.other_node_count();
         let changes = it.peers.update_states(&mut it.condition, other_node_count);
         let connected = it.peers.matching(Peer::is_connected);
         for peer in changes.toggled.iter() {
             self.notify_planes(peer, connected.contains(peer));
         }
-        // Redialing would not bring these peers back, so the metadata plane need not wait for that.
+        // The given-up peers are silent, foreign, old copies or configured differently. Redialing
+        // would not bring them back, so the metadata plane need not wait for that.
         for peer in changes.given_up.iter() {
             self.metadata.give_up_link(peer);
         }
     }
 
-    /// Decides where the groups belong (a `Lead`), and hands the metadata group over if this node
-    /// is leaving. The partitions learn the decision with their next tick, or at once when the node
-    /// stops.
+    /// Decides which node should lead the groups (a `Lead`), and hands the metadata group over if
+    /// this node is leaving. The partitions learn the decision with their next tick, or at once
+    /// when the node stops.
     fn update_leadership(&mut self) {
         let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
         let causes = LeaveCauses {
@@ -325,6 +334,7 @@ impl Core {
         if let Some(lead @ Lead::Leave(successor)) = leadership.final_choice_when_stopping()
             && self.stop.begin_handover()
         {
+            // To retire is to hand over for good, because the node stops.
             metadata.retire_to(successor, &mut self.metadata_out);
             self.queue_shard(shard::Input::BeginStop(lead));
         } else if let Lead::Leave(Some(successor)) = leadership.lead()
@@ -354,7 +364,7 @@ impl Core {
         let unlocated = self.clients.groups.unlocated();
         let peers = &mut self.agreement.peers;
         let interval = self.metadata.replica().config().timers.beat();
-        // `named` returns the session epochs of the members that this node reports now.
+        // The report names those members by the epochs of their sessions.
         peers.set_consumer_members(unlocated.epochs_to_report(interval, self.tick));
         for peer in peers.iter() {
             if let Some(report) = &peer.report {
@@ -414,8 +424,8 @@ impl Core {
         commands::hand_over_for_root_reset(it, metadata, now, &mut self.metadata_out);
     }
 
-    /// Checks how far the planes have come under a freeze. The core calls it at the end of a batch
-    /// of inputs, when no input is queued for a shard that it has not lent.
+    /// Checks how far the planes have come under a freeze. The core calls it after it has processed
+    /// the available inputs, when none is queued for a shard that it has not lent.
     #[inline]
     pub(in crate::core) fn measure_freeze_progress(&mut self, out: &mut Vec<Output>) {
         let freezing = &mut self.agreement.freezing;

@@ -1,5 +1,6 @@
 //! Which requests of applications the node accepts, depending on the phase of a freeze. A freeze
-//! (`biplane freeze`) stops applications so that a final backup has every acknowledged write.
+//! (`biplane freeze`) stops applications so that a copy of the data that is taken afterwards with
+//! `biplane backup` has every confirmed write.
 
 /// How far the node restricts applications. The variants are ordered from least to most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,7 +11,7 @@ pub(in crate::core) enum Admission {
     MayHaveMissedFreeze,
     /// The node answers the requests that it has admitted, and refuses new ones.
     Closed,
-    /// The node also stops confirming admitted writes, since the final backup may lack them.
+    /// The node also stops confirming admitted writes, since that copy may lack them.
     Sealed,
 }
 

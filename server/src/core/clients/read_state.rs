@@ -3,6 +3,9 @@
 //!
 //! A fetch reads several partitions, called its targets, and a poll is a fetch with one target. A
 //! watch on each partition reports how many messages are available there.
+//!
+//! `Context` is the request context, and `Strategy` says where a poll starts. A target is *hidden*
+//! while its partition moves between members of a consumer group, and then appears empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +22,7 @@ use super::session::{Bound, RequestInfo};
 pub(super) enum Phase {
     /// The read waits for messages.
     Waiting,
-    /// The read waits for its connection's turn.
+    /// The read is due, and waits until its connection has finished the current request.
     Woken,
     /// The read polls its targets, one at a time.
     Polling,
@@ -91,8 +94,7 @@ pub(super) struct Targets {
     pub(super) all: Vec<Target>,
     /// The index of each target that has a watch.
     pub(super) watched: BTreeMap<GroupId, usize>,
-    /// The indexes of the targets that the last polls skipped, because their partition is being
-    /// handed over between members.
+    /// The indexes of the targets that the last polls skipped as hidden.
     pub(super) hidden: BTreeSet<usize>,
     reported: usize,
     ready: u64,
@@ -237,8 +239,9 @@ impl PartialReply {
     }
 }
 
-/// A decoded `PollMessages`, `PollMessagesDeferred` or `FetchMessages`.
+/// A decoded `PollMessages`, `PollMessagesDeferred` (a long poll) or `FetchMessages`.
 pub(super) struct ReadRequest<'a> {
+    /// The consumer and its topic as the client names them, in the form of an offset request.
     pub(super) named: GetConsumerOffset<'a>,
     pub(super) demand: ReadDemand,
     pub(super) limits: ReadLimits,
@@ -248,6 +251,7 @@ pub(super) struct ReadRequest<'a> {
 pub(super) fn decode<'a>(info: &RequestInfo, body: &'a [u8]) -> Result<ReadRequest<'a>, ErrorCode> {
     let malformed = |_| ErrorCode::InvalidCommand;
     let is_fetch = info.header.code() == code::FETCH;
+    // The limits include the `PollHead`, which precedes the records in the reply to a poll.
     let demand = |limits: ReadLimits, count, auto_commit| ReadDemand {
         is_fetch,
         count,

@@ -55,6 +55,8 @@ pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut WaitingReads) {
         }
         session_links::disconnect(step, reads, id);
     }
+    // A 0.12 session outlives its connections, so `v12_logins` remembers its access token.
+    // `is_ending` means that its logout is already being retried.
     for (key, epoch) in step.sessions.v12_logins.find_revoked(metadata, step.tick) {
         if !metadata.is_ending(key, epoch) {
             step.end_session(key, epoch);

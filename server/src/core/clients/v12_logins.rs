@@ -14,6 +14,7 @@ use biplane_wire::{ClientId, v12};
 const UNCERTAIN_TICKS: u64 = ticks_from_secs(60);
 
 struct Login {
+    /// The access token of the login; `None` for a password.
     token: Option<TokenMark>,
     /// `None` until the Register has succeeded.
     epoch: Option<u64>,
@@ -24,8 +25,8 @@ struct Login {
 pub(super) struct V12Logins(BTreeMap<ClientId, Login>);
 
 impl V12Logins {
-    /// Records a login. Call it before the `Register` is submitted, because a client can bind to a
-    /// session whose login was never answered.
+    /// Records a login. Call it before the `Register` is submitted, because a client can attach a
+    /// connection to a session whose login was never answered.
     pub(super) fn begin(&mut self, key: ClientId, token: Option<TokenMark>, now: u64) {
         self.0.insert(
             key,
@@ -58,6 +59,7 @@ impl V12Logins {
         metadata: &MetadataPlane,
         now: u64,
     ) -> Vec<(ClientId, u64)> {
+        // `unready` gives a reason if this replica lacks its data or a quorum.
         let is_current = metadata.unready().is_none();
         let mut revoked = Vec::new();
         self.0.retain(|&key, login| {

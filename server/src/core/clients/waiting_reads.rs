@@ -10,6 +10,9 @@
 //!
 //! A waiting read neither blocks its connection nor reserves memory for a reply. When it wakes, it
 //! takes a turn on its connection like any request, and its permissions are checked again.
+//!
+//! A *fetch* is a read of several partitions. A *handover* here is the move of a partition between
+//! consumer group members. The sessions are *draining* when the node is about to disconnect them.
 
 mod invariants;
 
@@ -94,9 +97,11 @@ impl WaitingReads {
             targets,
         } = decode(&info, request.frame.body())?;
         let wait = limits.wait_micros.div_ceil(TICK_MICROS).min(WAIT_TICKS_MAX);
-        // A fetch is the read that names several partitions.
+        // Only a fetch or a read that may wait needs watches.
         let is_watched = demand.is_fetch || wait > 0;
         let named = by_ids(step.metadata, &named, bound)?;
+        // A reply that may pass through another node's HTTP listener has a lower limit. Any other
+        // HTTP read first waits until this replica has all writes from before its `Arrival`.
         if let Some(limit) = polls::relay_limit(step.policy, &info, demand.auto_commit) {
             demand.bytes_max = demand.bytes_max.min(limit);
         } else if info.protocol == Protocol::Http
@@ -141,6 +146,7 @@ impl WaitingReads {
         self.timers
             .extend([(read.wake_at, number), (read.deadline, number)]);
         if slot != WaitSlot::Lacking {
+            // The read now counts in `memory`, so its request's bytes return to the connection.
             let size = std::mem::take(&mut read.info.size);
             step.out.push(Output::Release(id, size));
         }
@@ -297,6 +303,7 @@ impl WaitingReads {
                     // A poll gets its status from the partition itself, and that is never
                     // `NOT_PRIMARY`.
                     _ if !demand.is_fetch => Ok(it),
+                    // The deliberate bug makes the client retry at this backup forever.
                     Some(Err(status::NOT_PRIMARY)) if mutated!(FetchTargetKeepsRoute) => {
                         Err(TRY_AGAIN)
                     }
@@ -356,7 +363,7 @@ impl WaitingReads {
         }
     }
 
-    /// Handles `CancelDeferredRequest`, which gets no reply.
+    /// Handles `CancelDeferredRequest`, which cancels a waiting read and gets no reply.
     pub(super) fn cancel(&mut self, step: &mut Step<'_>, info: &RequestInfo) {
         self.end_waiting_reads(step, info.connection, Some(info.header.request()));
         step.finish(info, None);
@@ -408,6 +415,7 @@ impl WaitingReads {
     }
 }
 
+/// Replaces the names of a read's stream, topic and consumer by their numeric ids.
 fn by_ids(
     metadata: &MetadataPlane,
     named: &GetConsumerOffset<'_>,
@@ -435,7 +443,7 @@ fn check_target(
     index: usize,
 ) -> Result<(resolve::Target, Terms, Context), u32> {
     let (bound, asked) = (read.bound, &read.targets.all[index]);
-    // An outvoted node has another encryption key than the cluster.
+    // A node whose encryption key differs from the cluster's serves no messages.
     if step.agreement.cluster_uses_other_key() || require_metadata(step.metadata).is_err() {
         // After `TransientNotAccepted` for one target of a fetch, the client would stay on this
         // node.
@@ -452,13 +460,15 @@ fn check_target(
         .map_err(ErrorCode::as_u32)?;
     groups.refresh_assignments(step);
     let in_flight = groups.in_flight();
+    // `Full` means a plain consumer, or a member that may poll. A member that has lost the
+    // partition but must not learn that yet passes too, and its target is then hidden.
     let is_assigned = target.ownership == Ownership::Full
         || in_flight.hides_reassignment(target.cursor(), bound.client, step.tick)
             && read.demand.is_fetch;
     if !is_assigned || !target.has_valid_owner_generation(asked.context, bound) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
     }
-    // A member that names its assignment (the owner generation) has a read position from it.
+    // A member that names its assignment (the owner generation) knows its next offset from it.
     let has_position = asked
         .context
         .is_some_and(|context| context.owner_generation != 0);
@@ -469,8 +479,8 @@ fn check_target(
         asked.context,
         PARTITION_OPEN_TICKS,
     ) {
-        // After `HISTORY_UNAVAILABLE` a member would stop reading the partition but still own
-        // it. The status below makes it drop its position instead.
+        // The partition has another incarnation. After that status a member would stop reading the
+        // partition but still own it. The status below makes it forget its offset instead.
         Err(status::HISTORY_UNAVAILABLE) if has_position => {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
         }

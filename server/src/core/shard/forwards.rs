@@ -1,4 +1,5 @@
-//! Batches the prepares that a backup forwards to the last node of a replication ring of three.
+//! Buffers the prepares that a backup forwards to the last node of a ring of three, so that several
+//! leave together.
 //!
 //! The backup's own acknowledgement completes the quorum, so no client waits for the last node.
 //! Waking that node for each small prepare, and the primary for each of its acknowledgements, would

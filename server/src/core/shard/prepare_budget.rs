@@ -10,6 +10,9 @@
 //! released when it exceeds that. Flushed prepares get what these leave.
 //!
 //! Each shard measures its own groups, and adds the last reported use of the other shards.
+//!
+//! Prepares are *pending* while they are uncommitted or unflushed. "The share" alone means their
+//! share of the memory budget. To *evict* is to drop a flushed prepare from memory.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -75,6 +78,7 @@ impl CachePart {
         let above_floor = Some((self.bytes)(memory_use)).filter(|bytes| *bytes > self.floor);
         // Thousands of groups may each defer a small flush, so no floor applies to deferred ops.
         let deferred = if self.kept == Kept::Logged {
+            // `held` is the size of the deferred ops.
             memory_use.held
         } else {
             0
@@ -218,6 +222,8 @@ impl PrepareBudget {
             } => {
                 let admits = self.admits_request(*group, request, plane);
                 if !admits {
+                    // The plane then also refuses the writes that follow this one, to keep their
+                    // order.
                     plane.note_refused(*token);
                     out.push(Output::OutOfMemory(*token));
                 }
@@ -277,7 +283,7 @@ impl PrepareBudget {
                 } else if continues_log(replica, header.op()) {
                     true
                 } else {
-                    // The prepare would wait in memory above a gap. Only repair needs that, so the
+                    // The prepare would wait in memory above a hole. Only repair needs that, so the
                     // other half of the share is left to repair.
                     !is_live && (pending <= share || self.has_repair_turn(group))
                 }
@@ -414,6 +420,7 @@ impl PrepareBudget {
     /// Adds up the memory of the groups, and evicts what is cached beyond `cache_max`.
     fn measure(&mut self, cache_max: usize, plane: &mut PartitionPlane) {
         (self.uncommitted, self.cached, self.unmeasured) = (0, 0, 0);
+        // The deliberate bug `BudgetStaysFull` keeps counting flushed bytes as unflushed.
         if !mutated!(BudgetStaysFull) {
             self.unflushed = 0;
         }
@@ -464,6 +471,7 @@ impl PrepareBudget {
             .iter()
             .filter_map(|it| plane.memory_use(*it))
         {
+            // `waiting` is the size of the writes that are not admitted yet.
             report.waiting += memory_use.waiting;
             report.pending += memory_use.uncommitted + memory_use.unflushed;
             report.cached += memory_use.cached
@@ -487,7 +495,8 @@ impl PrepareBudget {
         );
     }
 
-    /// Reports a leak only above the threshold, because a smaller sum is not measured again.
+    /// Reports memory that is still in use after all clients have gone. It does so only above the
+    /// threshold of `is_behind`, because a smaller sum is not measured again.
     pub(super) fn find_leak(&self) -> Leak {
         self.is_behind().then_some("memory for unflushed messages")
     }

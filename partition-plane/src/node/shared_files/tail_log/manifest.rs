@@ -4,6 +4,9 @@
 //! The manifest may lag the log, but must never be ahead of it, or a crash would appear as damage.
 //! So an entry is written after the sync that it reports, and a file is removed or rewritten only
 //! after its entries are durably gone.
+//!
+//! `Lengths` maps each file's name to its synced length. `MAINTENANCE` is the disk queue for the
+//! tail log's background work.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 
@@ -29,6 +32,7 @@ pub(super) struct Manifest {
     /// The unused byte range of the manifest, into which entries are appended.
     free: std::ops::Range<u64>,
     task: Option<(u64, Task)>,
+    /// Whether the manifest has to be checked or removed before the tail log counts as idle.
     is_behind: bool,
     is_unsynced: bool,
     /// The earliest tick for the next sync.

@@ -12,8 +12,8 @@ use biplane_wire::ReplicaId;
 use crate::core::agreement::report::{Condition, Report};
 use crate::core::network::{PeerLinkReport, RoundTrips};
 
-/// How long decisions wait for the first report on a new link, such as on a login with client
-/// protocol 0.12.
+/// How long a decision waits for the first report on a new link, for example whether to accept a
+/// login with client protocol 0.12.
 const FIRST_REPORT_TICKS: u64 = ticks_from_secs(2);
 
 /// Whether the process on the current link exchanges reports.
@@ -129,8 +129,8 @@ impl Peer {
         self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
 
-    /// Returns how long frames wait in the peer's link queues (`waits`, and `outlets` for each
-    /// link), and the round-trip times, once it has reported on this link.
+    /// Returns the peer's measurements and the round-trip times, once it has reported on this link.
+    /// `waits` says how long frames wait in its link queues, and `outlets` describes each queue.
     pub(in crate::core::agreement) fn link_report(&self) -> Option<PeerLinkReport<'_>> {
         let report = self
             .report
@@ -144,7 +144,7 @@ impl Peer {
         })
     }
 
-    /// Returns the record of the peer's clock and links. It is blank for a peer that is foreign or
+    /// Returns the record of the peer's clock and links. It is empty for a peer that is foreign or
     /// has no report.
     pub(in crate::core::agreement) fn known_clock_and_links(&self) -> PeerRecord {
         let record = self.report.is_some().then_some(self.clock_and_links);
@@ -223,6 +223,7 @@ impl Peer {
     }
 
     /// Derives the state anew, and returns whether the planes must be told of a change.
+    /// `is_given_up` says that one of the reasons for `PeerState::Ignored` applies.
     pub(super) fn update_state(&mut self, is_given_up: bool) -> bool {
         let was_connected = self.is_connected();
         self.state = if self.may_have_other_history() {

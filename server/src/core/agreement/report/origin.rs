@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::checked_json;
 
-/// The backup from which `biplane restore` made a cluster. A cluster that began empty has none.
+/// The saved copy of a cluster's data from which `biplane restore` made this cluster. A cluster
+/// that began empty has none.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
     /// A hash of everything that was restored. Two origins are equal if their digests are.
     pub(crate) digest: u64,
-    /// A description for operators, such as "generation 20270131T020000Z-7".
+    /// A description of that copy for operators, such as "generation 20270131T020000Z-7".
     pub(crate) source: String,
 }
 

@@ -1,4 +1,4 @@
-//! Assigns a disk queue to each of the core's small files.
+//! Assigns a disk queue to each of the small files in which the agreement stores its state.
 //!
 //! A completion names only its queue, so no two files may share one. A single enum makes a
 //! duplicate number a compile error.
@@ -11,16 +11,22 @@ const CORE_QUEUE_BIT: u64 = 1 << 60;
 /// The small files of the core, each with the number of its queue.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core::agreement) enum FileQueue {
+    /// The name and the first password hash of root.
     RootUser = 0,
+    /// The file that the node writes to test whether its disk works.
     DiskTestWrite = 1,
     ViewFloor = 2,
+    /// An empty file that tells release 0.2.0 that offset jumps are in use.
     OffsetJumpsFlag = 3,
     LevelRecord = 4,
+    /// The progress counters by which nodes detect that a data folder is an old copy.
     OldCopyCounters = 5,
     Freeze = 6,
     Origin = 9,
     HistoryId = 12,
+    /// The record of the encryption keys that the cluster has used.
     UsedKeys = 14,
+    /// An operator's pending command to reset root's password.
     RootPasswordReset = 20,
 }
 
