@@ -94,7 +94,10 @@ pub struct MetadataPlane {
     transfer_provider: Provider,
     /// A downloaded snapshot that is being installed.
     install: Option<Install>,
+    /// The logins and logouts that this backup has forwarded to the primary, and that await
+    /// answers.
     forwarding: Forwarding,
+    /// The submitted requests that wait for their op to commit.
     waiters: Waiters,
     /// Client requests that wait for conflicting ops to be applied before they are admitted.
     queued_requests: request_queue::RequestQueue,
@@ -108,6 +111,7 @@ pub struct MetadataPlane {
     user_updates: u64,
     /// Whether the host knows that this replica cannot commit, for example because its disk hangs.
     is_silent: bool,
+    /// The sessions that the server must log out for clients that are gone.
     pending_logouts: PendingLogouts,
     /// Decides when `Output::Confirmed` tells the host that the state is recent.
     recent_state_notifier: RecentStateNotifier,
@@ -176,6 +180,7 @@ impl MetadataPlane {
                 self.on_logout(token, client, session, request, out);
             }
             Input::CompleteRevocation(key) => self.propose_revocation(key),
+            // New partitions must start in a view above those that any partition has reached.
             Input::PartitionView(view) => self.machine.partition_numbers.views.note_reached(view),
         }
         // After a history conflict the plane must not change its files, so no part may run.
@@ -203,7 +208,8 @@ impl MetadataPlane {
 
     /// Submits a request with preconditions, like [`Self::submit_for`]. A purge or resize of a
     /// topic whose partitions are not as expected gets
-    /// [`HISTORY_UNAVAILABLE`](biplane_wire::v12::status::HISTORY_UNAVAILABLE).
+    /// [`HISTORY_UNAVAILABLE`](biplane_wire::v12::status::HISTORY_UNAVAILABLE), the 0.12 status for
+    /// an outdated incarnation.
     pub fn submit_if(
         &mut self,
         expected: Expected,
@@ -338,6 +344,7 @@ impl MetadataPlane {
             && self
                 .first_boot_members
                 .has_enough_members_to_append(&self.replica);
+        // The limit is the highest op that fits into the log before the next checkpoint.
         self.machine.op_limit = limit;
         self.machine.is_boot_log_synced = self.storage.is_boot_log_synced();
         self.machine.has_log_capacity = self.replica.op_head().0.saturating_add(pipeline)
@@ -368,12 +375,15 @@ impl MetadataPlane {
             self.advance_install(out);
             self.advance_repair(out);
             self.checkpoint_if_due(out);
+            // This clears the recovery mark once the replica is refilled.
             self.advance_recovery(out);
             let is_quiet = self.core_outputs.is_empty() && !self.storage.has_events();
             if is_quiet && !applied && !promoted {
                 break;
             }
         }
+        // The topology is settled once every deletion in the log found at boot is applied or
+        // truncated.
         self.announce_settled_topology(out);
         self.advance_rounds(out);
         self.lag.observe(&self.replica, self.ticks);
@@ -525,6 +535,7 @@ impl MetadataPlane {
             return None;
         }
         let next = self.replica.next_committed()?;
+        // An op that deletes data must be durable here before it is applied.
         (!self.waits_for_disk(next)).then(|| next.clone())
     }
 

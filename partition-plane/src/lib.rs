@@ -29,10 +29,10 @@
 //! later one.
 //!
 //! 1. Call [`PartitionPlane::start`], with a seed in the [`Config`] that is new at each start.
-//! 2. Give it each [`Log`]: by [`PartitionPlane::create`] at the moment of its creation, and by
-//!    [`PartitionPlane::rejoin`] at every later start. Pass changes on by
-//!    [`PartitionPlane::update`], and deletions as [`Input::CloseGroup`]. For a deletion that the
-//!    node has missed, rejoin the log and close it, or its files stay.
+//! 2. Give it each [`Log`], which describes a partition: by [`PartitionPlane::create`] at the
+//!    moment of its creation, and by [`PartitionPlane::rejoin`] at every later start. Pass changes
+//!    on by [`PartitionPlane::update`], and deletions as [`Input::CloseGroup`]. For a deletion that
+//!    the node has missed, rejoin the log and close it, or its files stay.
 //! 3. Carry out the outputs of every call in order. Give the completion of each disk request to
 //!    [`PartitionPlane::step`], failures included. A frame may be dropped, a completion never.
 //! 4. Give it the frames of authenticated peers, in the order of their link, and [`Input::Peer`]
@@ -85,6 +85,7 @@
 //! # let out = &mut Vec::new();
 //! # let mut disk = MemoryDisk::new();
 //! # let mut run = |plane: &mut PartitionPlane, topology_revision, out: &mut Outputs| {
+//! #     // The plane itself, and not the host, watches the peers and the disk.
 //! #     let coordination = Coordination::ByPlane { topology_revision };
 //! #     plane.recover(&disk, out);
 //! #     plane.tick(&Conditions::new(NOW_MICROS, coordination), out);
@@ -277,7 +278,9 @@ mod plane;
 // Some released names are terse. `Kinship` is how a peer's cluster history relates to this node's,
 // `Prospect` the offset range that a poll would find, `Recency` which writes a read must see,
 // `Kept` a kind of memory, `Lead` the node that should lead, `Rows` changes of the shared files,
-// and `Hold` a consumer offset that blocks retention.
+// and `Hold` a consumer offset that blocks retention. `DiskPace` says whether the disk keeps up,
+// and `DiskGrant` how many bytes may be acknowledged ahead of it in a tick. `MajorityClock` is the
+// time that most nodes agree on, and `REMEMBERED_MAX` limits the stored fingerprints.
 pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::Log;

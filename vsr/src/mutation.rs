@@ -15,13 +15,17 @@
 //! | cut | truncation |
 //! | denied, denial | nacked, nack |
 //! | doubted, unjudged | unverified |
+//! | grant | a permission |
 //! | healed | repaired |
 //! | held | stored durably |
 //! | horizon | the last time that a replica forgot a receipt |
+//! | leftovers | old entries above the head of an adopted log |
 //! | look | a comparison of the replicas' states |
 //! | name, names | the header or identity of an op; supplies it |
 //! | place | the op at which something happens |
 //! | question | a probe |
+//! | row | a client's entry in the deduplication table |
+//! | salvage | recovery from damaged redo files |
 //! | void | no longer valid |
 //! | work | the messages served to a member of a consumer group |
 
@@ -292,11 +296,11 @@ bugs! {
         WorkIsForgotten,
         /// Partitions: a record leaves the tail log before its partition's files are synced.
         RecordGoesUnsynced,
-        /// Partitions: a start applies records that do not continue the checkpoint.
+        /// Partitions: a start applies tail log records that do not continue the checkpoint.
         VoidRecordReplayed,
         /// Partitions: the tail log drops the records of a partition that stays closed.
         UnopenedRecordsVoided,
-        /// Partitions: a start applies only those records that have messages.
+        /// Partitions: a start applies only those tail log records that have messages.
         ReplaySkipsOffsets,
     }
 }

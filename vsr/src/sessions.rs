@@ -249,12 +249,14 @@ impl ClientTable {
         let Some(session) = self.get(client) else {
             return Check::NoSession;
         };
+        // `EpochIgnored` is the deliberate bug of executing the requests of a replaced session.
         if epoch < session.epoch && !mutated!(EpochIgnored) {
             return Check::SessionTooLow;
         }
         if epoch > session.epoch {
             return Check::Drop(DropReason::EpochAhead);
         }
+        // `DuplicateExecuted` is the deliberate bug of executing a retry again.
         if request > session.watermark || mutated!(DuplicateExecuted) {
             return Check::New;
         }

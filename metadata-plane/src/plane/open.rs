@@ -1,6 +1,17 @@
 //! Builds a plane at boot: reads its files, decides whether the replica is amnesic, restores the
 //! snapshot, and replays the committed ops of the log (protocol specification, chapter 04, sections
 //! 5.3 and 5.4).
+//!
+//! The fields of `MetadataPlane` and `StateMachine` that are only initialized here are described at
+//! their definitions. These names decide how the plane starts:
+//!
+//! - `FirstBoot` says when an amnesic replica may conclude that the cluster is new: never, once all
+//!   or a majority of the replicas are blank, or (`Restored`) once all are still in the view 0 of a
+//!   restored backup.
+//! - `MetadataLoss` says what the replica lacks: only its snapshot (`State`), what happened since a
+//!   restore (`SinceRestore`), or ops that it acknowledged.
+//! - `FirstBootMembers` are the peers that have become members. At a first boot the primary waits
+//!   for enough of them.
 
 use biplane_journal::{DiskOp, DiskView, Entry, Identity, Pairing, Recovered, WalConfig};
 use biplane_repair::{Budget, PlaneKind as RepairPlane, RepairLimits, Requester, RequesterConfig};
@@ -109,6 +120,7 @@ impl MetadataPlane {
         if options.force_lead {
             replica.force_lead();
         }
+        // `GroupNumbers` allocates a unique number and the first view for each new partition.
         let mut numbers = GroupNumbers::above(state.streams().consensus_group_id_max());
         numbers.views = CreatedViews::new(config.replica_count);
         // The snapshot does not show which partitions were deleted before it, so assume some were.
@@ -128,17 +140,21 @@ impl MetadataPlane {
             client_table: table,
             partition_numbers: numbers,
             applied_timestamp,
+            // The last op whose effects a transferred client table already contains.
             client_table_op: Op::ZERO,
             caught_up: false,
             registers_in_flight: 0,
+            // Retries that count as new, although a later request of their client has committed.
             requests_not_in_log: std::collections::BTreeMap::new(),
             logins_refused: None,
+            // The highest op that fits into the log before the next checkpoint.
             op_limit: storage.op_limit(),
             has_log_capacity: true,
             is_boot_log_synced: false,
         };
         // The log keeps the entry at the snapshot's op, if it can be trusted.
         let has_snapshot_op_entry = replica.log().contains(snapshot_op);
+        // The highest op that has been removed from the log.
         let evicted_through = snapshot_op
             .previous()
             .filter(|_| has_snapshot_op_entry)
@@ -153,10 +169,12 @@ impl MetadataPlane {
         );
         plane.wall_micros = wall_micros;
         let mut out: Vec<Output> = requests.into_iter().map(Output::Disk).collect();
+        // A restarted replica may have to finish a state transfer before it acknowledges ops.
         plane.begin_transfer_wait(&mut out);
         // This replays the committed ops of the log.
         plane.settle(&mut out);
         plane.applied_at_boot = plane.commit_min();
+        // No partition opens until the log's deletions are applied or truncated.
         plane.find_unresolved_deletions(found.files.log.entries.iter().filter_map(Entry::message));
         match take_halt_reason(&mut out) {
             Some(HaltReason::Undecodable { op, reason }) => {
@@ -211,8 +229,11 @@ impl MetadataPlane {
                 SEGMENT_BYTES_MAX_DEFAULT,
             ),
         });
+        // This separates the ops that commit while this node is up from older ones.
         let new_op_bound = NewOpBound::of(&replica);
+        // These are permissions for deleted streams and topics, which the primary must remove.
         let stale_grants = StaleGrants::of_snapshot(&machine.state);
+        // This tracks the logins and logouts that a backup forwards to the primary.
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         let random = seeds.next_u64();
         Self {
@@ -239,11 +260,13 @@ impl MetadataPlane {
             waiters: Waiters::default(),
             queued_requests: RequestQueue::new(),
             stale_grants,
+            // When this replica applied the creation of each user and access token.
             credential_ages: CredentialAges::default(),
             removed_tokens: Default::default(),
             user_updates: 0,
             is_silent: false,
             pending_logouts: PendingLogouts::default(),
+            // Decides when the host is told that the state is recent.
             recent_state_notifier: RecentStateNotifier::default(),
             new_op_bound,
             unresolved_deletion_op: None,
@@ -296,6 +319,7 @@ fn read(
             steps.push(DiskOp::Rename { from, to });
         }
         let has_lost_data = found.is_empty() || !found.files.log.existed;
+        // `EmptyNodeLeads` is the deliberate bug that a replica with an empty disk votes at once.
         let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
         let loss = if has_lost_data && !is_trusted {
             MetadataLoss::AcknowledgedOps
@@ -387,12 +411,15 @@ fn open_replica(
             1 => Forward::AfterDurable,
             _ => Forward::Immediately,
         },
+        // Halt if a prepare from the primary does not chain to the local log.
         halt_on_fork: true,
+        // A client has at most one request in flight.
         single_in_flight: true,
         limits: Limits {
             prepare_queue: config.limits.prepare_queue_depth,
             request_queue: config.limits.prepare_queue_depth.saturating_mul(2),
             view_probe_attempts_max: config.limits.view_probe_attempts_max,
+            // A backup buffers no prepares above a missing op.
             early_prepares: 0,
             ..Limits::default()
         },

@@ -4,6 +4,9 @@
 //!
 //! An install takes effect at one point, when the new snapshot file is durable. Until then, both
 //! the memory and the disk have the old state; afterwards, both have the new one.
+//!
+//! The `frontier` of a metadata artifact is the last op whose effects it contains. The stage
+//! `AwaitingTarget` is the wait for an offer.
 
 use biplane_state_transfer::{
     ArtifactSource, ArtifactSpec, Gate, MetadataGate, MetadataInstall, MetadataInstallFacts, Offer,
@@ -188,6 +191,7 @@ impl MetadataPlane {
             }
             Ok(MetadataInstall::Replace { commit_op, .. }) => {
                 let later = &download.snapshot.state;
+                // The node halts if the snapshot contradicts what it has committed.
                 if !self.halt_on_conflict(conflict::in_snapshot(&self.machine.state, later), out) {
                     self.begin_install(download, commit_op, out);
                 }
@@ -279,9 +283,12 @@ impl MetadataPlane {
         self.machine.client_table_op = install.client_table_op;
         // The permissions for deleted streams and topics must be found anew.
         self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
+        // Users and access tokens may have changed: update the record of when each appeared here,
+        // and the counter that makes the host check its sessions again.
         self.credential_ages.on_snapshot_loaded(self.ticks);
         self.user_updates += 1;
         let streams = self.machine.state.streams();
+        // The unique numbers and first views of new partitions must stay above those in use.
         self.machine.partition_numbers.note_state(streams);
         let commit_op = install.commit_op;
         let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
@@ -324,7 +331,8 @@ impl MetadataPlane {
         if frame.header().frame.cluster() != self.config.cluster || !self.is_peer(from) {
             return;
         }
-        // The answer to a query reports the links that this node has lost, and its first boot flag.
+        // The answer to a query reports the links that this node has lost, and whether it is at its
+        // first boot.
         let flags = self.liveness.lost(self.ticks) | super::first_boot::answer_flags(&self.replica);
         if let Some(message) = self.replica.answer_query_with(frame.header(), flags) {
             return out.push(Output::Send { to: from, message });

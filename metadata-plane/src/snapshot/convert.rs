@@ -4,7 +4,8 @@
 //! what the state relies on: unique ids and names, and values within their limits.
 //!
 //! Here `Group` and `Member` are a consumer group and its member, `Partition` is a partition's
-//! metadata, and an *image* is a session or the client table as plain data.
+//! metadata, and an *image* is a session or the client table as plain data. A `Token` is an access
+//! token, and a member's `pending` are its revocations.
 
 use std::collections::BTreeMap;
 
@@ -288,9 +289,11 @@ fn topic_record(topic: &Topic) -> TopicRecord {
 fn partition_record(partition: &Partition) -> PartitionRecord {
     PartitionRecord {
         id: partition.id,
+        // A unique number from the partition's creation. Routing does not use it.
         consensus_group_id: partition.consensus_group_id,
         created_at: partition.created_at,
         created_revision: partition.created_revision,
+        // A client has asked to delete the messages below this offset.
         deleted_up_to_offset: partition.deleted_up_to_offset,
         purge_generation: partition.purge_generation,
         created_view: partition.created_view,

@@ -50,6 +50,7 @@ fn add_partitions(
     for (&id, assignment) in ids.iter().zip(assignments.entries) {
         topic.partitions.push(Partition {
             id,
+            // A unique number from the primary. Routing does not use it.
             consensus_group_id: assignment.consensus_group_id(),
             created_at,
             created_revision,
@@ -61,7 +62,8 @@ fn add_partitions(
     topic.partitions.sort_by_key(|partition| partition.id);
 }
 
-/// Reassigns all partitions in every consumer group of the topic.
+/// Reassigns all partitions in every consumer group of the topic. The assignment is eager, as in
+/// Kafka: it takes effect at once, without revocations.
 fn reassign(topic: &mut Topic) {
     let all = topic.partition_ids();
     for group in topic.groups.values_mut() {
@@ -106,6 +108,7 @@ impl MetadataState {
             return Err(ErrorCode::TooManyTopics);
         }
         let ids = partition_ids(body.assignments.entries, 0)?;
+        // An option value of a fixed-width kind must have that width.
         check_value_widths(&request.options)?;
         check_value_widths(&body.derived)?;
         let (options, topic_fields) = OptionsMap::for_new_topic(&request.options, &body.derived);
@@ -171,6 +174,7 @@ impl MetadataState {
         topic.compression = topic_fields.compression;
         topic.message_expiry = topic_fields.message_expiry;
         topic.max_topic_size = topic_fields.max_topic_size;
+        // `true`: store them as options that the client has set, and not as derived ones.
         topic.options.overlay(&body.options, true);
         let mut topology = Vec::new();
         if effective_options(topic) != before {

@@ -56,9 +56,9 @@ pub struct Limits {
     pub transfer_hash_ahead: bool,
     /// `RepairPrepare` frames that are sent in answer to one request.
     pub repair_chunk_max: usize,
-    /// Ticks between two requests of a stalled repair or transfer.
+    /// Ticks between two requests of a repair or transfer that makes no progress.
     pub repair_retry_ticks: u32,
-    /// Ticks for which a gap in the log must last before repair starts.
+    /// Ticks for which ops must be missing from the log before repair starts.
     pub repair_gap_debounce_ticks: u32,
     /// Whether batches read from disk are verified in full.
     pub validate_checksum: bool,

@@ -6,6 +6,10 @@
 //! poll does not return the same messages. The files follow the committed layer. A key whose file
 //! is out of date is *dirty* until a write of the newest value completes. A *promise* in the public
 //! API is a pending store: one that is admitted and not yet committed.
+//!
+//! The key of a consumer group also has the `Meaning` of its number: `LastRead` is the last offset
+//! that it has read, `NothingRead` says that it will read from the start, and `External` is an
+//! external offset. The first two keys of a group are mutually exclusive.
 
 use std::collections::{BTreeMap, BTreeSet};
 

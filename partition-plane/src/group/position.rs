@@ -6,6 +6,15 @@
 //!
 //! The *base* of a log is the state from which it begins. It need not be empty: an older primary
 //! restarts its log at op 0, and an election may declare the winner's files to be a new base.
+//!
+//! These parts of a group appear here:
+//!
+//! - `fork_detector` has the committed ops that the next view must contain.
+//! - `older_primary` queries a primary that is an older peer, to learn its base.
+//! - `stored_messages` records whether the messages in the files match the group's log.
+//! - `committed_next` is the offset after the last committed message.
+//! - `no_effect_through` is the op up to which a purge or a state transfer has already produced the
+//!   state, so that applying those ops changes nothing.
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
@@ -73,6 +82,7 @@ impl Group {
     /// the divergence has to be detected again.
     fn detach(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         if self.part.state.has_memory_log()
+            // A purge, an install or the splitting of a segment locks the files.
             && !self.are_files_locked()
             && !self.part.replica.is_detached()
         {
@@ -176,6 +186,7 @@ impl Group {
         }
         self.step_transfer(PullCommand::Cancel, cx);
         let part = &mut self.part;
+        // Drop the resident prepares from memory.
         part.evict_all(cx);
         part.replica.attach();
         part.state.stored_messages.on_attached_at_op_zero();

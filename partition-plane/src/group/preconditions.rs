@@ -1,6 +1,9 @@
 //! Checks the preconditions that the host attaches to a request ([`Terms`]): the partition's
 //! incarnation and purge generation, and whether this node must be the primary. It also computes
 //! what a long poll would find, so that the host knows when to run it.
+//!
+//! The status `HISTORY_UNAVAILABLE` tells a client that the incarnation or purge generation which
+//! it expects is gone. `NOT_ACCEPTED` tells it to retry.
 
 use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, NOT_PRIMARY};
 use biplane_wire::{ReplicaId, View};
@@ -43,7 +46,7 @@ impl Group {
     ) -> Result<(), u32> {
         let (spec, purge) = (&self.part.spec, &self.purge);
         // A purge can arrive through the partition's log (`has_reached_marker`) before this node's
-        // metadata has it (`is_wanted`).
+        // metadata has it (`has_unapplied`).
         let is_ahead = purge.applied() > spec.purge_generation
             || purge.has_reached_marker() && !purge.has_unapplied();
         let own = (spec.created_revision, spec.purge_generation);
@@ -66,6 +69,8 @@ impl Group {
         if let Strategy::Offset(offset) = query.strategy
             && offset > end
             && self.part.replica.is_primary()
+            // Data is unreliable if the replica is no member, or needs or installs a state
+            // transfer.
             && !self.has_unreliable_data()
             && self.check_preconditions(preconditions, cx).is_ok()
         {
@@ -96,6 +101,7 @@ impl Group {
             Strategy::First | Strategy::Timestamp(_) => 0,
             Strategy::Last => end.saturating_sub(query.count.into()),
             Strategy::Next if !self.knows_offset(query.key) => return Err(NOT_ACCEPTED),
+            // The visible offset includes an auto-commit that has not committed yet.
             Strategy::Next => after(self.part.state.offsets.visible(query.key)),
         };
         Ok(Prospect { start, end })

@@ -1,5 +1,9 @@
 //! Read-only queries of a group, for the plane: its statistics, consumer offsets, status and
-//! readiness. They hide data that a committed purge is about to remove (`purge.is_wanted()`).
+//! readiness. They hide data that a committed purge is about to remove (`purge.has_unapplied()`).
+//!
+//! `committed_next` and `flushed_next` are the offsets after the last committed and the last
+//! flushed message. `stored_messages` records whether the messages in the files match the group's
+//! log.
 
 use biplane_vsr::{self as vsr, Unready};
 
@@ -128,10 +132,12 @@ impl Group {
                 Unready::Diverged,
             ),
             (!self.membership.is_member(), Unready::Refilling),
+            // A node limits its concurrent elections, so a group may have to wait for its turn.
             (self.is_in_election_queue(), Unready::NoPrimary),
             (self.part.needs_state_transfer(), Unready::Transferring),
             (self.is_behind(), Unready::Lagging),
             (self.may_lack_messages(), Unready::Lagging),
+            // Messages that follow a purge marker are hidden until the new files exist.
             (self.purge.hides_messages(&self.part), Unready::Lagging),
         ];
         let own = reasons.into_iter().find(|(applies, _)| *applies);

@@ -53,6 +53,7 @@ pub(crate) struct Context {
     pub(crate) timers: vsr::Timers,
     pub(crate) view_probe_attempts_max: u8,
     pub(crate) seed: u64,
+    /// The options for this start of the node, such as the cipher and the sync delay.
     pub(crate) options: RecoveryOptions,
     /// Whether the node has heard from no quorum for a heartbeat timeout.
     pub(crate) is_cut_off: bool,
@@ -67,7 +68,7 @@ pub(crate) struct Context {
     pub(crate) lists_required_files: bool,
     /// The latest writes that were refused, so that the sends that follow them are refused too.
     pub(crate) refused_writes: RefusedWrites,
-    /// The caller's outputs, for the duration of a step.
+    /// The outputs for the host, for the duration of a step.
     pub(crate) out: Outputs,
     /// The number of ticks since the node started.
     pub(crate) now: u64,
@@ -75,12 +76,13 @@ pub(crate) struct Context {
     pub(crate) wall_micros: u64,
     /// The value of [`Self::stamp_micros`] at the last tick.
     pub(crate) tick_micros: u64,
-    /// The clocks of all nodes at the last tick.
+    /// The clocks of all nodes at the last tick. Timestamps follow the majority of them.
     pub(crate) clock: MajorityClock,
     pub(crate) peers: Peers,
     pub(crate) disk: DiskState,
     pub(crate) files: SharedFiles,
-    /// The limits on concurrent repairs, state transfers, elections, splits and compactions.
+    /// The limits on concurrent repairs, state transfers, elections, splits of segments (to remove
+    /// gap batches) and compactions of prepare logs.
     pub(crate) budgets: Budgets,
     pub(crate) deferrals: DeferralBudget,
     pub(crate) findings: Findings,
@@ -212,7 +214,7 @@ impl Context {
         self.clock.stamp(self.wall_micros)
     }
 
-    /// Whether other replicas exist.
+    /// Whether other replicas exist. This is unrelated to the durability policy `replicated`.
     pub(crate) fn is_replicated(&self) -> bool {
         self.identity.replica_count > 1
     }

@@ -3,6 +3,10 @@
 //!
 //! With this API each safety rule is off until the host calls its setter. [`PartitionPlane::start`]
 //! and [`PartitionPlane::tick`] replace it, and enable all rules.
+//!
+//! In the deprecation notes, *logged retention* is retention by drop markers, and *the majority's
+//! clock* is the time that most nodes agree on. A `Log` describes a partition. `create` opens a new
+//! one, and `rejoin` one that may have run before. A *wiped* replica has lost its disk.
 
 use biplane_journal::DiskView;
 use biplane_vsr::{Delays, ReplicaSet};
@@ -53,7 +57,7 @@ impl PartitionPlane {
         self.with_outputs(out, |plane| plane.open(spec, recovered));
     }
 
-    /// Lets a group wait for a job of [`Self::take_recovery_job`].
+    /// Lets a group wait for a job of [`Self::take_recovery_job`], which reads its folder.
     #[doc(hidden)]
     #[deprecated(
         note = "use `create` or `rejoin`: with this a wiped replica votes, and only full \

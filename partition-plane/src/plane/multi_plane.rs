@@ -81,6 +81,7 @@ impl PartitionPlane {
             return;
         }
         let files = SharedFiles::read(first.cx.identity, view);
+        // The loss detector uses the shared files to find replicas that may have lost data.
         first.loss_detector.load_shared_files(files, &mut first.cx);
         first.cx.divide_budgets(count);
         first.cx.files.become_writer();
@@ -88,14 +89,15 @@ impl PartitionPlane {
             let is_own = |group| owner(group) == index;
             plane.loss_detector = first.loss_detector.clone();
             plane.cx.divide_budgets(count);
+            // A follower leaves the writes of the shared files to the first plane.
             plane.cx.files.become_follower(&first.cx.files, is_own);
             plane.cx.files.tail_log = first.cx.files.tail_log.split_off(index, is_own);
         }
     }
 
     /// Lets the first plane write the shared files. The host waits until all planes have read their
-    /// folders: the first write replaces a damaged file, and must mark every group that the damage
-    /// concerns.
+    /// folders: the first write replaces a damaged file, and must record every group whose row the
+    /// damage may have destroyed.
     pub fn release_rows(&mut self, out: &mut Outputs) {
         self.with_outputs(out, |plane| {
             let cx = &mut plane.cx;

@@ -50,13 +50,16 @@ impl PartitionPlane {
     /// Runs one tick of the state transfer provider, and of hashing in advance.
     pub(super) fn tick_transfer_provider(&mut self) {
         let mut effects = Vec::new();
+        // Whether the node has other work. Any value that is passed to the provider's tick pauses
+        // its hashing in advance.
         let is_busy = self.load.sample(self.cx.now);
         self.cx
             .transfer_provider
             .tick(is_busy.then_some(0), &mut effects);
         for effect in effects {
             match effect {
-                // No revision check is needed: the request that this answers has passed it.
+                // The receiver is known to have this incarnation of the partition, because its
+                // request was accepted. So the frame need not wait for a barrier.
                 ProvideOutput::Send { to, message } => {
                     self.cx.out.push(Output::Send { to, message })
                 }

@@ -153,6 +153,8 @@ pub(crate) fn list(disk: &dyn DiskView) -> Listing {
                 };
                 listing
                     .quarantined
+                    // This returns the partition of a name that has the form of a quarantine
+                    // folder.
                     .extend(entry(torn_folders::partition_of(&name)));
                 (listing.deleted).extend(entry(removal::deleted_partition(&name)));
             }
@@ -177,7 +179,8 @@ pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u6
 }
 
 impl Folder<'_> {
-    /// Returns the result that replaces `found` if the folder belongs to another partition.
+    /// Returns the result that replaces `found`, what recovery has read, if the folder belongs to
+    /// another partition. Such a folder is called stale.
     pub(super) fn stale_if_foreign(&self, found: &Recovered) -> Option<Recovered> {
         let revision = self.spec.created_revision;
         let recorded_revision = superblock_revision(found.superblock.record);

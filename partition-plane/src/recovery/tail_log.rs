@@ -3,6 +3,9 @@
 //! Nothing is written to invalidate a record. It is obsolete once it does not continue the
 //! partition's checkpoint, and a purge, an install and a new incarnation each produce a different
 //! checkpoint.
+//!
+//! A checkpoint has `invalidates_tail_log` set if the replica had diverged, so that no record may
+//! continue it. The `views` of a checkpoint or a record are the view and log view at its op.
 
 use std::collections::BTreeMap;
 
@@ -125,6 +128,7 @@ pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Rec
         let is_obsolete = identity != Some(record.header().parent())
             || record.views.log_view < views.view
             || batch.is_some_and(|batch| batch.base_offset != end);
+        // `VoidRecordReplayed` is the deliberate bug of replaying an obsolete record.
         if is_obsolete && !mutated!(VoidRecordReplayed) {
             break;
         }

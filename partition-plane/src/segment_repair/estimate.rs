@@ -64,6 +64,7 @@ pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut 
     for step in part.paths.create_segment(first) {
         cx.submit(part.queues.files(), step);
     }
+    // An offer of the old segments is no longer valid.
     cx.transfer_provider.forget(part.id());
     cx.findings.scrub.repaired += 1;
     tracing::info!(group = %part.id(), first, last = end - 1, "missing offsets were skipped ones");

@@ -22,9 +22,10 @@ pub(super) enum SyncBeforeRoll {
     Nothing,
     /// Its first batch must be synced.
     EarlySync,
-    /// All of it must be synced. A single node could not fill a hole between two segments from a
-    /// peer. A replica also does not rely on an earlier sync while its segment manifest is
-    /// uncertain.
+    /// All of it must be synced. A single node could not fetch missing bytes between two segments
+    /// from a peer. A replica also does not rely on an earlier sync if a sync has failed or startup
+    /// has found unsynced bytes (`has_uncertain_bytes`), or until `segments.end` is durable
+    /// (`lacks_end_file`).
     WholeSync,
 }
 
@@ -32,7 +33,7 @@ impl SyncBeforeRoll {
     pub(super) fn of(start: u64, part: &Partition) -> Self {
         let manifest = &part.manifest;
         let has_synced_batch = manifest.synced.start == start && manifest.synced.size > 0;
-        // `is_in_memory`: the replica has peers, and no prepare log.
+        // `has_memory_log`: the replica has peers, and no prepare log.
         if !part.state.has_memory_log() || manifest.has_uncertain_bytes || manifest.lacks_end_file {
             Self::WholeSync
         } else if has_synced_batch || manifest.early_synced == Some(start) {

@@ -84,6 +84,7 @@ impl OffsetWriter {
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),
             None if part.manifest.keeps_tombstones => {
+                // A `RemovalReason` names why files may be removed, for the log.
                 RemovalReason::Deleted.move_away(part.paths.offset(key), part.paths.tombstone(key))
             }
             None => removal::discard(part.paths.offset(key)),
@@ -168,8 +169,9 @@ impl OffsetWriter {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        // A partition with a checkpoint needs no tombstones, because a restart writes a missing
-        // file again.
+        // A partition whose log is in memory has a checkpoint, and needs no tombstones, because a
+        // restart writes a missing file again. `lists_required_files` says that the feature level
+        // lets the table list which files must exist.
         if !part.manifest.keeps_tombstones
             && cx.lists_required_files
             && !part.state.has_memory_log()

@@ -4,6 +4,11 @@
 //! That includes creating missing files, and quarantining damaged or stale folders. A group sends
 //! nothing before its folder, its first segment and its superblock are durable, because a restart
 //! must be able to tell that it has run. A dormant group has no files, and skips this work.
+//!
+//! Recovery reports a folder as `Stale` if it belongs to another incarnation, `Unavailable` if it
+//! cannot be read now, and `Refused` if it can be neither used nor changed. The shared file
+//! `dormant.superblocks` has a row with the views of each dormant group. A `RemovalReason` names
+//! why files may be removed, for the log.
 
 use biplane_journal::{
     DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, SuperblockFile, SuperblockRecord,
@@ -107,6 +112,7 @@ impl Opening {
             }
             let records =
                 (cx.files.tail_log.recovered_records).get((spec.group, spec.created_revision));
+            // Add the fixups that save the stranded tail log records in the partition's own files.
             recovered.salvage(records, &paths);
             fixup_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
         };
@@ -212,6 +218,8 @@ fn fixup_steps(
             spec.created_revision,
         ));
     }
+    // A checkpoint without any bytes in its file is the state before the first op. The empty file
+    // tells this folder from one of an older release.
     let is_at_start = recovered.checkpoint.is_some() && recovered.checkpoints_len == Some(0);
     if is_at_start && cx.is_replicated() && !spec.options.needs_prepare_log() {
         steps.push(paths::write(
@@ -301,6 +309,7 @@ pub(crate) fn first_record(
     SuperblockRecord {
         view: row.map_or(created, |row| row.view),
         log_view: row.map_or(created, |row| row.log_view),
+        // A partition's superblock keeps the revision of its creation in this field.
         checkpoint_checksum: crate::recovery::encode_incarnation(spec.created_revision),
         ..SuperblockRecord::fresh(cx.identity.journal())
     }

@@ -53,6 +53,7 @@ impl Preallocation {
     /// Truncates sealed segments to their size. A truncation includes a sync, which could consume
     /// an error that a sync round must see. So it waits until the segment is synced.
     fn free_unused(&mut self, part: &Partition, cx: &mut Context) {
+        // Bytes are uncertain if their sync has failed, or startup has found them unsynced.
         if part.manifest.has_uncertain_bytes || part.faults.is_damaged() {
             return;
         }
@@ -94,6 +95,7 @@ mod tests {
     fn a_truncation_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
         let ((mut part, mut cx), mut preallocation) = (partition(3), Preallocation::default());
         part.segments.begin_at(9);
+        // A summary is a copy with only the last index entry.
         part.manifest.synced = part.segments.active().summary();
         for has_unsynced in [true, false] {
             part.manifest.has_uncertain_bytes = has_unsynced;
@@ -101,6 +103,7 @@ mod tests {
             for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
                 preallocation.complete(&done, &mut part);
             }
+            // After a failed sync, the unsynced bytes must be written again.
             assert_eq!(part.manifest.needs_rewrite, !has_unsynced);
         }
     }

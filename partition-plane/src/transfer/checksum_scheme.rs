@@ -69,7 +69,7 @@ impl ChecksumScheme {
         }
     }
 
-    /// Returns the segments that have to be read to get their checksum.
+    /// Returns the nonempty ("stored") segments that have to be read to get their checksum.
     fn without_checksum(self, part: &Partition) -> impl Iterator<Item = &Segment> {
         part.stored_segments()
             .filter(move |segment| self.checksum(segment, part).is_none())

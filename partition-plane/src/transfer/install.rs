@@ -5,6 +5,11 @@
 //! step into disk work, a superblock write or a change in memory, and finishes it before the next.
 //! A step that fails is retried, because there is no way back once the old segments are being
 //! removed.
+//!
+//! The artifact `ConsumerOffsets` also has the deduplication table (`dedup`), and a `checkpoint`:
+//! what the peer knows about the prepare at the installed op. The state is *published* when clients
+//! see its offsets and statistics. `stored_messages` records whether the messages in the files
+//! match the group's log. A `RemovalReason` names why files may be removed, for the log.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -110,6 +115,7 @@ impl Install {
                     sums.set(own, part.segments.sums.of(own));
                     kept.insert(own.start);
                     batch_ids.clear();
+                    // A summary is a copy with only the last index entry.
                     segments.push(own.summary());
                     continue;
                 }
@@ -326,6 +332,7 @@ impl Install {
                 self.write(relisted.unwrap_or(reset).into_iter().chain(removal), part);
                 cx.transfer_provider.forget(part.id());
                 storage.flusher.abandon();
+                // Drop the resident prepares from memory.
                 part.evict_all(cx);
                 return Some(InstallEvent::OldMessagesDropped);
             }
@@ -512,6 +519,7 @@ impl Install {
         }
         let empty = list.iter().filter(|segment| segment.size == 0);
         let finish_renames = [
+            // The progress log records how much of each staged segment is verified and synced.
             removal::discard(part.paths.file(PROGRESS_LOG_NAME)),
             part.paths.sync_dir(),
         ];

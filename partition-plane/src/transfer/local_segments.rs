@@ -1,6 +1,9 @@
 //! Reuses the replica's own segments in a state transfer, so that catching up costs only what was
 //! missed. It decides which offered segments need not be pulled, and keeps them in the segment
 //! manifest during the install.
+//!
+//! The *stored* segments are the nonempty ones. A segment's `summary()` is a copy with only its
+//! last index entry. The `frontier` of an offered segment is its start offset.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +30,7 @@ pub(super) enum SegmentSource<'a> {
 }
 
 impl SegmentSource<'_> {
-    /// Returns the summary of the segment that the check of the whole state needs.
+    /// Returns the totals of the segment that the check of the whole state needs.
     pub(super) fn walked(&self) -> WalkedSegment {
         let segment = match self {
             Self::Own(segment) => segment,
@@ -85,7 +88,7 @@ pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
 /// Schedules a read of each local segment that may match the offer, but has no sum yet. Returns
 /// whether the offer has to wait for such a read.
 pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
-    // The verifier reads the `unchecked` segments, and computes their sums.
+    // The segments in `to_verify` are read in the background, which computes their sums.
     if !part.faults.to_verify.is_empty() {
         return true;
     }
@@ -143,10 +146,13 @@ pub(super) fn rewrite_manifest(
     manifest.table_checksum = table.content_checksum(&bytes);
     manifest.synced = synced.clone();
     manifest.synced_sum = sum;
+    // The segments that start below this offset have a synced index.
     manifest.indexed_below = before.indexed_below.min(synced.start);
     // The manifest's end file says how far the segments are written and synced.
     let end = EndRecord {
         sequence: manifest.sequence,
+        // If this id is the same at the next start, the operating system has lost no unsynced
+        // write.
         page_cache_id: cx.options.page_cache_id,
         first,
         written: synced.next,

@@ -210,6 +210,7 @@ impl Transfer {
         self.stage = Stage::Pulling;
         self.spool.remove_unlisted(offer, part, cx);
         if is_summed {
+            // The prefix is the part of a segment that the last local segment already has.
             self.spool.refresh_prefix(part);
             self.puller
                 .plan(|entry| self.spool.bytes_present(entry, part), &mut out);
@@ -254,8 +255,9 @@ impl Transfer {
             PullCommand::Target(from, target) => {
                 if self.puller.awaits_target(from, target.header()) {
                     self.known_at_offer = known_committed(&part.replica);
+                    // Tell the puller which segments are here already, for an offer with digests.
                     self.spool.announce_digests(&mut self.puller, part);
-                    // An eager peer serves several segments at once.
+                    // These peers serve several segments at once.
                     let is_eager = cx.peers.quick_to_transfer.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
@@ -267,6 +269,7 @@ impl Transfer {
             }
             PullCommand::SpoolCompletion(done) => match self.spool.complete(done, part, cx) {
                 Ok(()) => {}
+                // The pulled rest of a segment does not continue its local prefix.
                 Err(SpoolError::PrefixMismatch(entry)) if checksum_scheme::is_summed(&entry) => {
                     self.puller.pull_whole(&entry, out)
                 }
@@ -282,7 +285,7 @@ impl Transfer {
         }
     }
 
-    /// Whether a completion is for [`PullCommand::Staged`].
+    /// Whether a completion is for [`PullCommand::SpoolCompletion`].
     pub(crate) fn awaits(&self, done: &DiskCompletion) -> bool {
         self.spool.awaits(done.token)
     }
@@ -411,6 +414,8 @@ impl Transfer {
             return Err(OfferRefusal::OtherView);
         }
         let bytes = self.spool.offsets(offer).ok_or(OfferRefusal::NoOffsets)?;
+        // Besides the consumer offsets, this artifact has the `checkpoint`: what the peer knows
+        // about the prepare at the op of its state.
         let offsets = ConsumerOffsets::decode(bytes)?;
         if !self.preserves_committed_ops(offer.commit_op, &offsets.checkpoint, &part.replica) {
             return Err(OfferRefusal::Disconnected);

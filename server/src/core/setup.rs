@@ -80,15 +80,16 @@ pub struct Policy {
     pub stop_ticks: u64,
     /// Divides the size limits of segments and topics; 1 in the server.
     pub size_divisor: u64,
-    /// With more partitions than this, heartbeats are coalesced: the node's reports replace most
-    /// heartbeats of idle partitions.
+    /// With more partitions than this, heartbeats are coalesced: the node's reports replace ("vouch
+    /// for") most heartbeats of idle partitions.
     pub vouches_above: usize,
     /// `cluster.front`: the address of a load balancer, which binary clients are told for every
     /// node.
     pub(crate) shared_address: Option<crate::config::Front>,
     /// Messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
-    /// The nodes accept each other's HTTP tokens, so the listener forwards what the core refuses.
+    /// The nodes accept each other's HTTP login tokens, so the HTTP listener forwards a request
+    /// that this node's core refuses to another node.
     pub(crate) shares_http_tokens: bool,
 }
 
@@ -130,8 +131,8 @@ impl Host {
 }
 
 impl Setup {
-    /// Builds the full setup of a server. [`Core::boot`](super::Core::boot) adds what the markers
-    /// in its folder say.
+    /// Builds the full setup of a server. [`Core::boot`](super::Core::boot) adds what the small
+    /// files in its data folder record, such as a clean stop.
     #[doc(hidden)]
     pub fn of_node(
         config: &Config,
@@ -150,6 +151,7 @@ impl Setup {
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
+        // The longest time for which a partition defers a flush.
         options.hold_ticks = FLUSH_DEFERRAL_TICKS;
         options.offset_lease = config.partition.offset_reservation_lease;
         options.scrub_bytes_per_second = safety.scrub_rate.0;
@@ -315,6 +317,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             message_bytes_max: config.message_bus.max_message_size.as_usize(),
             transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,
             transfers_served_max: transfers_served(config),
+            // The period in which the wait of a parked write is counted.
             reconcile_ticks: config.sharding.reconcile_periodic_interval.ticks().into(),
             repair_chunk_max: cluster.repair_chunk_max,
             repair_retry_ticks: cluster.repair_retry_interval.ticks(),

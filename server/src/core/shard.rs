@@ -52,7 +52,8 @@ pub(super) enum Input {
     /// The client of the writes with these tokens is gone.
     CancelWrites(GroupId, Vec<u64>),
     Ask(u64, Question),
-    /// Starts a read barrier. Its end is an answer with this token.
+    /// Starts a read barrier. Its end is an answer with this token. `Recency` says which
+    /// acknowledged writes the read must see.
     ReadBarrier(u64, GroupId, Recency),
     /// Begins the watch with this token, or ends it. A watch reports when a poll would find
     /// messages.
@@ -60,7 +61,8 @@ pub(super) enum Input {
     /// A query of `biplane backup`, with its number.
     Export(u64, Box<ExportTask>),
     Tick(Box<Conditions>),
-    /// A completion for the group commit, whose answers reach a shard as inputs of its plane.
+    /// A completion for the group commit, which batches the synced writes of all partitions of the
+    /// node. Its answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
     /// Creates a partition. A `Log` describes it: its id, incarnation and options.
     Create(Box<Log>),
@@ -70,6 +72,7 @@ pub(super) enum Input {
     Close(GroupId),
     /// Replaces the topology: these are all groups that exist.
     Replace(Vec<Log>),
+    /// Gives the plane this node's history id, by which it recognises its own folders.
     History(History),
     /// Removes or quarantines the folders of partitions that do not exist at this topology
     /// revision.
@@ -122,6 +125,7 @@ pub(super) enum Output {
     SharedFileRows(Rows),
     Job(ShardJob),
     Recover(Recovery),
+    /// A replica reports a possible loss of data, for the operator.
     Lost(Loss),
     /// Retention waits for a read index round.
     WantsReadIndex,
@@ -185,12 +189,14 @@ pub(super) struct Shard {
     index: usize,
     count: usize,
     plane: PartitionPlane,
-    /// The memory accounting, if the node has a memory budget.
+    /// Accounts for the prepares in memory and refuses inputs that exceed the shard's share, if the
+    /// node has a memory budget.
     prepare_budget: Option<PrepareBudget>,
     /// The questions that wait while folders are read, since partitions would look empty until
     /// then.
     questions: Vec<(u64, Question)>,
     reading: Reading,
+    /// The prepares that a backup collects, to forward them together to the last node of the ring.
     forwards: ForwardBuffer,
     wall_micros: u64,
     plane_out: Vec<plane::Output>,
@@ -292,6 +298,7 @@ impl Shard {
             Input::Tick(conditions) => {
                 self.plane.tick(&conditions, &mut self.plane_out);
                 out.extend(self.plane.wants_round().then_some(Output::WantsReadIndex));
+                // A group is unavailable while its folder cannot be read.
                 if self.reading == Reading::Idle && self.plane.retry_unavailable() {
                     self.reading = Reading::Wanted;
                 }
@@ -501,6 +508,7 @@ impl Shard {
             .for_each(PrepareBudget::check_invariants);
     }
 
+    /// Names what is still kept for clients, which is a leak once all clients are gone.
     pub(super) fn find_leak(&self) -> Leak {
         let queues = self.plane.queue_uses();
         let writes = queues.map(|(_, queue)| queue.sends + queue.offset_writes + queue.waiting);

@@ -20,7 +20,7 @@ impl Replica {
     }
 
     /// Returns the size of the unapplied prepares in memory: those in the log, and those that
-    /// arrived early and wait for a gap to close.
+    /// arrived early and wait for the missing ops before them.
     #[must_use]
     pub fn unapplied_bytes(&self) -> usize {
         let prepares = self.log.iter_all().rev();
@@ -211,6 +211,7 @@ impl Replica {
             is_primary: self.is_primary(),
             // A replica has *ceded* its role while it has not been Normal since its start.
             ceded: self.views.head_at_view_start().is_none(),
+            // The op that must commit before the state recovered at the start may answer clients.
             recovery_barrier: self.recovered_head,
             transfer_stage: self.transfer_stage,
             prepares_in_flight: self.role.primary().map_or(0, |it| it.pipeline.len()),

@@ -16,6 +16,7 @@ impl Replica {
     /// Asks all connected peers for the highest op that the primary-elect lacks, if its identity is
     /// known.
     pub(super) fn ask_by_identity(&mut self, out: &mut Vec<Output>) {
+        // `DoubtedRecordUnserved` is the deliberate bug that turns this kind of repair off.
         let Some(elect) = self
             .role
             .primary_elect()
@@ -23,6 +24,7 @@ impl Replica {
         else {
             return;
         };
+        // The range goes from the lowest op that may be missing to the head of the merged log.
         let ops = elect.first_unchecked(self.commit_min()).0..=elect.merged().head.0;
         let lacking = ops.rev().map(Op).find(|op| !self.log.is_verified(*op));
         let Some((op, identity)) = lacking.and_then(|op| Some((op, self.expected_identity(op)?)))
@@ -49,7 +51,8 @@ impl Replica {
     }
 
     /// Whether this replica has requested exactly this prepare by identity. The caller then passes
-    /// it to [`Replica::ingest_repaired`], even outside a repair session.
+    /// it to [`Replica::ingest_repaired`], which verifies and logs it, even if no ordinary repair
+    /// is running.
     #[must_use]
     pub fn has_asked_for(&self, prepare: &PrepareHeader) -> bool {
         self.role

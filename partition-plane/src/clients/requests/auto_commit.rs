@@ -33,6 +33,7 @@ impl Clients {
         if !offsets.has_room(key) {
             return Err(status::TOO_MANY_OFFSETS);
         }
+        // This deliberate bug advances the offset although the poll is refused.
         if vsr::mutated!(OffsetRaisedBeforeRefusal) {
             // `raise_eager` lets polls see an offset before its op commits.
             part.state.offsets.raise_eager(key, offset);
@@ -42,6 +43,7 @@ impl Clients {
             }
         }
         if part.replica.is_primary() {
+            // `lacks_file`: the offset needs a new file, and the disk has no inode for it.
             if !may_propose || lacks_file(key, part, cx) {
                 return Err(status::NOT_ACCEPTED);
             }

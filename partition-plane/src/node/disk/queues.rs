@@ -93,7 +93,8 @@ impl Queues {
         self.queue(1)
     }
 
-    /// Returns the queue for segments, folders and every I/O sequence that moves files.
+    /// Returns the queue for segments and folders, and for every series of requests that moves
+    /// files.
     pub(crate) const fn files(self) -> QueueId {
         self.queue(2)
     }
@@ -118,7 +119,8 @@ impl Queues {
         self.queue(8)
     }
 
-    /// Returns the queue that removes old segments, and frees the reserved space of sealed ones.
+    /// Returns the queue that removes old segments, and frees the preallocated space of sealed
+    /// ones.
     pub(crate) const fn removal(self) -> QueueId {
         self.queue(9)
     }

@@ -153,6 +153,7 @@ impl DiskHealth {
             own.is_stalled || !own.is_silent,
             "only a stalled node falls silent"
         );
+        // The assertion calls the test write a probe.
         let test_writes = self.queues.get(&TEST_WRITE_QUEUE);
         assert_eq!(
             test_writes.map_or(0, |queue| queue.outstanding),

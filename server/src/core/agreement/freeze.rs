@@ -1,12 +1,15 @@
 //! Advances a [freeze](crate::core::freeze) through its phases, based on the nodes' reports.
 //!
-//! A freeze makes the cluster refuse applications, so that a final backup contains every confirmed
-//! write. In `Closing`, nodes answer the requests that they have admitted. In `Sealed`, they
-//! confirm no more writes and sync their files. The freeze is `Complete` when a majority has synced
-//! the same ops. Any node may find that a phase is over, and the others adopt its record. So a
-//! freeze continues without the command-line tool, and without the primary that began it.
+//! A freeze makes the cluster refuse applications, so that a last run of `biplane backup` copies
+//! every write that was confirmed to a client. In `Closing`, nodes answer the requests that they
+//! have admitted. In `Sealed`, they confirm no more writes and sync their files. The freeze is
+//! `Complete` when a majority has synced the same ops. Any node may find that a phase is over, and
+//! the others adopt its record. So a freeze continues without the command-line tool, and without
+//! the primary that began it.
 //!
-//! A *thaw* undoes a freeze. The *record* has the last freeze or thaw command and its phase.
+//! A *thaw* undoes a freeze. The *record* has the last freeze or thaw command and its phase. A
+//! node's *progress* goes from `Answering` its admitted requests over `Applying` its log to
+//! `Syncing` and `Synced`. The last two carry a hash of every group's last op.
 
 mod progress;
 
@@ -78,6 +81,7 @@ impl Freezing {
             admission: Admission::Open,
             unsealed: ReplicaSet::EMPTY,
         };
+        // A damaged record counts as frozen, because another cluster may have taken over by now.
         freezing.adopt(FreezeRecord::or_frozen(stored), 0);
         freezing
     }
@@ -178,7 +182,8 @@ impl Freezing {
         now: u64,
         out: &mut Vec<Output>,
     ) {
-        // Without the feature no freeze can have begun, so there is nothing to learn.
+        // Until the feature level allows freezes, none can have begun, so there is nothing to
+        // learn.
         self.is_informed = self.is_informed || !has_feature || peers.hears_majority(config);
         let reported = peer_statuses(peers).map(|(_, status)| status.record);
         self.adopt(reported.fold(self.record, FreezeRecord::merge), now);

@@ -1,6 +1,9 @@
 //! Checks and initializes the stored feature level when a node starts. A build must not open files
 //! that use features it does not know, and must not trust a record that an older build has left
 //! stale.
+//!
+//! The *progress counters* are numbers that rise while a node runs. Peers remember them, to detect
+//! a node that starts from an old copy.
 
 use std::io;
 
@@ -34,6 +37,8 @@ pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
 /// Nothing is lost, because it has its own file for level 1. A higher level is kept, as it never
 /// falls.
 pub(super) fn drop_stale_records(folder: &mut dyn Folder) -> Result<(), FileError> {
+    // This file in the runtime folder is missing if a build without feature levels has run since
+    // this one.
     let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
     if folder::read(folder, &marker)?.is_some() {
         return Ok(());

@@ -1,6 +1,8 @@
 //! Decides which client requests get a line in the audit log, and collects who made the request and
 //! what it asked for. Administrative changes, refused logins and missing permissions are logged;
 //! routine traffic and transient errors are not.
+//!
+//! Here the *caller* is the user who makes a request, and a *right* is the name of a permission.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::Outcome;
@@ -19,6 +21,7 @@ fn actor(step: &Step<'_>, info: &RequestInfo) -> Actor {
     let Some((session, bound)) = session.zip(step.sessions.bound(info.connection)) else {
         return Actor::default();
     };
+    // This has the access tokens with which 0.12 sessions have logged in at this node.
     let v12_logins = &step.sessions.v12_logins;
     let token = v12_logins.token_of(bound.client).or(session.token);
     let mut actor = Actor::new(
@@ -42,6 +45,7 @@ fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'sta
     let caller = step.sessions.user_of(info.connection).unwrap_or(u32::MAX);
     // An administrator's request may act on the password or tokens of another user.
     let Some(target_user) = on_behalf::target_user(info, body) else {
+        // `GetSnapshot` asks for an archive of diagnostics, not for a metadata snapshot.
         let is_snapshot = header.code() == ClientCode::GetSnapshot.as_u32();
         let right = if is_snapshot && info.protocol == Protocol::V12 {
             "manage_servers"

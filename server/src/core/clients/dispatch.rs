@@ -1,5 +1,13 @@
 //! Routes each client request to its handler, after the checks that all share: protocol version,
 //! checksum, login and freeze. Routes each reply of a plane or a job back to its request.
+//!
+//! A *link* is a connection of a 0.12 session, whose *lease* is its timeout. A *cancel* ends a long
+//! poll. A *turn* is a connection's next request or woken poll. `ReadAs` and `LogInAs` act for a
+//! user whom the HTTP listener has authenticated, and `Caller` names the HTTP client's address.
+//! `Identify` and `Recognize` ask whose credential this is. An `EarlyRegister` is submitted before
+//! its login's read index ends. `RouteViews` keeps the views that clients are told from falling. A
+//! session is *revoked* if its user is inactive or its access token is deleted. A `withheld_reply`
+//! waits for a purge's markers. `SessionOutlivesUser` is a bug that keeps a deleted user's session.
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::{Freshness, MetadataPlane};
@@ -41,12 +49,10 @@ use crate::core::monitor::ClientCounts;
 use crate::core::shard::{Answer, Output as Shard};
 use crate::core::spans;
 
-/// The interval at which the deadlines of queued requests are checked.
 const QUEUED_CHECK_TICKS: u64 = ticks_from_millis(50);
 const TRY_AGAIN: Served = Err(Refusal::Status(ErrorCode::TransientNotAccepted.as_u32()));
 const INVALID_COMMAND: Served = Err(Refusal::Status(ErrorCode::InvalidCommand.as_u32()));
 
-/// The parts that serve clients. Each owns its state, and a handler gets those that it needs.
 #[derive(Default)]
 pub(in crate::core) struct Clients {
     logins: Logins,
@@ -60,7 +66,6 @@ pub(in crate::core) struct Clients {
 }
 
 impl Clients {
-    /// Takes the memory limit of all waiting reads, and the size limit of one read's reply.
     pub(in crate::core) fn new(waiting_bytes_max: usize, reply_bytes_max: usize) -> Self {
         Self {
             reads: WaitingReads::new(waiting_bytes_max, reply_bytes_max),
@@ -75,7 +80,6 @@ impl Clients {
         }
     }
 
-    /// Whether no login waits for a read index.
     #[inline]
     pub(in crate::core) fn is_idle(&self) -> bool {
         self.logins.is_idle()
@@ -92,7 +96,7 @@ impl Clients {
                 step.sessions.open(id, (address, kind), step.tick)
             }
             ClientInput::Request(frame) => {
-                // The frame comes back if the connection's queue is full or the node is draining.
+                // The frame comes back if the connection's queue is full or the node is stopping.
                 if let Some(frame) = step.sessions.enqueue(id, frame, step.tick) {
                     let mut info = Request::new(id, frame).info;
                     info.blocks_connection = false;
@@ -149,7 +153,6 @@ impl Clients {
         self.frozen.send_delayed(step);
     }
 
-    /// Dispatches one request. Returns false if none is due.
     pub(in crate::core) fn serve_next(&mut self, step: &mut Step<'_>) -> bool {
         match self.logins.next_ended_wait(step) {
             Some((ReadIndexWait::Login(mut request), freshness)) => {
@@ -255,7 +258,6 @@ impl Clients {
         }
     }
 
-    /// Makes the checks that protocol 0.12 adds before a request reaches its handler.
     fn serve_v12(&mut self, step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
         let (info, header) = (request.info, &request.info.header);
         let is_known =
@@ -284,7 +286,6 @@ impl Clients {
         Ok(())
     }
 
-    /// Calls the handler of the request's operation. Both protocols use the same handlers.
     fn serve(&mut self, step: &mut Step<'_>, request: Request, bound: Option<Bound>) -> Served {
         use Operation::{DeleteConsumerOffset, SendMessages, StoreConsumerOffset};
         let info = request.info;
@@ -374,7 +375,7 @@ impl Clients {
             session.has_read_roster = true;
         }
         match code {
-            // An outvoted node has another encryption key than the cluster.
+            // A node whose encryption key differs from the cluster's cannot decrypt messages.
             C::PollMessages | C::PollMessagesOnPrimary
                 if step.agreement.cluster_uses_other_key() =>
             {
@@ -404,7 +405,6 @@ impl Clients {
         }
     }
 
-    /// Handles an input of the core that concerns clients but does not come from a connection.
     pub(in crate::core) fn on_driver(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::JobDone(token, result) => match step.pending.take(token) {
@@ -431,7 +431,6 @@ impl Clients {
         }
     }
 
-    /// Handles an output of the metadata plane that concerns a client.
     pub(in crate::core) fn on_metadata(&mut self, step: &mut Step<'_>, output: Metadata) {
         let token = match output {
             Metadata::Session(SessionChange::Registered {
@@ -485,7 +484,6 @@ impl Clients {
         }
     }
 
-    /// Handles an output of a shard that concerns a client.
     pub(in crate::core) fn on_shard(&mut self, step: &mut Step<'_>, output: Shard) {
         let token = match output {
             Shard::Plane(Partition::Reply { token, status, .. }) => {
@@ -515,13 +513,14 @@ impl Clients {
                     status: BEFORE_HORIZON,
                     ..
                 } => {
-                    // The send may be a retry that is too old to recognise. A new connection proves
-                    // that later sends are new.
+                    // The send may be a retry that predates the partition's receipts. A new
+                    // connection
+                    // proves that later sends are new.
                     session_links::force_reconnect(step, &mut self.reads, info.connection);
                     step.refuse(&info, ErrorCode::TransientNotAccepted);
                 }
                 Partition::Reply { status: 0, .. } if step.admission() == Admission::Sealed => {
-                    // The final backup of a freeze may lack this write, so it is not confirmed.
+                    // A copy of the frozen cluster may lack this write, so it is not confirmed.
                     step.refuse(&info, ErrorCode::TransientNotCommitted);
                 }
                 Partition::Reply {

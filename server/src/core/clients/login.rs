@@ -55,6 +55,7 @@ fn session_id(info: &RequestInfo, user: Account, secret: Option<Secret<'_>>) -> 
 }
 
 /// A login, bind or credential check that waits until the metadata is known to be current.
+/// `Identify` is the driver's query, with its number, for the owner of a credential.
 pub(super) enum ReadIndexWait {
     Login(Box<Request>),
     Identify(u64, Credential),
@@ -290,6 +291,7 @@ impl Logins {
         }
     }
 
+    /// Names what is still kept for clients, which is a leak once all clients are gone.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([("a login", self.read_index_waits.len())])
     }
@@ -409,6 +411,7 @@ fn presented_credential(login: &Login<'_>, reason: EvictionReason) -> PresentedC
 }
 
 /// Remembers which access token a session depends on, so that deleting the token ends it.
+/// `v12_logins` has the access tokens of the 0.12 sessions that logged in at this node.
 fn record_token(
     step: &mut Step<'_>,
     info: &RequestInfo,
@@ -460,6 +463,7 @@ pub(super) fn on_registered(
                     }
                 }
                 (Some(session), false) => {
+                    // `Attempts` tracks the request numbers that arrive under this login.
                     session.attempts = Attempts::new(watermark);
                     step.sessions.bind(info, bound);
                 }

@@ -1,6 +1,10 @@
 //! Resolves the stream, topic and consumer names in a request to a partition and an offset key. On
 //! the way it checks permissions, consumer group ownership and the partition's incarnation (spec
 //! chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
+//!
+//! The incarnation in a request context is one number, made of the partition's created revision and
+//! its purge generation. The status `HISTORY_UNAVAILABLE` tells a client that its incarnation is
+//! gone. A *claim* is an op or incarnation that a client names and this node does not know.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -45,20 +49,20 @@ pub(super) struct Target {
     pub(super) group: GroupId,
     /// The consumer or consumer group whose offset is meant.
     pub(super) key: ConsumerKey,
-    /// Whether the caller owns the partition in its consumer group, and may poll it.
+    /// Whether the client owns the partition in its consumer group, and may poll it.
     pub(super) ownership: Ownership,
-    /// The caller is a member of the consumer group that it names.
+    /// The client is a member of the consumer group that it names.
     pub(super) has_joined: bool,
 }
 
-/// What a caller may do with a partition on behalf of a consumer.
+/// What a client may do with a partition on behalf of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ownership {
     /// A plain consumer, or a member that may poll.
     Full,
     /// A member that must give the partition up: it may commit offsets, not poll.
     Revoking,
-    /// The partition is not assigned to the caller.
+    /// The partition is not assigned to the client.
     None,
 }
 
@@ -67,7 +71,7 @@ impl Target {
         (self.group, self.key)
     }
 
-    /// Whether the request is for the caller's own assignment of the partition. A member names its
+    /// Whether the request is for the client's own assignment of the partition. A member names its
     /// assignment by an owner generation, which is the epoch of its session, or 0 for the current
     /// one.
     pub(super) fn has_valid_owner_generation(
@@ -81,7 +85,7 @@ impl Target {
 }
 
 /// Returns the preconditions under which a partition serves a request, or the status that refuses
-/// its `context`.
+/// its `context`. The request waits up to `open_ticks` for its partition to open.
 pub(super) fn preconditions(
     step: &mut Step<'_>,
     info: &RequestInfo,
@@ -113,7 +117,8 @@ pub(super) fn preconditions(
     }
     preconditions.incarnation = Some((partition.created_revision, partition.purge_generation));
     preconditions.needs_primary = info.protocol == Protocol::V12;
-    // A partition can prove that a 0.12 send is no retry if it knows when the client created it.
+    // `created_after` is a tick after which the client is known to have created the request. With
+    // it, a partition can prove that a 0.12 send is no retry.
     let session = step.sessions.get(info.connection);
     preconditions.created_after =
         session.and_then(|session| session.created_after(info.header.request()));
@@ -222,6 +227,7 @@ fn consumer_key(
         Some((_, member)) if member.owns(partition) => Ownership::Revoking,
         _ => Ownership::None,
     };
+    // The stored number is the last offset that the consumer group has read.
     let key = ConsumerKey::of_group(id, Meaning::LastRead);
     Ok((key.ok_or(ErrorCode::ConsumerGroupIdNotFound)?, ownership))
 }

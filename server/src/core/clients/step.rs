@@ -37,8 +37,9 @@ pub(in crate::core) enum Work {
     Metadata(metadata::Input),
     /// A metadata write with conditions, and its token.
     SubmitIf(biplane_metadata_plane::Expected, u64, FrameBuffer),
-    /// A metadata write that a later one has overtaken, and its token. It is known not to be in the
-    /// log up to this op.
+    /// The retry of a metadata write after the same client's later write has committed, and its
+    /// token. It is known not to be in the log up to this op, so it counts as new despite its lower
+    /// request number.
     SubmitOvertaken(Op, u64, FrameBuffer),
     TickMetadata(biplane_metadata_plane::Tick),
     /// Starts a read index round, which shows whether the metadata is current.
@@ -65,7 +66,7 @@ pub(in crate::core) enum FeatureGate {
 pub(super) type Served = Result<(), Refusal>;
 
 pub(super) enum Refusal {
-    /// A status of either protocol.
+    /// A status of client protocol 0.11 or 0.12.
     Status(u32),
     /// An eviction that names the connection.
     Evict(EvictionReason),
@@ -84,7 +85,7 @@ impl From<DecodeError> for Refusal {
 }
 
 /// What all request handlers share during one step of the core. They read the planes, and change
-/// them by `work` alone. A handler that needs the state of a part takes that part as a parameter.
+/// them by `work` alone. A handler that needs other state takes it as a parameter.
 pub(in crate::core) struct Step<'a> {
     pub(in crate::core) metadata: &'a MetadataPlane,
     pub(in crate::core) shards: &'a Shards,
@@ -97,6 +98,7 @@ pub(in crate::core) struct Step<'a> {
     pub(in crate::core) sessions: &'a mut Sessions,
     /// The requests that wait for a plane or a job, by token.
     pub(in crate::core) pending: &'a mut Pending,
+    /// The request counters of each topic, for metrics.
     pub(in crate::core) traffic: &'a mut Traffic,
     pub(in crate::core) audit: &'a mut Audit,
     pub(in crate::core) disk_space: &'a mut DiskSpace,
@@ -114,7 +116,8 @@ pub(super) fn require_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode
     }
 }
 
-/// Fails with `TransientNotAccepted` until it is known which partitions exist.
+/// Fails with `TransientNotAccepted` until it is known which partitions exist. That is open while
+/// the log found at boot has a deletion that is not known to be committed.
 pub(super) fn require_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     if metadata.is_topology_settled() {
         Ok(())
@@ -205,6 +208,7 @@ impl Step<'_> {
     /// new session unblocks it (spec chapter 12 section 12.3).
     fn record_refusal(&mut self, info: &RequestInfo, code: u32) {
         use ErrorCode as E;
+        // `HISTORY_UNAVAILABLE` means that the request names a deleted or purged incarnation.
         let blocks_nothing = code == status::HISTORY_UNAVAILABLE
             || matches!(
                 E::from_u32(code),
@@ -329,6 +333,7 @@ impl Step<'_> {
         if let Some(Answer::ReadBarrier(end)) = request.shard_answer
             && end.group == group
         {
+            // The barrier is open if the replica has caught up.
             let passed = end.is_open.then_some(true);
             return passed.ok_or(ErrorCode::TransientNotAccepted);
         }

@@ -90,6 +90,7 @@ fn put_stream(policy: &Policy, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
         "none"
     };
     let mut derived = TlvBuilder::new();
+    // This option says where the encryption key comes from.
     derived.option(KEY_SOURCE, TlvKind::STRING, source.as_bytes());
     Bytes32(derived.bytes()).write(out);
 }
@@ -104,6 +105,8 @@ fn put_topic(policy: &Policy, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
     Bytes32(in_effect(topic, topic.explicit_options).bytes()).write(out);
     let nodes = u32::from(policy.identity.replica_count());
     let mut derived = in_effect(topic, topic.derived_options);
+    // `RESIZE` is the option that says whether the number of partitions may change, and `FACTOR` is
+    // the replication factor.
     if topic.explicit_options.0.get(RESIZE).is_none() {
         derived.option(RESIZE, TlvKind::STRING, b"mutable");
     }
@@ -156,6 +159,8 @@ fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBui
     out
 }
 
+/// Builds the reply that lists the available options, with their defaults and descriptions. An
+/// option's flags say whether an update may change or reset it.
 fn describe(request: &[u8], nodes: u8) -> Result<Vec<u8>, DecodeError> {
     let catalog = options::catalog(DescribeOptions::decode(request)?.scope, nodes);
     let mut out = (catalog.len() as u32).encode();

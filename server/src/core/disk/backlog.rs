@@ -3,6 +3,9 @@
 //! All shards share one disk, so the [`DiskRule`], which decides whether that disk keeps up, runs
 //! here on their combined backlog. This module also limits how many partitions may defer their
 //! flushes, and keeps the figures that operators see.
+//!
+//! The rule has two results. The *pace* says whether the disk keeps up. The *grant* is the number
+//! of bytes that the node may acknowledge ahead of its disk in one tick.
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskVerb};
 use biplane_partition_plane::{Arrears, DiskGrant, DiskPace, DiskRule};
@@ -12,7 +15,7 @@ use serde::Serialize;
 use super::sync_rate::{SyncRate, SyncTotals};
 
 /// The syncs that a stop needs for a partition with deferred ops: its segment, an offset file and
-/// its folder, its checkpoints, and the end file of its segment manifest.
+/// its folder, its checkpoints, and `segments.end`.
 const SYNCS_PER_DEFERRAL: u64 = 5;
 /// This many partitions may defer their flushes, however slow the disk is.
 const DEFERRALS_MIN: usize = 16;

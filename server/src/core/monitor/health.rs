@@ -94,10 +94,12 @@ impl ReadinessTracker {
         node: NodeConditions<'_>,
         tick: u64,
     ) -> Option<Health> {
+        // `ReadinessLatched` is the deliberate bug that a node stays ready once it was ready.
         if mutated!(ReadinessLatched) && self.readiness.is_ready() {
             return None;
         }
-        // No partition opens while a deletion from before the boot is undecided.
+        // The topology is unsettled while the log found at boot has a deletion that is not known to
+        // be committed. No partition opens until then.
         let unsettled = (!planes.metadata.is_topology_settled()).then_some(Unready::Opening);
         let metadata = planes.metadata.unready().or(unsettled);
         // The path and the error of a partition whose files cannot be accessed.

@@ -1,5 +1,5 @@
 //! The reasons why a node is not ready, with advice for the operator. The health routes, the status
-//! report, the metrics, the log and a supervisor all show this one form.
+//! report, the metrics, the log and a process supervisor all show this one form.
 //!
 //! The health routes need no login, so a reason contains no stream or topic names: only codes,
 //! counts and group numbers. Its size is bounded, however many groups there are.

@@ -16,8 +16,8 @@ const SAMPLES: usize = 3;
 const TOLERANCE: u64 = 4;
 /// The number of windows without a queue after which a link is no longer saturated.
 const IDLE_WINDOWS: u32 = 10;
-/// Round trips that are all this much longer than the minimum reveal a queue beyond the scheduler,
-/// if the link also carries `HIDDEN_QUEUE_BYTES` of prepares in a window.
+/// Round trips that are all this much longer than the minimum reveal a queue outside the node's own
+/// send queue, if the link also carries `HIDDEN_QUEUE_BYTES` of prepares in a window.
 const HIDDEN_QUEUE_MICROS: u64 = 10_000;
 const HIDDEN_QUEUE_BYTES: u64 = 32 << 10;
 
@@ -72,7 +72,7 @@ impl Saturation {
 
     fn sample(&mut self, bytes: u64, ticks: u64) {
         self.idle_windows = 0;
-        // A stalled link says nothing about its capacity.
+        // A link that carries nothing says nothing about its capacity.
         if bytes == 0 {
             return;
         }

@@ -4,7 +4,8 @@
 //! No byte of a file is overwritten in place, so a torn write cannot damage earlier records. Each
 //! write is one *batch* of records, and names the length that was synced before it, by which a
 //! restart distinguishes damage from a torn write. The *manifest* is a separate file that lists the
-//! log's files with their synced lengths.
+//! log's files with their synced lengths. A `RemovalReason` names why a file may be removed or
+//! replaced, for the server's log.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use crate::node::io::{Output, Outputs};
 use crate::recovery::tail_log::log_quarantined;
 
 /// The log has three queues, so that no write waits for a sync, and neither waits for a rewrite or
-/// a removal.
+/// a removal. They take the ids that a partition would use for other background work.
 const WRITES: QueueId = Queues::SHARED.background();
 const SYNCS: QueueId = Queues::SHARED.early_sync();
 pub(super) const MAINTENANCE: QueueId = Queues::SHARED.removal();
@@ -266,6 +267,8 @@ impl File {
         own.push(record);
     }
 
+    /// Marks a partition's records up to `serial` as covered. The serial number rises with each
+    /// record of a partition, even where op numbers repeat.
     pub(super) fn cover(&mut self, incarnation: Incarnation, serial: u64) {
         let Some(own) = self.live.get_mut(&incarnation) else {
             return;

@@ -4,6 +4,9 @@
 //! A primary that hears a majority in its view proposes the latest identity among them, or a random
 //! one if there is none. Once a majority has stored that proposal in the same view, every later
 //! primary finds it, so it is confirmed as the id.
+//!
+//! `Features` keeps this node's level record, which contains the identity. `HISTORY_LEVEL` is the
+//! first feature level whose builds store an identity.
 
 use biplane_vsr::{Quorums, Replica};
 

@@ -17,6 +17,8 @@ const ADVICE: &str = "check each node's --data and volume, and put the right fol
 pub(super) fn foreign_peers(peers: &Peers) -> Option<OperatorWarning> {
     let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_history_unknown());
     let of_peer = |peer: &Peer| match peer.any_report() {
+        // The builds from `HISTORY_LEVEL` on store an origin and a cluster identity. `build_level`
+        // is the highest feature level that the sender's build knows.
         Some(report) if report.build_level() >= HISTORY_LEVEL => {
             format!("replica {} {}", peer.id, describe(report))
         }

@@ -3,7 +3,8 @@
 //! accounting matches the reads.
 //!
 //! A read waits, is woken, gets a turn among its connection's requests, and then polls. Its slot is
-//! the memory that it has reserved for the wait.
+//! the memory that it has reserved for the wait: `Unneeded` if it does not want to wait, and
+//! `Lacking` if the memory budget had no room.
 
 use super::{READS_MAX, WAIT_TICKS_MAX, WaitingReads};
 use crate::core::clients::pending::{Pending, Wait};
@@ -80,6 +81,8 @@ impl WaitingReads {
         );
     }
 
+    /// Names what is still kept for clients, which is a leak once all clients are gone. A read's
+    /// target, a partition, is hidden while it moves between the members of a consumer group.
     pub(in crate::core::clients) fn find_leak(&self) -> Leak {
         first_leak([("a read", self.all.len() + self.with_hidden_targets.len())])
     }
