@@ -1,9 +1,9 @@
 //! Encodes and decodes a snapshot of the metadata state and the client table, as MessagePack.
 //!
-//! State transfer sends this payload, and the snapshot file stores it in front of a trailer. This
-//! release writes version 5, and reads versions 3 to 5. Two replicas with the same state may write
-//! different bytes, because the payload contains the writer's clock and the salted hash of root's
-//! password (protocol specification, chapter 04, section 4.1).
+//! State transfer sends this payload, and the snapshot file stores it in front of a trailer that
+//! verifies it. This release writes version 5, and reads versions 3 to 5. Two replicas with the
+//! same state may write different bytes, because the payload contains the writer's clock and the
+//! salted hash of root's password (protocol specification, chapter 04, section 4.1).
 
 mod convert;
 mod fields;
@@ -20,7 +20,7 @@ use biplane_wire::Op;
 const VERSION: u32 = 5;
 /// Oldest version that is read.
 const VERSION_MIN: u32 = 3;
-/// The Apache Iggy release that defines the format, 0.11.0, in packed form.
+/// The Apache Iggy release that defines the format, 0.11.0, with its three numbers packed into one.
 const WRITER_RELEASE: u32 = 0x2C00;
 
 /// Why a snapshot is refused.
@@ -45,13 +45,13 @@ pub enum SnapshotError {
 pub struct SessionImage {
     /// Client.
     pub client: u128,
-    /// Epoch.
+    /// The op of the `Register` that created the session.
     pub epoch: u64,
     /// User.
     pub user_id: u32,
     /// Highest committed request number.
     pub watermark: u64,
-    /// Request checksum of that request.
+    /// The checksum of that request's content.
     pub watermark_checksum: u128,
     /// The newest reply as a whole frame. It is empty for a fence that has none.
     pub reply: Vec<u8>,
@@ -60,7 +60,7 @@ pub struct SessionImage {
 /// The client table as a snapshot keeps it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableImage {
-    /// Sessions with the slots they are in.
+    /// The sessions, each with the index of its place (slot) in the table.
     pub slots: Vec<(u32, SessionImage)>,
     /// Fences, oldest first.
     pub fences: Vec<SessionImage>,

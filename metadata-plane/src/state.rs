@@ -1,5 +1,5 @@
-//! The replicated metadata: streams, topics, partitions, consumer groups, users and tokens, and
-//! the one function that changes them.
+//! The replicated metadata: streams, topics, partitions, consumer groups, users and access tokens,
+//! and the one function that changes them.
 //!
 //! [`MetadataState::apply`] is a pure function of the state and a prepare. It reads no clock except
 //! the prepare's timestamp, no configuration and no randomness. So all replicas that apply the same
@@ -42,7 +42,7 @@ pub struct Prepared<'a> {
     pub client: ClientId,
     /// The acting user. 0 is root, which servers also use for their own ops.
     pub user_id: u32,
-    /// Timestamp of the prepare, microseconds since the epoch.
+    /// Timestamp of the prepare, in microseconds since the Unix epoch.
     pub timestamp: u64,
     /// Body of the prepare.
     pub body: &'a [u8],
@@ -53,7 +53,7 @@ pub struct Prepared<'a> {
 pub struct Applied {
     /// Why the operation was rejected and changed nothing, or `None` on success.
     pub rejection: Option<ErrorCode>,
-    /// The bytes that follow the result section in the reply to a successful operation.
+    /// The bytes that follow the result code in the reply to a successful operation.
     pub payload: Vec<u8>,
     /// The changes that the partition plane must make, in order.
     pub topology: Vec<TopologyChange>,
@@ -134,7 +134,7 @@ impl MetadataState {
         &self.streams
     }
 
-    /// Users and their tokens.
+    /// Users and their access tokens.
     pub fn users(&self) -> &Users {
         &self.users
     }
@@ -176,8 +176,8 @@ impl MetadataState {
         match body {
             MetadataBody::Register => Ok(Applied::default()),
             MetadataBody::Logout => Ok(self.remove_member(prepared.client)),
-            // `WithAssignments`: the primary has added the numbers and first view of the new
-            // partitions.
+            // `WithAssignments`: the primary has added a serial number for each new partition, and
+            // their first view.
             MetadataBody::CreateTopicWithAssignments(body) => self.create_topic(body, now),
             MetadataBody::CreatePartitionsWithAssignments(body) => {
                 self.create_partitions(body, now)
@@ -186,6 +186,7 @@ impl MetadataState {
             MetadataBody::CompleteConsumerGroupRevocation(body) => {
                 Ok(self.complete_revocation(body))
             }
+            // This deletes a partition's messages below an offset.
             MetadataBody::TruncatePartition(body) => self.truncate_partition(body),
             MetadataBody::CreateStream(body) => self.create_stream(body, now),
             MetadataBody::UpdateStream(body) => self.update_stream(body),

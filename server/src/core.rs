@@ -18,15 +18,15 @@
 //! |---|---|
 //! | `agreement` | what the nodes derive from each other's reports; see below |
 //! | `audit` | writes every audit line; counts refusals and limits their lines |
-//! | `boot` | before the core opens: reads marker files and operator commands, checks redo files |
+//! | `boot` | before the core opens: reads flag files and operator commands, checks redo files |
 //! | `clients` | connections, sessions, waiting requests and consumer group members |
 //! | `shard` | one partition plane with its recovery and memory; exchanges only owned values |
-//! | `shards` | routing to the shards, their queues, poll admission and the one group commit |
+//! | `shards` | routing to the shards, their queues, memory for polls, and the shared redo files |
 //! | `budget` | divides the memory budget into shares; no state |
 //! | `network` | the load and delay of each link, which extend the timers; the link scheduler |
 //! | `disk` | the write backlog and the sync rate; the disk scheduler and the disk reserve |
 //! | `file_kinds` | the table of file kinds, by which the simulator chooses damage; no state |
-//! | `fair_share` | the rule by which users share a pool |
+//! | `fair_share` | the rule by which users share a limited resource |
 //! | `disk_space` | the disk space that the messages in memory will need |
 //! | `export` | answers `biplane backup` from committed metadata and the shards; no state |
 //! | `monitor` | readiness, counters, stalled groups and what was logged; only reads the planes |
@@ -37,6 +37,9 @@
 //! The agreement covers the cluster history, the feature level, the encryption keys in use, the
 //! phase of a freeze, whether the folder is an old copy, which peers count as connected, which node
 //! should lead, coalesced heartbeats and the time.
+//!
+//! *Partition recovery* reads a partition's folder before it opens. A *batch* here is the inputs of
+//! one turn of the driver's loop. `io.rs` documents every `Input` and `Output`.
 //!
 //! Each part that owns state has a `check_invariants`. `invariants.rs` joins them for the
 //! simulator.
@@ -120,6 +123,7 @@ pub struct Core {
     metadata: MetadataPlane,
     shards: Shards,
     sessions: Sessions,
+    /// The requests that wait for a plane or a job, by token.
     pending: Pending,
     clients: Clients,
     agreement: Agreement,
@@ -140,7 +144,7 @@ pub struct Core {
     space: disk_space::DiskSpace,
     /// A readiness check waits until no shard is lent to another thread.
     is_health_check_due: bool,
-    /// The peers that the shards know to be gone.
+    /// The peers to which a quorum has lost its links, as the shards were last told.
     gone_peers: ReplicaSet,
     work: VecDeque<Work>,
     /// Empty between steps; kept for their allocations.
@@ -296,8 +300,8 @@ impl Core {
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);
-        // With this feature, a time is added to the views that clients see, so that they never
-        // fall.
+        // With this feature, the views in the routes (which tell clients each partition's primary)
+        // include a time, so that they never fall.
         if self.agreement.has_feature(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
             self.clients.route_views.advance(applied);
@@ -308,6 +312,8 @@ impl Core {
 
     fn end_batch(&mut self, out: &mut Vec<Output>) {
         self.with_shards(Shards::stop_batching, out);
+        // Barriers may announce a revision once no deletion from before the boot is undecided (the
+        // topology is "settled"), and the shards have all changes.
         if self.metadata.is_topology_settled()
             && self.shards.have_all_topology_changes()
             && !self.stop.is_offline()
@@ -337,6 +343,7 @@ impl Core {
         };
         match self.stop.advance(planes, &self.sessions, self.tick) {
             Progress::Wait => {}
+            // The node answers the requests that it has read, and refuses new ones.
             Progress::Drain => {
                 self.serve(out, Clients::begin_drain);
                 self.run(out);
@@ -409,11 +416,13 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                // The retry of a refused request, after a later one of its client has committed.
                 Some(Work::SubmitOvertaken(after, token, request)) => {
                     self.metadata
                         .submit_overtaken(after, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                // A write with preconditions.
                 Some(Work::SubmitIf(expected, token, request)) => {
                     (self.metadata).submit_if(expected, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
@@ -422,10 +431,12 @@ impl Core {
                     self.metadata.tick(&tick, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                // Reassigns the partitions of a consumer group whose members have uneven numbers.
                 Some(Work::Rebalance(group)) => {
                     self.metadata.even_out(group, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                // Commits an op that only advances the applied timestamp.
                 Some(Work::RenewTimestamp) => {
                     self.metadata.renew_timestamp(&mut self.metadata_out);
                     self.route_metadata(out);
@@ -466,6 +477,7 @@ impl Core {
                     let inputs = topology::translate(change, &self.metadata, &self.policy);
                     self.work.extend(inputs.into_iter().map(Work::Shard));
                 }
+                // The local metadata has been shown to be recent.
                 From::Confirmed => self.queue_plane(partition::Input::TopologyConfirmed),
                 From::Role(change) => info!(?change, "metadata role"),
                 From::Halt(reason) => {
@@ -481,6 +493,7 @@ impl Core {
         self.metadata_out = outputs;
         let updates = self.metadata.user_updates();
         if std::mem::replace(&mut self.user_updates, updates) != updates {
+            // End the sessions of inactive users and of deleted access tokens.
             self.serve(out, Clients::end_revoked);
         }
     }
@@ -509,6 +522,7 @@ impl Core {
                     (self.monitor).on_view(&self.metadata, change.group, change.view);
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
+                // The partition was quarantined or refuses service.
                 Plane(From::Fenced { group, reason }) => {
                     self.monitor.on_fenced(&self.metadata, group, &reason);
                     out.push(Output::Fenced(group, reason));

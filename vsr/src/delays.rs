@@ -43,14 +43,14 @@ pub struct Delays {
     /// The peers whose link is busy with one long frame. They are alive, but their heartbeats
     /// cannot arrive.
     pub occupied: ReplicaSet,
-    /// The connected peers from which nothing arrives.
+    /// The connected peers from which nothing arrives, for whatever reason.
     pub silent: ReplicaSet,
     /// The peers to which a primary sends each prepare directly, because the ring is slow before
     /// them.
     pub shortcuts: ReplicaSet,
-    /// The peers whose data folders are newer than this node's. While they are connected, the
-    /// [first election after a start](crate::Replica::hear_all_first) waits for them, however slow
-    /// they are.
+    /// The peers whose data folders are newer than this node's, which may therefore be an old copy.
+    /// While they are connected, the [first election after a start](crate::Replica::hear_all_first)
+    /// waits for them, however slow they are.
     pub awaited: ReplicaSet,
     is_congested: bool,
     routes: Option<[Route; REPLICA_COUNT_MAX as usize]>,

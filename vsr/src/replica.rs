@@ -190,6 +190,8 @@ impl Replica {
     fn on_frame<P: Plane>(&mut self, frame: ReplicaFrame, cx: &mut Context<'_, P>) -> Handled {
         match frame {
             ReplicaFrame::Prepare(frame) => {
+                // A replica that waits to send its first probe sends it now, because a primary
+                // exists.
                 self.probe_at_once(&frame.header().frame, frame.header().group());
                 self.on_prepare(frame.into_message(), cx)
             }
@@ -224,6 +226,7 @@ impl Replica {
             }
         }
         self.timers.recompute_wake();
+        // Turn queued requests into prepares, as far as the pipeline has room.
         self.promote_waiting(cx);
     }
 
@@ -237,11 +240,14 @@ impl Replica {
         self.process_early_prepares(cx);
         self.advance_handover(cx);
         self.try_start_view(cx);
+        // An adoption is complete once all uncommitted ops of the adopted log are durable here.
         self.complete_adoption();
         self.advance_position();
         if self.is_normal() && self.adoption.is_complete() {
+            // The replica has the whole log of its log view, so the commit point is valid for it.
             self.commit.on_log_complete();
         }
+        // Once a refill has reached its head, the superblock must record the commit point.
         self.record_refill();
         self.request_persist(cx);
         if self.superblock.requested().log_view == self.views.log_view() {
@@ -249,6 +255,7 @@ impl Replica {
         }
         self.send_messages_due(cx.out);
         self.acknowledge_durable(cx);
+        // Coalesced heartbeats postpone the heartbeat timeout, but not once a later view was seen.
         self.end_postponement_if_behind();
         if let Some(tick) = self.superblock.retry_at() {
             self.timers.wake_at(tick);
@@ -274,6 +281,7 @@ impl Replica {
             && group == self.config.group
             && frame.replica().0 < self.config.replica_count;
         if !is_ours {
+            // `Foreign` means another cluster, group or replica id here, and not another history.
             return Err(Ignored::Foreign);
         }
         if frame.view() > VIEW_MAX {
@@ -307,8 +315,10 @@ impl Replica {
             in_memory.record_link(replica, connected, self.timers.now());
         }
         if connected {
-            // The peer may have missed the last commit while it was disconnected.
+            // The peer may have missed the last commit while it was disconnected, so an idle
+            // primary returns to frequent heartbeats.
             self.end_idle_heartbeats();
+            // If the group may be new, a peer query finds out whether the peer is blank too.
             self.ask_new_peer(replica, cx);
         }
         Ok(())

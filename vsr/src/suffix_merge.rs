@@ -8,6 +8,8 @@
 //! The votes with the highest log view are *canonical*, and their headers define the log. A vote of
 //! a lower log view that has another prepare at an op counts as a nack. Two canonical votes that
 //! disagree do not: that can only be corruption, and the merge does not decide.
+//!
+//! A *nack quorum* is so many replicas that the others cannot form a replication quorum.
 
 use biplane_wire::{Checksum, DoViewChangeHeader, Op, PrepareHeader, ReplicaId, Suffix, View};
 
@@ -71,7 +73,7 @@ impl Vote {
     fn commit_evidence(&self) -> Op {
         let head = self.entries.first().and_then(|entry| entry.header.as_ref());
         let embedded = head.map_or(Op::ZERO, PrepareHeader::commit);
-        // No replica has more uncommitted ops than fit a suffix.
+        // No replica has more than `PIPELINE_MAX` uncommitted ops, the most that fit a suffix.
         let bound = Op(self.op.0.saturating_sub(PIPELINE_MAX));
         self.commit.max(embedded).max(bound)
     }
@@ -153,6 +155,7 @@ struct Merger<'a> {
     log_view: View,
     commit: Op,
     applied: Op,
+    /// Whether to keep a canonical op despite a nack quorum, as long as a voter can serve it.
     distrusts_nacks: bool,
     /// The lowest op that the merge examines.
     low: Op,
@@ -185,6 +188,7 @@ pub(crate) fn merge_with(
         .unwrap_or_default();
     let longest = votes.iter().max_by_key(|vote| (vote.op, vote.log_view));
     let log_view = match longest {
+        // The mutation makes the longest log canonical, instead of that of the highest log view.
         Some(longest) if mutated!(LongestLogWins) => longest.log_view,
         _ => votes
             .iter()
@@ -193,6 +197,7 @@ pub(crate) fn merge_with(
             .unwrap_or_default(),
     };
     let mut quorums = Quorums::new(replica_count);
+    // The mutation discards an op with one nack too few.
     quorums.nack -= u8::from(mutated!(NackQuorumLow));
     let low = commit.max(Op(1));
     let resolved = Vec::new();
@@ -238,6 +243,7 @@ impl<'a> Merger<'a> {
             .filter(|vote| vote.log_view == self.log_view)
     }
 
+    /// Whether all replicas have voted.
     fn is_complete(&self) -> bool {
         self.votes.len() >= usize::from(self.replica_count)
     }
@@ -460,7 +466,7 @@ impl<'a> Merger<'a> {
                 && !mutated!(NameIsNoDenial)
             {
                 // The voter adopted the header and never had the body, so it never acknowledged the
-                // op.
+                // op. The mutation fails to count that as a nack.
                 nacks += 1;
             } else if vote.log_view < log_view && agrees == Some(false) {
                 // The voter has another prepare from an older view, so it never acknowledged this

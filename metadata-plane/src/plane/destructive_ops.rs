@@ -4,6 +4,9 @@
 //! had. But the partition data that it deleted stays deleted. So a replica applies such an op only
 //! once the op is durable in its own log. After a restart, no partition opens until the ops of this
 //! kind in the log are applied or truncated.
+//!
+//! Until then such an op is *unresolved*. The topology is *settled* once none is, and the node is
+//! not *recovering*, that is, fetching lost metadata from its peers.
 
 use biplane_vsr::Status;
 use biplane_wire::{Message, Op, Operation, PrepareHeader};

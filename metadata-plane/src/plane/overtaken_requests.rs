@@ -36,6 +36,8 @@ impl MetadataPlane {
         if self.halted || !self.replica.is_caught_up_primary() || self.is_cut_off() {
             return self.step(Input::Submit { token, request }, out);
         }
+        // `machine` is the state machine with the client table. Give it the replica's current
+        // status, and forget any earlier request of this client that it was told to treat as new.
         self.refresh_machine_status();
         self.machine.requests_not_in_log.remove(&header.client());
         match self.find_after(absent_through, &header) {
@@ -46,7 +48,9 @@ impl MetadataPlane {
             }
             LogSearchResult::Uncertain | LogSearchResult::Applied => {}
         }
+        // The default `Expected` sets no preconditions.
         self.route_request(token, request, Expected::default(), out);
+        // A conflict means that the local ops contradict the cluster's, and the plane has halted.
         if self.conflict.is_none() {
             self.settle(out);
         }

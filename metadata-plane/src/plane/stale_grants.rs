@@ -4,6 +4,9 @@
 //! next stream or topic with that id. Every replica therefore marks the entries that a deletion
 //! leaves behind. The primary removes them with ordinary `UpdatePermissions` ops before it reuses
 //! the id. An entry that was granted before its id exists is not marked.
+//!
+//! An entry *dangles* if its stream or topic does not exist. To *mark* it is to add it to the set
+//! of stale grants.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +54,7 @@ pub(super) struct StaleGrants {
     stale: BTreeSet<Grant>,
     /// The entries that were already dangling before the deletion that is being applied.
     before: BTreeSet<Grant>,
-    /// Whether the log has warned that the entries cannot be removed.
+    /// Whether a warning has been logged that the entries cannot be removed.
     pub(super) is_warned: bool,
 }
 

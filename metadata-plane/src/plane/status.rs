@@ -1,5 +1,10 @@
 //! The plane's accessors: its state, sessions and progress. The host uses them to answer reads, to
 //! report metrics, and to check invariants in tests.
+//!
+//! `machine` is the replicated state machine: the metadata and the client table. A *slot* is a
+//! session's place in that table. Requests wait in `waiters` for their op to commit, in
+//! `queued_requests` to be admitted, and in `forwarding` for the answer of a primary on another
+//! node.
 
 use std::ops::RangeInclusive;
 
@@ -103,8 +108,8 @@ impl MetadataPlane {
         self.machine.client_table.range(clients)
     }
 
-    /// Whether the name of a stream or topic may differ by the time that a request submitted now
-    /// is applied.
+    /// Whether the name of a stream or topic may differ by the time that a request submitted now is
+    /// applied, because an earlier request is queued or an op in flight changes names.
     pub fn are_names_changing(&self) -> bool {
         use Operation as O;
         let renames = |it| {
@@ -167,6 +172,7 @@ impl MetadataPlane {
         let status = self.replica.status();
         status.status != biplane_vsr::Status::Normal
             || status.commit_min < status.commit_max
+            // A repair "session" is a running repair, and not a client's session.
             || self.repair_requester.has_session()
             || self.transfer_puller.progress().is_some()
             || self.storage.disk_full_error().is_some()

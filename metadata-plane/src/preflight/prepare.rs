@@ -16,14 +16,16 @@ use crate::options::{SEGMENT_BYTES_MIN, canonical_blocks, check_create, check_up
 use crate::state::decode_prepared;
 use crate::state::streams::Streams;
 
-/// Allocates the `consensus_group_id` of new partitions, and the view in which they start.
+/// Allocates the `consensus_group_id` of new partitions, and the view in which they start. That id
+/// is a serial number which the protocol requires; frames are not routed by it.
 ///
 /// Every replica raises the counter to the numbers in the prepares that it appends, so that a new
 /// primary never allocates a number twice (chapter 05, section 4.2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupNumbers {
     highest: u64,
-    /// Chooses the view in which new groups start.
+    /// Chooses the view in which new groups start. It tracks the view floor, and whether a
+    /// partition was ever deleted, so that its id may be reused.
     pub views: CreatedViews,
 }
 
@@ -133,6 +135,8 @@ pub fn prepare_body<'a>(
             .encode();
             Ok((Operation::CreatePartitionsWithAssignments, Cow::Owned(body)))
         }
+        // This deletes a partition's messages below an offset. It is the only operation made by
+        // servers (`is_internal`) that may be submitted.
         Operation::TruncatePartition => decodable(operation, body),
         _ if operation.is_metadata() && !operation.is_internal() => decodable(operation, body),
         _ => Err(EvictionReason::InvalidRequestOperation),

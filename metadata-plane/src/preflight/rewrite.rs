@@ -1,6 +1,7 @@
 //! Rewrites request bodies on the node that the client is connected to. Passwords and access tokens
 //! become hashes, so that no secret enters the log. Requests for tokens and consumer groups get the
-//! caller's id, which apply needs.
+//! id of their sender, which the state machine needs to apply them. `Caller` is that sender, as its
+//! connection knows it. A `Refusal` is an error code for the client, or its eviction.
 //!
 //! A body type whose name ends in `Prepared` is the replicated form of a request. `Text8` is a text
 //! with a length of one byte.
@@ -22,6 +23,7 @@ use crate::state::MetadataState;
 /// booleans to 0 and 1.
 pub(super) fn user(body: &[u8], hash: &str) -> Result<Vec<u8>, Refusal> {
     let request = CreateUser::decode(body).map_err(malformed)?;
+    // Users have no options, so the request must set none.
     check_empty(&request.options)?;
     let granted = request
         .permissions

@@ -4,6 +4,8 @@
 //! A group belongs to a topic, which never reuses a group id. A member is a client session, and its
 //! key is the lowest number that was free in the group when it joined (protocol specification,
 //! chapter 05, sections 6.1 to 6.3).
+//!
+//! In this file "group" and "member" always mean a consumer group and its member.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +20,14 @@ pub struct Revocation {
     pub partition: u32,
     /// Key of the member that gets it.
     pub target: u32,
-    /// Timestamp of the join that caused it, microseconds since the epoch.
+    /// Timestamp of the join that caused it, in microseconds since the Unix epoch.
     pub created_at: u64,
 }
 
 /// One member of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Consensus client id of the session that joined.
+    /// The client id of the session that joined.
     pub client: ClientId,
     /// Owned partitions; the order is replicated state.
     pub partitions: Vec<u32>,

@@ -1,6 +1,9 @@
 //! Applies the operations that create, update and delete users, and that change their passwords and
 //! permissions. Preflight has already replaced each password by its hash (protocol specification,
 //! chapter 05, section 5.3).
+//!
+//! `now` is the prepare's timestamp. `Applied` is the result of an op, with the payload of its
+//! reply. Options are the keys and values of a TLV block, and tokens are access tokens.
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{
@@ -33,6 +36,7 @@ impl MetadataState {
         if self.users.names.contains_key(body.username.as_str()) {
             return Err(ErrorCode::UserAlreadyExists);
         }
+        // Each option value of a fixed-size kind must have that size.
         check_value_widths(&body.options)?;
         let id = lowest_free(&self.users.by_id);
         let mut options = OptionsMap::default();

@@ -3,6 +3,8 @@
 //! The host chooses a [`StoreMode`]: `Overwrite` always stores, `Raise` never lowers the offset,
 //! `Confirm` only checks that it is already that high, and `Discard` ignores the request. The
 //! comparison happens here because only the primary knows the stores in flight.
+//!
+//! A store is *in flight*, or *pending*, from its admission until it commits.
 
 use biplane_wire::{FrameBuffer, RoutedRequestHeader};
 
@@ -33,6 +35,7 @@ pub(crate) fn decide(
         return StoreDecision::Write;
     }
     let operation = request.header::<RoutedRequestHeader>().operation();
+    // The consumer and the offset that the request stores, if it is a store.
     match admission::stored(operation, request.body()) {
         Some((key, offset)) => compare(key, offset, mode, offsets),
         None => StoreDecision::Write,

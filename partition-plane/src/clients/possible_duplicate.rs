@@ -2,6 +2,9 @@
 //!
 //! An idempotent producer may rebuild a batch for a retry, with new ids (chapter 12 section 12.4).
 //! The primary then reads the stored batch as a poll does, and compares the messages.
+//!
+//! As in Kafka, such a producer numbers its batches within a *producer epoch*. That is the epoch
+//! meant here, and not a session's.
 
 use biplane_wire::v12::status::PRODUCER_OUT_OF_ORDER;
 use biplane_wire::{Batch, FrameBuffer, Verify};
@@ -18,8 +21,10 @@ use crate::node::io::PollQuery;
 #[derive(Debug)]
 pub(crate) struct PossibleDuplicate {
     pub(super) token: u64,
-    /// The request, without its routing metadata and not yet encrypted.
+    /// The request, not yet encrypted. Its body is only the batch, without the fields that named
+    /// the stream, topic and partition.
     pub(super) request: FrameBuffer,
+    /// The op and the base offset of the stored batch.
     pub(super) location: BatchLocation,
 }
 
@@ -48,6 +53,7 @@ impl PossibleDuplicate {
     pub(super) fn compare(&self, stored: &PollReply) -> Result<(), u32> {
         match &stored.body[..] {
             _ if stored.status != 0 => Err(status::NOT_ACCEPTED),
+            // A poll's reply is a fixed-size prefix, followed by the batches.
             [_prefix, batch] if contents(batch.as_bytes()).eq(contents(self.request.body())) => {
                 Ok(())
             }

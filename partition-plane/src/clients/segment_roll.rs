@@ -14,7 +14,8 @@ use crate::storage::retention::rule;
 
 /// The topic's size limit causes no roll of a segment smaller than this.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// With this many segments, age causes no further roll while a consumer offset pins the oldest.
+/// With this many segments, age causes no further roll while the oldest is *pinned*: a consumer
+/// with a stored offset has not read all of it, so retention keeps it.
 const PINNED_SEGMENTS_MAX: usize = 8;
 
 /// The size and age of the active segment, including admitted batches that have not committed.
@@ -31,6 +32,7 @@ impl ActiveSegment {
         let first = active.index.first().filter(|entry| entry.position == 0);
         let unwritten = part.unwritten_batches().map(|batch| batch.meta().len);
         Self {
+            // Gap batches do not count towards the size limit.
             bytes: part.segments.gap_runs.bytes_toward_limit(active) + unwritten.sum::<u64>(),
             began_micros: match active.size {
                 0 => part
@@ -54,6 +56,7 @@ impl ActiveSegment {
         // The interval between two retention runs.
         let pass_micros = cx.limits.retention_ticks.saturating_mul(TICK_MICROS);
         let span = rule::expiry(options).map(|expiry| expiry.max(pass_micros) / 2);
+        // `stamp_micros` is the timestamp that a prepare would get now.
         if span.is_none_or(|span| cx.stamp_micros().abs_diff(self.began_micros) < span) {
             return false;
         }
@@ -90,6 +93,7 @@ impl RollState {
             return Ok(());
         }
         let next = part.state.next_offset;
+        // `drop_markers.highest()` is the offset below which retention has ordered deletion.
         // Retention is dropping all messages. A replica that has yet to delete its last segment
         // must not append to it.
         let is_emptied = next != self.rolled_at

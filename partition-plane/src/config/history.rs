@@ -6,7 +6,8 @@
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct History {
-    /// A hash of the backup that the cluster was restored from; `None` if it began empty.
+    /// A hash of the data backup (made by `biplane backup`) that the cluster was restored from;
+    /// `None` if it began empty.
     pub origin: Option<u64>,
     /// A random id. `None` until a majority has confirmed it, and in the data of older releases.
     pub id: Option<u64>,

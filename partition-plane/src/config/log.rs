@@ -26,16 +26,16 @@ pub struct Log {
     /// [`retention_ticks`](crate::Limits::retention_ticks).
     pub options: TopicOptions,
     /// Raising this number purges the log. The purge is complete once a majority of nodes has been
-    /// given the change, and none of them [awaits the
-    /// marker](crate::PartitionPlane::awaits_purge_marker).
+    /// given the change, and none of them [still waits](crate::PartitionPlane::awaits_purge_marker)
+    /// to see the purge marker in the log.
     pub purge_generation: u64,
     /// Sealed segments up to this offset are deleted; 0 for none.
     pub deleted_up_to: u64,
     /// Whether messages expire on time: segments are also sealed by age and by the topic's size
     /// limit. Otherwise only full segments can expire.
     pub has_prompt_retention: bool,
-    /// Whether the space for a whole segment is reserved when it begins, by an empty write at its
-    /// end.
+    /// Whether the disk space for a whole segment is allocated when it begins, by an empty write at
+    /// its end.
     pub is_preallocating: bool,
     /// Whether the topic's primaries are spread over the nodes, so that this log has [its own
     /// preferred primary](crate::PartitionPlane::preferred_primary).

@@ -1,5 +1,10 @@
 //! Builds the paths of a partition's files, relative to the data folder (spec chapter 06 section
 //! 14.1), and the disk ops on them that several modules need. Nothing here performs I/O.
+//!
+//! The segment manifest has two files: `segments.end` records where the synced segments end, and
+//! `segments.table` lists the segments and the offset files. The file `checkpoints` has the
+//! partition's checkpoints. An "op" that a function returns is a `DiskOp`, and a `revision` is the
+//! one that created the partition.
 
 use std::sync::OnceLock;
 
@@ -15,9 +20,9 @@ use super::{segment_manifest, segments};
 
 /// Folder of all consumer offsets, below the partition folder.
 pub(crate) const OFFSETS: &str = "offsets";
-/// Folder of the offsets of plain consumers.
+/// Folder of the offsets of consumers that belong to no consumer group.
 pub(crate) const CONSUMERS: &str = "offsets/consumers";
-/// Folder of the offsets of groups.
+/// Folder of the offsets of consumer groups.
 pub(crate) const GROUPS: &str = "offsets/groups";
 /// Suffix of the files that an unfinished state transfer is filling.
 pub(crate) const STAGING: &str = ".staging";
@@ -29,8 +34,8 @@ pub(crate) const TOMBSTONE: &str = ".deleted";
 /// install did not finish.
 pub(crate) const INSTALL_BEGUN_FILE: &str = "install.begun";
 
-/// The file that counts how often the node had replaced the partition's folder when it created this
-/// one.
+/// The file with the number of times that the node had replaced this partition's folder when it
+/// created the present one.
 pub(crate) const REPLACEMENT_COUNT_FILE: &str = "refills";
 /// The file in which a clean stop saves what it knew about the sends of protocol 0.12 sessions, to
 /// recognise their retries.

@@ -53,10 +53,11 @@ pub struct Floor {
     pub generation: u64,
     /// Committed ops up to this one have no effect any more.
     pub op: Op,
-    /// Whether the op was chosen without a purge marker in the log. The plane itself never sets
-    /// this.
+    /// Whether the op was chosen without a purge marker in the log. The file format has a value for
+    /// this, which is decoded but never set by the plane.
     pub is_ahead: bool,
-    /// Whether no purge marker has confirmed the op since. The plane itself never sets this.
+    /// Whether no purge marker in the log has since shown that op to be the right one. The plane
+    /// never sets this either.
     pub is_unmarked: bool,
 }
 

@@ -26,7 +26,7 @@ pub(crate) enum RemovalReason {
     /// Retention is due by topic options that a read index has confirmed, and the log cannot carry
     /// a drop marker, for example because of an older peer.
     DueUnlogged,
-    /// `segments.end` records that their removal had begun before a restart.
+    /// The segment manifest (`segments.end`) records that their removal had begun before a restart.
     RemovalResumed,
     /// Metadata has committed the deletion of the partition.
     Deleted,
@@ -136,9 +136,12 @@ fn without_reason(op: DiskOp) -> DiskOp {
 fn needs_reason(op: &DiskOp) -> bool {
     let has_suffix = |suffix: &&str| op.path().name().ends_with(suffix);
     match op {
+        // These suffixes mark staged files, temporary files, and a folder that is being built to
+        // replace a quarantined one.
         DiskOp::RemoveTree { .. } | DiskOp::Rename { .. } => {
             ![STAGING, ".tmp", ".next"].iter().any(has_suffix)
         }
+        // These are segments, prepare logs and tail log files.
         _ => [".log", ".wal", tail_log::SUFFIX].iter().any(has_suffix),
     }
 }

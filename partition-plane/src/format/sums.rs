@@ -11,6 +11,7 @@ use super::segment::Segment;
 
 #[derive(Debug, Clone, Copy)]
 struct Entry {
+    /// The offset at which the segment starts, which also identifies it.
     start: u64,
     /// The segment size for which `value` is valid.
     size: u64,

@@ -5,6 +5,9 @@
 //! checks them on a backup, and rewinds them when the log is truncated. All replicas compute the
 //! next offset with the same function. A backup that computed another one would refuse every later
 //! batch.
+//!
+//! An *unapplied* op is in the log above `commit_min`. A *pending purge* is one that the metadata
+//! has committed and whose marker this log has not reached.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -51,7 +54,9 @@ pub(crate) struct LogState {
     pub(crate) stored_messages: StoredMessageStatus,
     /// Whether committed batches may repeat some that the segments already have.
     pub(crate) segment_overlap: SegmentOverlap,
+    /// The reasons for which this replica currently sends no acknowledgements.
     pub(crate) withheld_acks: WithheldAcks,
+    /// How far offsets may be acknowledged beyond those that are synced.
     pub(crate) lease: Lease,
     /// Set when a batch was refused because its base offset is not the one that this replica
     /// expects.
@@ -60,7 +65,7 @@ pub(crate) struct LogState {
     pub(crate) resident: VecDeque<Resident>,
     /// The total size of `resident`.
     pub(crate) resident_bytes: usize,
-    /// Requests committed before, and those in flight.
+    /// The requests that are committed or in flight, by which a retry is recognised.
     pub(crate) dedup: Dedup,
     pub(crate) receipts: Receipts,
     /// Consumer offsets.
@@ -154,6 +159,7 @@ impl LogState {
         (self.committed_next, self.no_effect_through) = (next, op);
         (self.retained_from, self.offset_mismatch) = (0, None);
         self.drop_markers = DropMarkers::default();
+        // The lease now counts from offset 0, because nothing of the new state is known as synced.
         self.lease.renew(0);
         self.unapplied.forget_through(op);
         self.recompute_next_offset();
@@ -213,6 +219,7 @@ impl LogState {
             let is_known = self.offsets.is_stored(request.key);
             return is_known.then_some(()).ok_or(status::OFFSET_NOT_FOUND);
         };
+        // A consumer offset may not lie beyond the committed messages.
         if request.key.clamp_to_end(offset, self.committed_next) != Some(offset) {
             return Err(status::INVALID_OFFSET);
         }
@@ -307,8 +314,9 @@ impl LogState {
             return Err("the offsets of the batch overflow");
         };
         let op = header.op();
-        // A repaired or restored batch, or one below such a batch, may lie next to a gap in the
-        // log. So `next_offset` cannot check it; its offsets are checked when it is applied.
+        // A batch from repair or from the disk (`Restored`), or one below such a batch, may lie
+        // next to a hole in the log. So `next_offset` cannot check it; its offsets are checked when
+        // it is applied. A `Live` batch has just been sent by the primary.
         if source != vsr::Source::Live || self.unapplied.has_above(op) {
             if op > self.no_effect_through {
                 self.unapplied.batch(op, stamped.base_offset, next);
@@ -319,7 +327,7 @@ impl LogState {
         if stamped.base_timestamp != header.timestamp() {
             return Err("the batch timestamp differs from the prepare timestamp");
         }
-        // An older primary purges without a marker.
+        // A primary of an older release purges without a marker.
         let is_purged = self.has_pending_purge && stamped.base_offset == 0;
         if stamped.base_offset != self.next_offset && !is_purged {
             self.record_offset_mismatch(op, stamped.base_offset, self.next_offset);
@@ -330,7 +338,7 @@ impl LogState {
         Ok(())
     }
 
-    /// Whether the unapplied ops include a purge, possibly in a gap of the log.
+    /// Whether the unapplied ops include a purge, possibly in a hole of the log.
     pub(crate) fn has_unapplied_purge(&self) -> bool {
         self.unapplied.has_purge() || self.has_pending_purge && self.unapplied.restarts_offsets()
     }
@@ -396,6 +404,7 @@ impl vsr::Plane for LogState {
             let header = prepare.header::<PrepareHeader>();
             self.dedup.ended(header.client().0, header.request().0);
         }
+        // The mutation keeps the next offset of the truncated ops.
         if vsr::mutated!(OffsetNotRewound) {
             return;
         }
@@ -424,12 +433,13 @@ impl vsr::Plane for LogState {
     /// Returns the offset jump with which a view begins if it may have lost ops.
     fn after_loss(&self, group: GroupId) -> Option<FrameBuffer> {
         let jump = self.lease.jump_from(self.next_offset)?;
+        // The mutation omits the jump, so that new messages get the offsets of lost ones.
         (!vsr::mutated!(JumpIsOmitted)).then(|| jump.request_frame(group))
     }
 
     fn extent(&self) -> u64 {
-        // Elections compare this number, so messages that are about to be purged or are only part
-        // of a state must not count.
+        // Elections compare this number, so messages must not count if they are about to be purged,
+        // or are the part that an interrupted install has left.
         if self.has_pending_purge || self.stored_messages.is_incomplete() {
             0
         } else {

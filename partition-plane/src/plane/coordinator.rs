@@ -1,11 +1,15 @@
-//! Applies the node-wide rules for a host that leaves coordination to the plane. It feeds the
-//! [`PeerRecord`]s (what each peer has announced) and the [`DiskRule`], as a coordinating host
-//! would.
+//! *Coordination* is the applying of the rules that span a whole node: barriers, the clock, the
+//! disk rule and the read index. The server does that itself. For a host that leaves it to the
+//! plane, this file does it, and feeds the [`PeerRecord`]s (what each peer has announced) and the
+//! [`DiskRule`].
 //!
 //! Once per report interval, the planes send each other a *barrier* frame with their topology
 //! revision. Its body has the sender's clock, and one byte for each peer to which the sender has no
 //! link. From these, a plane learns which logs may use a link, the majority's time, whether its own
 //! topic options are current, and which nodes are down.
+//!
+//! A "log" here is a partition. A link's *shared revision* is the topology revision that both its
+//! ends have reached, and only partitions created up to it may use the link.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +85,7 @@ impl Coordinator {
             return;
         };
         peer.active_at = cx.now;
+        // A barrier travels as a state transfer chunk, with the revision in its offset field.
         if let ReplicaFrame::StateChunk(barrier) = frame
             && Mark::Barrier.is_in(barrier.header().nonce())
             && barrier.header().frame.cluster() == cx.identity.cluster
@@ -127,7 +132,8 @@ impl Coordinator {
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
         // Barriers keep incarnations apart on every link. So a frame with a much higher view is of
-        // this incarnation, and can be accepted. Confirm that once per report interval (`beat`).
+        // this incarnation. Once per report interval (`beat`), confirm that to the guard that would
+        // otherwise reject such a frame.
         if cx.now.is_multiple_of(cx.timers.beat()) {
             cx.incarnation_guard.confirm();
         }
@@ -141,6 +147,8 @@ impl Coordinator {
         let absent = cx.peers.disconnected();
         let linked = self.peers.iter().filter(|(id, _)| !absent.contains(**id));
         Coordination::ByHost {
+            // Until a peer's clock is known, `awaiting_peers` refuses writes to topics with an
+            // expiry.
             clock: MajorityClock::of(nodes, own_micros, clocks, 0).awaiting_peers(),
             disk_pace,
             is_cut_off: cx.is_replicated() && self.unready.is_some(),

@@ -5,6 +5,9 @@
 //! elect this node, so nothing scans all groups on a tick. Unless the node is stopping, the primary
 //! first asks its peers whether the successor could lead at once. A partition of a spread topic
 //! goes to its preferred primary instead, while the host allows that.
+//!
+//! A partition's *preferred primary* is the node that its topic and partition ids select. The
+//! *successor* is the node that should lead a group next.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +43,7 @@ pub enum Lead {
     #[default]
     Keep,
     /// The groups move to the given node, which may be this one. They move a few at a time, once no
-    /// election is queued.
+    /// group waits for its turn under the limit on concurrent elections.
     Gather(ReplicaId),
     /// The groups move urgently, to the given peer or else to the next connected one.
     Leave(Option<ReplicaId>),
@@ -100,9 +103,9 @@ pub(super) struct Handovers {
     /// The backoffs of handovers to the node `backoffs_for`.
     backoffs: BTreeMap<GroupId, HandoverBackoff>,
     backoffs_for: Option<ReplicaId>,
-    /// The partitions of spread topics. `hosts` has the peer nodes that may lead their share of
-    /// them.
+    /// The partitions of spread topics.
     spread: BTreeSet<GroupId>,
+    /// The peers that may currently lead the spread partitions that prefer them.
     hosts: ReplicaSet,
 }
 
@@ -128,6 +131,8 @@ impl Handovers {
 }
 
 impl PartitionPlane {
+    /// Applies the host's choice of who should lead. With `None`, the plane decides itself, and
+    /// gives up its groups only while its disk is full.
     pub(super) fn apply_host_lead(&mut self, lead: Option<Lead>) {
         self.handovers.is_lead_set_by_host = lead.is_some();
         if let Some(lead) = lead {
@@ -222,6 +227,7 @@ impl PartitionPlane {
                 if plane.leads(group) {
                     plane.enqueue(group, 0)
                 } else {
+                    // A group that is still being read from disk gets the command once it runs.
                     plane.run_or_keep_command(group, PendingCommand::Stop)
                 }
             }
@@ -406,6 +412,7 @@ impl PartitionPlane {
         true
     }
 
+    /// Makes the replica hand over. The handover `is_final` if the node is stopping.
     pub(super) fn hand_over(&mut self, group: GroupId) {
         let (is_final, successor) = (self.handovers.is_stopping, self.successor(group));
         let handovers = &mut self.handovers;

@@ -9,6 +9,10 @@
 //! A group that closes may still have disk requests in flight. Its folder is moved or removed only
 //! after the last of them completes, so that a late write cannot land in the folder of the next
 //! incarnation.
+//!
+//! A *recovery job* reads a group's folder on another thread, and `Recovered` is what it found. A
+//! folder is `Stale` if it belongs to another partition with the same id. A *row* is a group's
+//! entry in a shared file; a dormant group keeps its views in a row of `files.dormant`.
 
 use biplane_journal::{DiskCompletion, DiskOp};
 use biplane_vsr::Unready;
@@ -74,9 +78,11 @@ impl Reading {
 
 /// Why a group does not run.
 pub(super) enum Refusal {
+    /// Its files cannot be used.
     Unusable,
-    /// With the path and the error.
+    /// Its files cannot be read or written now. The text has the path and the error.
     Unavailable(String),
+    /// The partition has run on this node, and its folder is gone or is not its own.
     DirectoryMissing,
     /// The directory was missing. The replica is being marked as amnesic, and the folder is then
     /// read once more.
@@ -249,6 +255,7 @@ impl PartitionPlane {
             cx.files.remove_rows(group, spec.created_revision);
             cx.files.submit_requested(cx.now, &mut cx.out);
         }
+        // The check finds out whether the replica may have lost data.
         match self.loss_detector.check(&spec, &mut recovered, cx) {
             FolderCheck::MayOpen => {}
             FolderCheck::MarkingAmnesic => {
@@ -317,6 +324,8 @@ impl PartitionPlane {
         let (spec, cx) = (opening.spec.clone(), &mut self.cx);
         let end = opening.recovered.segments.last().map(|last| last.next);
         let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
+        // A single node also reserves offsets in its registry row, and the row is outdated when
+        // that reservation must be renewed.
         let known = cx.files.registry.row(group, spec.created_revision);
         let Some(known) = known.filter(|it| !it.is_outdated(next_offset, &cx.options)) else {
             cx.files.registry.put(
@@ -347,6 +356,7 @@ impl PartitionPlane {
         for replica in self.cx.peers.disconnected().iter() {
             self.call_group(group, |group, cx| group.on_link_change(replica, false, cx));
         }
+        // Replay the commands, requests and frames that were parked for the group.
         self.release_waiting(group);
         // Otherwise the files that the previous stop saved would count as saved by this one.
         if self.handovers.is_stopping {
@@ -374,12 +384,14 @@ impl PartitionPlane {
         // Parked items may belong to either incarnation, so drop them. Clients retry their
         // requests, and repair fetches the prepares.
         self.refuse_waiting(group);
+        // The guard detects frames of another incarnation from peers that send no barriers.
         self.cx.incarnation_guard.forget(group);
         self.cx.barriers.forget(group);
         if next.is_none() {
+            // `folder_owners` says which partition and history each folder must belong to.
             self.cx.folder_owners.forget(group);
             self.cx.disk.set_preallocating(group, false);
-            // "Prompt" retention seals segments before they are full.
+            // Forget the topic's settings, such as whether segments roll before they are full.
             self.cx.retention.set_rolls_early(group, false);
             self.record_spread(group, false);
         }
@@ -387,6 +399,7 @@ impl PartitionPlane {
         let Some(slot) = self.slots.get_mut(&group) else {
             return;
         };
+        // Frames of the closed incarnation may still arrive, and look like those of a new one.
         self.closed_groups.insert(group);
         if let Slot::Reading(reading) = slot {
             (reading.is_closed, reading.spec) = (true, next);
@@ -402,6 +415,7 @@ impl PartitionPlane {
         };
         let (queues, was_dormant) = match slot {
             Slot::Running(running) => {
+                // On a full disk this removes the segments at once, to free their space.
                 running.remove_segments_for_space(RemovalReason::Deleted, &mut self.cx);
                 running.close(&mut self.cx);
                 (Some(running.part().queues), running.is_dormant())
@@ -434,6 +448,8 @@ impl PartitionPlane {
             disposal: Disposal::Remove,
             removal: None,
         };
+        // The group no longer counts towards the limit on concurrent elections, nor as `active`,
+        // that is, running and not idle.
         self.cx.budgets.elections.forget(group);
         self.active.remove(&group);
         self.closing.insert(group);
@@ -475,6 +491,7 @@ impl PartitionPlane {
     /// tick and not in the step that found the divergence, whose frames were correct when it sent
     /// them.
     pub(super) fn reopen_diverged_groups(&mut self) {
+        // A reset is a group that was found to have diverged, with the reason.
         for (group, reason) in self.cx.findings.take_resets() {
             if let Some(Slot::Running(running)) = self.slots.get(&group) {
                 running

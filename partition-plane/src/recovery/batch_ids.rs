@@ -2,6 +2,10 @@
 //! which ops of the prepare log are already in the segments, and whether the replica has diverged.
 //!
 //! Only the end of the newest segments is read, from the last entry of the index on.
+//!
+//! `Folder` reads a partition's folder at startup, and `Recovered` is what it has found. An index
+//! entry gives the offset and the byte position of a batch, and `INDEX_STRIDE` is the usual
+//! distance in bytes between two entries. A segment's `next` is the offset after its last message.
 
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
@@ -9,8 +13,8 @@ use crate::format::segments::{INDEX_STRIDE, IndexEntry, Segment};
 use crate::format::walk::Walk;
 
 impl Folder<'_> {
-    /// Reads the ids of the last batches, unless a scan has already collected them. The replica
-    /// compares them with the group's log, to detect that it has diverged.
+    /// Reads the ids of the last batches, unless an earlier segment walk has already collected
+    /// them. The replica compares them with the group's log, to detect that it has diverged.
     pub(super) fn read_batch_ids(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         if !found.batch_ids.is_empty() {
             return Ok(());
@@ -23,6 +27,7 @@ impl Folder<'_> {
             else {
                 break;
             };
+            // The walk starts after the part of the segment that lies before the last index entry.
             let (mut before, mut batch_ids) = (Segment::empty(segment.start), Vec::new());
             (before.size, before.next) = (position, offset);
             let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);

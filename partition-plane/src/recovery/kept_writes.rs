@@ -8,9 +8,9 @@
 //!   entries: path length 8 | path | data length 8 | data | offset 8;  then XXH3 8
 //! ```
 //!
-//! Each file has a marker file at the top of the data folder, which contains the path of one of its
-//! logs. The marker is written after the file and removed before it, so that startup notices a
-//! missing file.
+//! Each file has a flag file at the top of the data folder, here called its *marker*, which
+//! contains the path of one of its prepare logs. The marker is written after the file and removed
+//! before it, so that startup notices a missing file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,10 +30,10 @@ pub struct KeptWrites {
     pub is_damaged: bool,
     /// The files that are damaged or missing.
     pub damaged: Vec<DiskPath>,
-    /// The disk ops to run in order, before the group commit and any plane open.
+    /// The disk ops to run in order, before the redo files are emptied and before any plane opens.
     pub steps: Vec<DiskOp>,
-    /// The writes of the marker files. They follow the steps if the host [records which files must
-    /// exist](crate::Features::file_records).
+    /// The writes of the marker files. They follow the steps if the host has enabled [the
+    /// feature](crate::Features::file_records) that records which files must exist.
     pub records: Vec<DiskOp>,
 }
 

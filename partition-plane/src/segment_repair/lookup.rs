@@ -1,6 +1,7 @@
 //! Serves a peer's segment repair request by offset: finds the local batches that begin at the
 //! front edge of the peer's hole, or end at its back edge. Byte positions are of no use when the
-//! two replicas began their segments at different offsets. The caller performs the reads.
+//! two replicas began their segments at different offsets. The owner of a `Lookup` performs the
+//! reads.
 
 use std::ops::Range;
 
@@ -19,9 +20,11 @@ pub(super) struct Lookup {
     pub(super) offset: u64,
     /// The maximum size of the answer.
     len_max: u64,
+    /// The start offset of the local segment that has the wanted message.
     segment: u64,
     /// The bytes of that segment that are left to search, or `None` while its index is being read.
     bytes: Option<Range<u64>>,
+    /// The search in that segment's index file for the last entry before the wanted message.
     search: Option<IndexSearch>,
     /// The length of the read in progress.
     asked: u64,
@@ -60,6 +63,8 @@ impl Lookup {
         let wanted = self.wanted();
         let end = after_skipped(wanted, part);
         if end > wanted {
+            // An offset jump skipped the offset, so answer with the offset at which messages
+            // continue.
             return LookupStep::Answer(range_request::encode_skip(end).into());
         }
         let Some(location) = part
@@ -180,7 +185,7 @@ impl Lookup {
 }
 
 /// Returns the offset at which messages continue if `offset` was skipped, and otherwise `offset`.
-/// Skipped offsets are either a gap between segments or a run of gap batches.
+/// Offsets that a jump has skipped are either a gap between segments or a run of gap batches.
 fn after_skipped(offset: u64, part: &Partition) -> u64 {
     let skipped_runs = part
         .segments

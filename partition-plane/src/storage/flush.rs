@@ -5,6 +5,12 @@
 //! a busy disk makes flushes larger, not more frequent. A flush writes the bodies directly from the
 //! prepares in memory. The end of the segments advances only when all its writes have completed.
 //! After a failure, the same bytes are written again at the same positions.
+//!
+//! `part.manifest` is the state of the segment manifest, whose file `segments.end` records how far
+//! the segments reach. It `has_uncertain_bytes` if bytes beyond its synced end were found at
+//! startup or failed to sync, and so may not be on the disk. `SyncBeforeRoll` says what a segment
+//! must sync before its successor may exist: nothing, its first batch (`EarlySync`), or all. A
+//! `Resident` is an applied prepare in memory.
 
 use std::collections::BTreeSet;
 
@@ -72,6 +78,7 @@ enum Stage {
     Idle,
     Writing {
         plan: FlushPlan,
+        /// The tokens of the disk requests that have not completed.
         waiting: Vec<u64>,
         error: Option<DiskError>,
         /// Whether the flush must also sync the segment manifest (`segments.end`) after these
@@ -191,6 +198,7 @@ impl Flusher {
             // Half of the offset lease is used, so acknowledgements stop unless a sync follows.
             || part.state.is_lease_half_used()
             || cx.now >= self.deadline(cx)
+            // The topic's thresholds for the count and the size of unwritten messages.
             || waiting >= u64::from(options.messages_required_to_save)
             || self.bytes >= options.size_of_messages_required_to_save
             || part.segments.active().size + self.bytes >= options.segment_size
@@ -209,6 +217,7 @@ impl Flusher {
     /// Starts to write the committed batches that the segments lack.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
+        // The offsets to skip, if an offset jump comes next.
         let jump = part.next_jump();
         // The plan has one part for each segment that the flush writes to.
         let mut plan = match &jump {
@@ -234,6 +243,7 @@ impl Flusher {
             .last()
             .map_or(plan.parts[0].start, |last| last.next_offset);
         self.rest_since = self.since.filter(|_| end < part.state.committed_next);
+        // A topic with a prepare log syncs every flush.
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_end_sync = part.syncs_end_file_on_flush(cx);
@@ -311,8 +321,8 @@ impl Flusher {
         waiting.len() > 1 && done.result.is_ok() && queues::take_token(waiting, done.token)
     }
 
-    /// Handles a completion of the files queue. Returns the written data if a flush has now
-    /// succeeded.
+    /// Handles a completion of the disk queue for the partition's files. If a flush has now
+    /// succeeded, returns how many bytes it wrote and since when they have waited.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -409,6 +419,7 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
 /// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
 /// else distinguishes an acknowledged message from a torn write.
 fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
+    // Where the active segment will end after this flush, and its sum.
     let (end, sum) = part.segments.summary_and_sum_after(plan);
     part.manifest.written_end = end.next;
     if !part.manifest.has_uncertain_bytes {

@@ -10,6 +10,11 @@
 //! The tail is copied while the group keeps running. Other writers wait only for its last bytes and
 //! for the renames. A restart ends a segment that the segment manifest does not list where the next
 //! segment begins. So a crash at any step leaves a valid chain of segments, also for older builds.
+//!
+//! Here the *head* and the *tail* are the messages before and after the gap batches. `Split` builds
+//! the disk operations, and copies the tail to temporary ("staged") files. A `Job` is one split in
+//! progress. Only one group of a plane splits at a time: it holds the *split lock* in `cx.budgets`,
+//! which expires unless it is extended.
 
 mod split;
 
@@ -41,6 +46,7 @@ pub(crate) enum FileActivity {
 /// The effect of a disk completion on a split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SplitProgress {
+    /// The completion belongs to another state machine.
     NotMine,
     Continued,
     /// Messages have moved to another file, so the results of reads in flight are invalid.
@@ -63,6 +69,7 @@ struct Job {
     waiting: Option<u64>,
 }
 
+/// The phase of a split. An `IoSequence` runs a list of disk operations in order.
 enum Stage {
     /// The tail is copied in the background.
     Copying,

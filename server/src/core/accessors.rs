@@ -52,10 +52,12 @@ impl Core {
         Planes::of(&self.metadata, &self.shards)
     }
 
+    /// Returns a row for every member of every consumer group.
     pub(crate) fn members(&self) -> Vec<MemberRow> {
         clients::members(&self.metadata, &self.sessions)
     }
 
+    /// Returns the number of sessions that this node has evicted.
     pub(crate) fn sessions_evicted(&self) -> u64 {
         self.clients.eviction.evicted()
     }
@@ -65,6 +67,7 @@ impl Core {
         self.sessions.user_of(connection)
     }
 
+    /// Returns the measurements of the link to a peer, including its round trip time.
     pub(crate) fn link_stats(&self, peer: ReplicaId) -> LinkStats {
         self.network.stats(
             peer,
@@ -75,7 +78,7 @@ impl Core {
     }
 
     /// Replaces this node's id and the roster that clients are told, once the roster has the ports
-    /// that the driver really bound.
+    /// on which the driver really listens.
     pub(crate) fn set_identity(&mut self, identity: crate::config::Identity) {
         self.policy.identity = identity;
     }

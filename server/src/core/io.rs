@@ -1,6 +1,10 @@
 //! The inputs and outputs of the core. The core does no I/O, so time, frames, disk access,
 //! partition recovery and password hashing all cross this interface, to the server's driver or to
 //! the simulator.
+//!
+//! *Partition recovery* is the reading of a partition's folder before it opens. A *batch of inputs*
+//! is what the driver passes to the core in one turn of its loop. The *epoch* of a time is the Unix
+//! epoch.
 
 mod export;
 
@@ -56,7 +60,7 @@ pub enum Input {
     JobDone(u64, JobResult),
     /// An event of a client connection.
     Client(ConnectionId, ClientInput),
-    /// Asks whose credential this is; [`Output::Identified`] repeats the number.
+    /// Asks which user a credential belongs to; [`Output::Identified`] repeats the number.
     Identify(u64, Credential),
     /// Like [`Input::Identify`], for a send whose credential has a session on this node. The
     /// metadata primary answers without a read index.
@@ -76,7 +80,8 @@ pub enum Input {
     DiskRoom(u64),
     /// An operator command about which node should lead, or whether the cluster serves.
     Steer(Steering),
-    /// The load of the link to this peer. The driver sends it before each tick.
+    /// The traffic and the queueing delays of the link to this peer. The driver sends it before
+    /// each tick.
     #[doc(hidden)]
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
@@ -121,7 +126,7 @@ pub enum ClientInput {
     /// A send above the size limit, without its body. The core refuses it.
     Oversized(Typed<RequestHeader>),
     /// The next requests come from this address, and with this access token. The HTTP listener
-    /// serves all callers of one credential on one connection.
+    /// serves all HTTP clients that share a credential on one connection.
     #[doc(hidden)]
     Caller(SocketAddr, Option<TokenMark>),
 }
@@ -136,7 +141,7 @@ pub enum Output {
     SendPartition(ReplicaId, Message),
     /// A frame for a client.
     Reply(ConnectionId, ClientFrame),
-    /// The core has finished with a request of this many bytes.
+    /// The core has finished with a request of this many bytes, so its memory counts as free again.
     Release(ConnectionId, usize),
     /// The core serves this connection no further until [`ClientInput::Resume`], which the driver
     /// sends once the client has read enough of its replies.
@@ -163,7 +168,8 @@ pub enum Output {
     Health(Health),
     /// A partition was quarantined or refuses service, and why. The core has logged it.
     Fenced(GroupId, String),
-    /// A loss that the `replicated` policy permits. The core has logged it.
+    /// A loss of acknowledged messages that the `replicated` policy permits. The core has logged
+    /// it.
     Lost(Loss),
     /// The node cannot go on.
     Halt(Halt),
@@ -207,9 +213,10 @@ pub enum Job {
     HashPassword(String),
     /// Generates a personal access token. Yields [`JobResult::Text`].
     GenerateToken,
-    /// Measures the host. Yields [`JobResult::Host`].
+    /// Measures the machine and the process. Yields [`JobResult::Host`].
     HostFacts,
-    /// Packs these reports for GetSnapshot. Yields [`JobResult::Archive`].
+    /// Packs these diagnostic reports for `GetSnapshot`, a client's request for a support archive.
+    /// Yields [`JobResult::Archive`].
     Archive(SnapshotCompression, Vec<SnapshotType>),
 }
 
@@ -251,7 +258,8 @@ pub enum Credential {
     },
     /// The raw text of a personal access token.
     Token(String),
-    /// A token of the HTTP API whose signature the driver has verified.
+    /// A signed login token (JWT) that the HTTP API has issued, and whose signature the driver has
+    /// verified.
     Issued(Issued),
     /// A token of an external identity provider whose signature the driver has verified.
     Mapped(Mapped),
@@ -280,7 +288,7 @@ pub struct Issued {
     pub(crate) proof: Option<u64>,
     /// The access token that it was made from.
     pub(crate) source: Option<TokenMark>,
-    /// The low half of the client ids of its sessions.
+    /// The low 64 bits of the client id of every session that the HTTP API opens for this token.
     pub(crate) session_tag: u64,
 }
 
@@ -406,7 +414,7 @@ pub struct HostFacts {
     pub(crate) free_disk_bytes: u64,
     /// Size of that disk, in bytes.
     pub(crate) total_disk_bytes: u64,
-    /// Name of the host.
+    /// Name of the machine.
     pub(crate) hostname: String,
     /// Name of the operating system.
     pub(crate) os_name: String,

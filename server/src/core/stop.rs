@@ -1,6 +1,9 @@
 //! The state machine of a graceful stop. The node hands over the groups that it leads, answers its
 //! clients, disconnects, and then writes and syncs everything. So the peers need no heartbeat
 //! timeout, and the next start can trust the files.
+//!
+//! Two words have a meaning of their own here. To *drain* is to answer the requests that were read
+//! and to refuse new ones. The *final flush* writes and syncs all data of all partitions.
 
 use biplane_journal::{DiskCompletion, DiskReply};
 use biplane_partition_plane::PartitionPlane;
@@ -32,9 +35,13 @@ enum Phase {
 
 /// What the core does next.
 pub(super) enum Progress {
+    /// Nothing yet.
     Wait,
+    /// Refuse new requests, and answer those that were read.
     Drain,
+    /// Have the driver close all connections.
     Disconnect,
+    /// The stop has ended. If it `is_clean`, the next start may trust all files.
     Stopped { is_clean: bool },
 }
 
@@ -61,6 +68,7 @@ pub(super) struct Stop {
     /// beyond them, until it has made no progress for half of the budget.
     budget: u64,
     flush_progress: Option<FlushProgress>,
+    /// The tick at which the progress of the flush is next checked.
     next_count: u64,
     /// A disk request has failed during the flush, so those that succeed may only be retries.
     is_retrying: bool,
@@ -120,7 +128,8 @@ impl Stop {
         is_awaited
     }
 
-    /// Reports the first reason for a halt. A stop in progress then waits for nothing more.
+    /// Reports the first reason for a halt, a fatal error. A stop in progress then waits for
+    /// nothing more.
     pub(super) fn halt(&mut self, reason: Halt, out: &mut Vec<Output>) {
         if !std::mem::replace(&mut self.is_halted, true) {
             out.push(Output::Halt(reason));
@@ -231,14 +240,17 @@ impl Stop {
     /// still treat unopened partitions as crashed. In a cluster that includes partitions that
     /// refused to open, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
-        // An unusable partition is one that has refused to open.
+        // `Unavailable` files cannot be read now. `Unusable` files and a missing directory make a
+        // partition refuse to open.
         let is_unopened = |why| match why {
             Unready::Opening | Unready::Unavailable => true,
             Unready::Unusable | Unready::DirectoryMissing => self.has_peers,
             _ => false,
         };
         let mut unready = planes.partitions.unready();
-        // An op that has not been replayed yet may create a partition that has run here.
+        // An op that has not been replayed yet may create a partition that has run here. And no
+        // partition opens before the topology is *settled*: the deletions and purges that the log
+        // had at boot are applied or truncated.
         let replica = planes.metadata.replica();
         replica.commit_min() >= self.first_head.min(replica.op_head())
             && planes.metadata.is_topology_settled()

@@ -30,11 +30,13 @@ pub(super) fn translate(
         // have files.
         TopologyChange::PartitionLearnt(spec) => vec![Input::OpenExisting(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
+        // A truncation deletes the messages below an offset.
         TopologyChange::PartitionPurged { group, .. }
         | TopologyChange::PartitionTruncated { group, .. } => update(&|spec| spec.group == group),
         TopologyChange::TopicUpdated { stream, topic, .. } => {
             update(&|spec| (spec.stream, spec.topic) == (stream, topic))
         }
+        // This is a consumer group, whose stored offsets must be dropped.
         TopologyChange::GroupDeleted {
             stream,
             topic,
@@ -99,6 +101,7 @@ fn topic_options(settings: &TopicSettings, partitions_count: u32, divisor: u64) 
     TopicOptions {
         durability: policy(settings.durability),
         consumer_offset_durability: policy(settings.consumer_offset_durability),
+        // These two are the count and the size of unwritten messages that force a flush.
         messages_required_to_save: settings.messages_required_to_save,
         size_of_messages_required_to_save: settings.size_of_messages_required_to_save,
         segment_size: settings.segment_size / divisor,

@@ -3,6 +3,10 @@
 //!
 //! Nothing here affects safety. A peer that is down makes an ordinary view change start early, and
 //! a slow one makes the primary send a prepare to more replicas than the ring needs.
+//!
+//! To *bypass* a slow backup is to send a prepare also directly to the replica after it. That costs
+//! a second copy, so it is decided separately for small and large prepares (`SizeClass`). A backup
+//! is *unreliable* if all prepares bypass it, and it does not yet acknowledge in time again.
 
 use biplane_wire::{ReplicaId, View};
 

@@ -4,6 +4,15 @@
 //!
 //! The primary uses the same code to forward and acknowledge its own prepares, and to handle
 //! completed appends.
+//!
+//! - `Ignored` is the reason why a frame had no effect. `Gap` means that earlier ops are missing.
+//! - The *repair window* is the ops that are close enough to the applied op to enter the log.
+//! - An *evicted* entry was applied, and then dropped from the log in memory.
+//! - `config.forward` says whether a prepare is forwarded `Immediately`, or only once it is
+//!   durable.
+//! - `position_covers`: a replica whose log is in memory acknowledges only ops up to its position.
+//! - `view_log_header` returns the header that the merged log or the adopted `StartView` has at an
+//!   op.
 
 use biplane_wire::{Checksum, CommitHeader, Message, Op, PrepareHeader, prepare};
 
@@ -28,6 +37,7 @@ impl Replica {
     ) -> Handled {
         let header = message.header::<PrepareHeader>();
         self.check_frame_ids(&header.frame, header.group())?;
+        // This verifies the checksums of the header and the body.
         if prepare::verify_ingest(header, message.body()).is_err() {
             return Err(Ignored::Corrupt);
         }
@@ -77,6 +87,7 @@ impl Replica {
             return Err(Ignored::Gap);
         }
         if op != self.op_head.next() {
+            // Buffer the prepare until those before it have arrived.
             if let Some(backup) = self.role.backup_mut() {
                 backup
                     .early_prepares
@@ -160,6 +171,7 @@ impl Replica {
         let Some(below) = header.op().previous() else {
             return Err(Ignored::Unchained);
         };
+        // The mutation accepts a prepare with any parent.
         if mutated!(ParentUnchecked) {
             return Ok(());
         }
@@ -167,6 +179,8 @@ impl Replica {
             if has_parent(header, stored.frame.checksum()) {
                 return Ok(());
             }
+            // Two prepares of one view that do not chain are a fork, which halts the metadata
+            // group.
             if stored.frame.view() == header.frame.view() && self.config.halt_on_fork {
                 self.halt(HaltReason::ForkedLog { op: header.op() }, cx);
             }
@@ -286,6 +300,8 @@ impl Replica {
                 self.acknowledged.skip(&self.log, limit);
                 continue;
             }
+            // The superblock's commit point must cover the holes below `op`. Otherwise a restart
+            // could take a hole for the end of the log, and nack `op`.
             if !self.superblock_covers_holes(op, cx) {
                 return;
             }
@@ -361,6 +377,7 @@ impl Replica {
         checksum: Checksum,
         cx: &mut Context<'_, P>,
     ) -> Handled {
+        // A completion is stale if its entry has been replaced or is being truncated.
         if self.superblock.is_being_truncated(op) {
             return Err(Ignored::StaleCompletion);
         }
@@ -478,6 +495,7 @@ impl Replica {
             self.heartbeat = fresh;
             self.timers.reset(TimerName::HeartbeatTimeout);
             if let Some(backup) = self.role.backup_mut() {
+                // Free the buffers for acknowledgements, if none was used since the last heartbeat.
                 backup.release_idle_frames();
             }
         }

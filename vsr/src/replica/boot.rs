@@ -6,6 +6,9 @@
 //! by a view above the recorded one. Below the commit point it may have entries left over from
 //! older views. There the hash chain shows which prepares were committed. An entry that was not
 //! verified when it was written has the reserved view `VIEW_UNVERIFIED`.
+//!
+//! `Boot` is the recovered state. Its `Start` is `Fresh` if the group has never run on this node,
+//! `Used` if it has, and `Single` in a cluster of one node.
 
 use biplane_wire::{Message, Op, View};
 
@@ -64,7 +67,8 @@ impl Replica {
                 replica.views.raise(view);
                 replica.start_normal();
             }
-            // The group has run on this node before.
+            // `await_transfer` demands a state transfer before any acknowledgement. `view_floor` is
+            // the view in which the group was created.
             Start::Used {
                 await_transfer,
                 view_floor,
@@ -147,6 +151,7 @@ impl Replica {
         }
         // Committed ops are part of the log, even if the journal lacks them.
         self.op_head = self.op_head.max(self.commit_max());
+        // The commit point is valid for the recorded log view, so the superblock may store it.
         self.commit.on_log_complete();
         self.commit.on_log_view_recorded();
         self.verify_restored();
@@ -167,6 +172,7 @@ impl Replica {
     /// Takes the identity of the applied op from its journal entry, if that entry is verified.
     fn identify_applied_from_log(&mut self) {
         let stored = self.log.entry(self.commit_min());
+        // The mutation takes the identity from an unverified entry too.
         let sure =
             stored.filter(|stored| stored.trust == Trust::Verified || mutated!(StaleRecordNames));
         self.commit
@@ -261,6 +267,7 @@ impl Replica {
                     || (op >= commit_max && is_unbroken && !has_unverified_view);
                 let timestamp = stored.header().timestamp();
                 let is_late = sure_since.is_some_and(|above| timestamp >= above);
+                // The mutation trusts an entry although a later one contradicts it.
                 let is_refuted = (is_refuted || is_late) && !mutated!(RefutedIsCertain);
                 stored.trust = if is_sure && !is_refuted {
                     sure_since = Some(timestamp);
@@ -295,6 +302,7 @@ impl Replica {
 
     /// Becomes Normal without a view change, with the log that the replica booted with.
     pub(super) fn start_normal(&mut self) {
+        // No `StartView` supplies a log, and the committed ops need no acknowledgement.
         self.views.start_with_own_log(self.op_head);
         self.acknowledged.continue_after(self.commit_max());
         self.begin_normal();
@@ -315,9 +323,11 @@ impl Replica {
         }
         self.role.recover(Probe::new(&self.config, self.view()));
         if self.commit_max() < self.op_head {
+            // This op must commit before the recovered state may answer clients.
             self.recovered_head = self.op_head;
         }
         if await_transfer {
+            // A transfer is needed, and no peer has offered its state yet.
             self.transfer_stage = TransferStage::AwaitingTarget;
         }
         self.timers.start(TimerName::Probe);
@@ -327,6 +337,7 @@ impl Replica {
 
 fn quorums(replica_count: u8) -> Quorums {
     let mut quorums = Quorums::new(replica_count);
+    // Each mutation makes one quorum too small by one replica.
     quorums.replication -= u8::from(mutated!(ReplicationQuorumLow));
     quorums.view_change -= u8::from(mutated!(ViewChangeQuorumLow));
     quorums
@@ -347,7 +358,7 @@ fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
             return Err(OpenError::LogOrder { op });
         }
         let lowest = *first.get_or_insert(op);
-        // The span includes the applied op, because the log allocates a slot for every op in
+        // The span includes the applied op, because the log allocates space for every op in
         // between.
         let bottom = lowest.min(boot.commit_min.next());
         if op.0 - bottom.0 > LOG_SPAN_MAX {
@@ -358,6 +369,7 @@ fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
         }
         previous = Some(op);
         match entry {
+            // The mutation treats an unreadable entry as if it had never existed.
             LogEntry::Damaged(_) if mutated!(DamagedIsForgotten) => {}
             LogEntry::Damaged(op) => log.insert_damaged(*op),
             LogEntry::Intact(message) => {
@@ -368,6 +380,8 @@ fn load(config: &Config, boot: &Boot) -> Result<Log, OpenError> {
     Ok(log)
 }
 
+/// Returns the op of a journal entry. Fails with `ForeignEntry` if the entry is not a prepare of
+/// this cluster and group.
 fn prepare_op(config: &Config, message: &Message) -> Result<Op, OpenError> {
     if message.command() != biplane_wire::Command::Prepare {
         return Err(OpenError::ForeignEntry { op: Op::ZERO });

@@ -2,6 +2,9 @@
 //!
 //! A restarted blank replica must assume that it lost data as soon as a peer is a member or has a
 //! log. Without these calls, such a cluster could be left with too few members to elect a primary.
+//!
+//! A replica is *empty* if it has neither log nor state. `Amnesia` is the state of an amnesic
+//! replica, and a blank one starts as such.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -50,6 +53,8 @@ impl Replica {
     ) {
         let own = self.config.replica;
         let head = self.log.header(self.op_head);
+        // Replica 0 qualifies if it led its log view, knows of no commit, and has its whole log
+        // verified and on disk.
         let is_first_primary = own == ReplicaId(0)
             && self.views.log_view().primary(self.config.replica_count) == own
             && self.is_member()
@@ -64,6 +69,7 @@ impl Replica {
         };
         tracing::info!(view = view.0, "resuming an interrupted first boot");
         let mut cx = Context { plane, out };
+        // Start a view change, and make this replica's log that of the new view, without a merge.
         self.elect_after_probing(view, &mut cx);
         self.elect_with_own_log(self.op_head, &mut cx);
         self.finish_call(&mut cx);

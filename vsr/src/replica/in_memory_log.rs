@@ -3,6 +3,10 @@
 //!
 //! A crash loses such a log, so these replicas need extra checks before they acknowledge an op or
 //! adopt a `StartView`. The state for that is `InMemory`, which a replica with a durable log lacks.
+//!
+//! `Applied` is the last applied op with its identity and header. An `Adoption` has the headers of
+//! a `StartView`. `head_at_view_start` is the head with which the log view began, and is `None`
+//! until the replica has entered a view since its boot.
 
 use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
@@ -49,9 +53,11 @@ impl Replica {
         let view = if self.is_normal() {
             self.view()
         } else {
+            // Record the replica's last log view, and that the log of that view did not survive.
             self.views.lose_log(resume.log_view.max(resume.view));
             resume.view
         };
+        // Choose an id for this boot, so that answers to its probes differ from older ones.
         self.ensure_incarnation();
         let mut in_memory = Box::new(InMemory::new(view, self.commit_min()));
         if !resume.is_member || resume.is_detached {
@@ -176,6 +182,7 @@ impl Replica {
         self.abandon_merged_log();
         match &mut self.role {
             Role::Primary(primary) => {
+                // Clients learn that the outcome of their prepares is unknown.
                 primary.release_clients(cx.out);
                 primary.pipeline.clear();
             }

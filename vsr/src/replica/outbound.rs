@@ -4,6 +4,11 @@
 //! Each function asserts which role may send its frame, in which status and view, and what must be
 //! on disk first. The callers have already checked those conditions. So a failed assertion is a
 //! bug, and stops the replica before it can make a false promise to its peers.
+//!
+//! `config.forward` says whether a prepare may be sent on `Immediately`, or only after it is
+//! durable here (`AfterDurable`). A heartbeat is a `Commit` frame. In the assertions, "members" are
+//! the group's replicas, a "held" op is one that the log has, and an "evicted" op has been dropped
+//! from the log in memory.
 
 use biplane_wire::{
     Command, CommitHeader, DoViewChangeHeader, FramePrefix, Message, Op, PrepareHeader,
@@ -56,7 +61,8 @@ impl Replica {
     }
 
     /// Sends a prepare to the next connected replica of the ring, unless that is the primary. The
-    /// primary also sends it past each slow backup.
+    /// primary also sends it past each slow backup; which ones count as slow depends on whether the
+    /// prepare is small or large (`SizeClass`).
     pub(super) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
         self.assert_prepare_may_leave(prepare);
         for next in self.peers.next_hops(self.primary(), SizeClass::of(prepare)) {
@@ -137,6 +143,7 @@ impl Replica {
             .role
             .backup_mut()
             .expect("only a backup sends PrepareOk");
+        // The backup seals the frame in a buffer that it reuses.
         let message = backup.acknowledgement(header);
         self.send(self.primary(), message, out);
     }
@@ -189,6 +196,8 @@ impl Replica {
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
         self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
+        // A replica that has lost its log or its head claims a lower log view than it recorded. The
+        // commit point that it sends is never above its head.
         header.set_log_view(self.log_view_to_send());
         header.set_commit(self.commit_to_send());
         let message = self.own_suffix().do_view_change(header);
@@ -213,6 +222,8 @@ impl Replica {
         self.broadcast(&message, out);
     }
 
+    /// Sends `StartView` to a replica that has probed. It repeats the probe's incarnation, so that
+    /// the receiver knows that the answer is for its current boot.
     pub(super) fn answer_probe(&self, answer: ProbeAnswer, head: Op, out: &mut Vec<Output>) {
         let message = self.start_view_message(head, answer.incarnation);
         self.send(answer.to, message, out);

@@ -4,6 +4,11 @@
 //! The replica takes over the head at once, and fetches missing prepares later. Entries that
 //! contradict the new log are truncated before anything is acknowledged, and the superblock records
 //! the new log view only after the journal has confirmed the truncation.
+//!
+//! An `Adoption` has the headers of the new log, and `Ignored` is the reason why a message had no
+//! effect. Each mutation here adopts a message that must be ignored: one that ends below the commit
+//! point (`AdoptsBelowCommit`), a duplicate (`ViewAdoptedAgain`), or one that is older than a
+//! prepare in the log (`OvertakenIsAdopted`).
 
 use biplane_wire::{Op, StartViewHeader, Suffix, SuffixError, Typed};
 
@@ -39,6 +44,8 @@ impl Replica {
         if view < self.view() {
             return Err(Ignored::ViewOlder);
         }
+        // A replica that has lost data or a log in memory must not adopt a message that may be
+        // older than the acknowledgements that it has forgotten.
         let amnesia = self.role.amnesia();
         if self.answers_earlier_incarnation(header)
             || amnesia.is_some_and(|it| it.may_predate_loss(header, self.config.incarnation))
@@ -46,10 +53,14 @@ impl Replica {
         {
             return Err(Ignored::OtherIncarnation);
         }
+        // While a replica with its log in memory installs transferred state, it only notes the
+        // view, which may lack the op of that state.
         if self.is_installing_in_memory() && (view > self.views.log_view() || !self.is_normal()) {
             self.views.record_later_view(view);
             return Err(Ignored::Transferring);
         }
+        // With logs in memory, a newer view may lack committed ops. It then overrules the local
+        // commit point.
         let overrules = self.is_commit_point_overruled_by(header);
         // After an operator's forced lead, the new log may lack committed ops.
         if !overrules {
@@ -136,8 +147,10 @@ impl Replica {
         self.adoption = adoption;
         self.op_head = header.op();
         if self.op_head.0 != 0 {
+            // This is the op that must commit before the state found at boot may answer clients.
             self.recovered_head = self.recovered_head.min(self.op_head);
         }
+        // Truncate the entries that contradict the new log, and verify those that match it.
         self.reconcile(commit_known, cx);
         // The primary's commit point may be lower than this replica's. It then needs
         // acknowledgements for the ops in between too.
@@ -150,6 +163,7 @@ impl Replica {
         self.timers.stop(TimerName::SendHeartbeat);
         self.timers.start(TimerName::HeartbeatTimeout);
         cx.out.push(Output::Role(RoleChange::Backup { view }));
+        // A state transfer is needed and has no provider yet, so it can begin from this primary.
         if self.transfer_stage == TransferStage::AwaitingTarget {
             let from = header.frame.replica();
             cx.out

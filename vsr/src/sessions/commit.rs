@@ -3,6 +3,9 @@
 //!
 //! This code runs on every replica with the same arguments, so it must not use any local
 //! information. The caller caches a reply here before it sends the reply to the client.
+//!
+//! The table has a fixed number of *slots*, each for one session, and none below `free_from` is
+//! free. A session's `latest_commit` is the op that its newest reply answers.
 
 use biplane_wire::{ClientId, Message, PrepareHeader, RequestNumber};
 
@@ -12,7 +15,7 @@ use super::{ClientTable, REQUEST_DISCONNECT, Session, reply_header};
 /// The result of a committed `Register`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Registered {
-    /// The session number of the client from now on.
+    /// The epoch of the client's session from now on.
     pub epoch: u64,
     /// The highest request number ever committed under this client id.
     pub watermark: RequestNumber,
@@ -133,12 +136,15 @@ impl ClientTable {
         let client = prepare.client();
         let session = self.vacate(client);
         if prepare.request() == REQUEST_DISCONNECT {
-            // The connection was lost without a logout, so the client may return and retry.
+            // This request number marks a logout that the server issues for a lost connection. The
+            // client may return and retry.
             if let Some(fence) = session.as_ref().and_then(Fence::of) {
                 self.fences.push(fence);
             }
             return session;
         }
+        // The client has logged out itself and will not retry, so drop any earlier fence of it,
+        // unless its user id is 0.
         let owner = session
             .as_ref()
             .map_or(prepare.user_id(), |session| session.user_id);

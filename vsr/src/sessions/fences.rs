@@ -1,6 +1,8 @@
 //! Keeps a *fence* for each session that was evicted or lost its connection: the last request
 //! number and its reply. If the same client and user register again, a retried request is still not
 //! executed twice (chapter 03 section 7.1).
+//!
+//! A *slot* here is one of the client table's fixed number of places for a session.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,7 +21,8 @@ pub struct Fence {
     pub user_id: u32,
     /// The highest committed request number.
     pub watermark: RequestNumber,
-    /// The request checksum of that request.
+    /// The checksum of that request's content, which tells its retry from another request with the
+    /// same number.
     pub watermark_checksum: Checksum,
     /// The reply to that request, if it was still cached.
     pub reply: Option<Message>,

@@ -1,5 +1,13 @@
 //! Tests when a write gets its reply and with which status, above all while the disk is slow or
 //! full and when the group closes.
+//!
+//! `Clients` handles the client requests of one partition. `partition(n)` returns the primary of an
+//! empty partition with `n` replicas, `batch_request` a send of one message, and `apply_next`
+//! applies the next committed op. The number before a request is its token, and `on_flushed(n)`
+//! reports that the first `n` messages are written.
+//!
+//! Status 0 is success. `NOT_ACCEPTED` says that the request had no effect, and `NOT_COMMITTED`
+//! that its outcome is not known yet.
 
 use super::*;
 use crate::config::cipher::Cipher;
@@ -10,8 +18,11 @@ use crate::node::disk::write_backlog::DiskPace;
 fn inputs(accepts: bool) -> AdmissionInputs {
     AdmissionInputs {
         refusal: (!accepts).then_some(status::NOT_ACCEPTED),
+        // There is no prepare log whose size could limit writes.
         space: None,
+        // A store of a consumer offset would become an op.
         store: StoreDecision::Write,
+        // The host knows neither when the request was created, nor that it is a first attempt.
         created_after: None,
         was_never_admitted: false,
     }

@@ -1,5 +1,10 @@
 //! Checks which messages a poll selects: against the test vectors of spec chapter 06 sections 23.7
 //! and 23.8, and at the highest committed offset (the ceiling).
+//!
+//! `two_batch_segment` has the offsets 0 and 1 at the time `T + 100`, and offset 2 at `T + 200`,
+//! where `T` is the base time of the vectors. `stamped` builds a batch from the sample messages
+//! with the given indexes; its last two arguments are the base offset and the base timestamp. The
+//! *prefix* of a reply has the partition id, the highest committed offset and the message count.
 
 use biplane_wire::xxh3;
 
@@ -8,6 +13,8 @@ use crate::format::batch::{BatchHeader, verify_first};
 use crate::format::poll_reply::concat_parts;
 use crate::format::testing::{T, stamped, two_batch_segment};
 
+/// Polls the batches in `log` as partition 3. `stored` is the consumer offset, after which
+/// `Strategy::Next` continues.
 fn poll_of(
     log: &[u8],
     strategy: Strategy,

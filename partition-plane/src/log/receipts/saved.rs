@@ -12,8 +12,10 @@
 //! content:  count 4, 0 for none | id of the first message 16
 //! ```
 //!
-//! `packed` is the producer's id, epoch and sequence number. An appendix follows, which releases up
-//! to 0.4.0 neither write nor read:
+//! A producer is an idempotent producer, and `packed` is its id, producer epoch and sequence
+//! number, as in Kafka. A *content* identifies a batch: `first` is that of the batch with sequence
+//! number 0, and `last` that of the newest. An appendix with each producer's `recent` batches
+//! follows, which releases up to 0.4.0 neither write nor read:
 //!
 //! ```text
 //! for each producer: batches 1 | those batches; then XXH3 8 of the whole file, with the same seed
@@ -91,8 +93,8 @@ impl Reader<'_> {
 }
 
 impl Receipts {
-    /// Encodes the file, unless there is nothing to save. `messages` identifies the partition's
-    /// messages.
+    /// Encodes the file, unless there is nothing to save. `messages` is the hash of the partition's
+    /// state.
     pub(crate) fn save(&self, messages: u64) -> Option<Vec<u8>> {
         if self.sessions.is_empty() {
             return None;

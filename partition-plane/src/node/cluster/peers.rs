@@ -9,8 +9,8 @@ use biplane_wire::ReplicaId;
 /// [`Conditions`](crate::Conditions).
 #[derive(Debug)]
 pub(crate) struct Peers {
-    /// The peers that begin a state transfer as soon as repair reports an evicted op
-    /// (`RangeEvicted`), and serve several segments at once.
+    /// The peers that begin a state transfer as soon as repair reports that a requested op is no
+    /// longer in the log (`RangeEvicted`), and that serve several segments at once.
     pub(crate) quick_to_transfer: ReplicaSet,
     /// The disconnected peers that may have a link to another node.
     pub(crate) linked_elsewhere: ReplicaSet,

@@ -10,9 +10,11 @@ pub(crate) struct ReadIndex {
     /// The number of the next round. It equals `confirmed` for a host without rounds, whose options
     /// always count as current.
     next: u64,
+    /// The highest round that has completed, and so has confirmed the options.
     confirmed: u64,
     /// The first round after a peer last connected.
     after_link: u64,
+    /// Whether a group waits for a round.
     is_wanted: bool,
     /// Whether a confirmed round also proves that the plane has been given every committed purge.
     pub(crate) confirms_purges: bool,

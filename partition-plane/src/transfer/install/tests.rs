@@ -1,5 +1,10 @@
 //! Runs an install step by step, and checks the order of its disk requests. The replica has one
 //! message, and the peer's state has none, but a later next offset.
+//!
+//! `partition(3)` returns an empty partition with three replicas. `complete` answers the disk
+//! requests in the outputs, with success or with the given error. `check_partition` validates an
+//! offer against the local state, and returns the plan of the install. A consumer's offset file is
+//! named by its id.
 
 use biplane_journal::{DiskErrorKind, DiskVerb, SuperblockFile};
 use biplane_state_transfer::{Offer, PartitionInstallFacts, StoredOffset};
@@ -49,6 +54,7 @@ impl Fixture {
             next_offset: NEXT,
             consumers: vec![StoredOffset { id: 2, offset: 50 }],
             groups: Vec::new(),
+            // The peer has no records of client requests, and its log is empty.
             dedup: Vec::new(),
             checkpoint: Checkpoint::Known {
                 checksum: Checksum::ZERO,
@@ -67,6 +73,7 @@ impl Fixture {
             group: part.id(),
             commit_min: Op::ZERO,
             next_offset: 1,
+            // The purge generations that this replica has applied and that the metadata has.
             purge_applied: 0,
             purge_committed: 0,
             persisted,
@@ -179,6 +186,7 @@ fn a_request_that_fails_is_repeated_before_the_next() {
 #[test]
 fn segments_of_a_diverged_replica_are_quarantined() {
     let mut fixture = Fixture::new(false);
+    // `true` says that the replica is detached because it has diverged.
     fixture.part.state.stored_messages.on_detached(true);
     let fixture = fixture.run(None);
     let moved = fixture.position(DiskVerb::Rename, SEGMENT).unwrap();

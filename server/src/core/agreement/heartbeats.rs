@@ -27,7 +27,7 @@ pub(super) struct CoalescedHeartbeats {
     /// The nodes whose reports count as heartbeats now.
     coalescing: ReplicaSet,
     /// The nodes that have stopped coalescing since the last tick, even if they have resumed. They
-    /// may have lost their primaries in between, so the partitions must see the gap.
+    /// may have lost their primaries in between, so the partitions must see the interruption.
     interrupted: ReplicaSet,
     /// The ticks since the last report of the `interrupted` nodes that counted as a heartbeat.
     ticks_since_interruption: u32,
@@ -83,8 +83,9 @@ impl CoalescedHeartbeats {
             nodes.insert(config.replica);
         }
         let before = std::mem::replace(&mut self.coalescing, nodes);
-        // A linked peer without a fresh report sent its last one some intervals ago. That time
-        // counts toward the backups' timeout, so that the election is not delayed by it.
+        // A report is fresh for `FRESH_INTERVALS` report intervals, so a linked peer without a
+        // fresh one has sent none for that long. That time counts toward the backups' timeout, so
+        // that the election is not delayed by it.
         let overdue = peers.linked().minus(peers.with_condition(|_| true));
         let is_late = overdue.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;
@@ -92,8 +93,8 @@ impl CoalescedHeartbeats {
         self.ticks_since_interruption = self.ticks_since_interruption.max(age);
     }
 
-    /// Tells the partition planes which nodes coalesce in this tick (`vouching`), and forgets the
-    /// interruptions.
+    /// Tells the partition planes which nodes coalesce in this tick (`vouching`), and how long ago
+    /// those that have stopped were last heard (`vouching_age`). Then forgets the interruptions.
     pub(super) fn fill_conditions(&mut self, conditions: &mut Conditions) {
         conditions.vouching = self.coalescing.minus(std::mem::take(&mut self.interrupted));
         conditions.vouching_age = std::mem::take(&mut self.ticks_since_interruption);

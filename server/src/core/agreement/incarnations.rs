@@ -43,6 +43,7 @@ impl Incarnations {
         self.barriers.set_own(revision, out)
     }
 
+    /// Handles the completion of a write of the file that stores the view floor.
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         self.view_floor.on_completion(done, now);
     }

@@ -8,6 +8,9 @@
 //! release.
 //!
 //! An empty runtime folder proves nothing, because a tmpfs is empty after each reboot.
+//!
+//! A *marker* here is an empty file whose existence records a fact. The *runtime folder* has the
+//! files that describe the running process. A `DiskView` is read-only access to the data folder.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskView, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;
@@ -82,14 +85,16 @@ fn may_be_outdated(view: &dyn DiskView, runtime: &DiskPath) -> bool {
         return true;
     }
     // Without evidence, the feature level decides. Above the first level such releases are not
-    // supported, and the tail log needs the checkpoints. Up to it, the segments and offset files
-    // have all data, so rebuilding loses nothing. A new or restored folder has no runtime folder.
+    // supported, and the tail log needs the partitions' checkpoint files. Up to it, the segments
+    // and offset files have all data, so rebuilding loses nothing. A new or restored folder has no
+    // runtime folder.
     let level = LevelRecord::read(view).unwrap_or_default().level;
     level <= Level::FIRST && is_directory(view, runtime)
 }
 
-/// Whether the last release predates data format 3. Such a release leaves an earlier clean-stop
-/// marker in place even if it crashes, so the marker cannot be trusted.
+/// Whether the last release predates data format 3. Such a release leaves an earlier `CLEAN_STOP`
+/// marker in place even if it crashes. That marker says that the last stop wrote and synced
+/// everything, and then cannot be trusted.
 pub(crate) fn ignored_clean_stop(outdated: &[&str]) -> bool {
     outdated.contains(&WITNESS_SUFFIX)
 }

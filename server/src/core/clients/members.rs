@@ -1,6 +1,9 @@
 //! Serves two operator commands: listing the members of consumer groups, and evicting a client. An
 //! eviction ends the client's session and with it its memberships, which frees the partitions of a
 //! stuck consumer.
+//!
+//! A *member* here is a client in a consumer group. `Sessions` has this node's client connections.
+//! An `Account` is a user, and an `Evictee` names a client by its id or by its connection.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
@@ -26,6 +29,7 @@ pub(crate) struct MemberRow {
     stream: String,
     topic: String,
     consumer_group: String,
+    /// The member's number within the consumer group.
     member: u32,
     partitions: Vec<u32>,
 }
@@ -86,6 +90,7 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
     };
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
     notify_evicted_client(step, client);
+    // Record that the answer to this token belongs to the operator's request.
     let token = step.pending.add(Wait::Eviction(number));
     // This request number marks a logout that the server submits on a client's behalf.
     let request = DISCONNECT_REQUEST;
@@ -97,6 +102,8 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
     });
 }
 
+/// Returns the client to evict. Fails while the node is still fetching lost metadata, or if the
+/// operator lacks the permission.
 fn find_evictee(
     step: &Step<'_>,
     operator: Account,
@@ -111,6 +118,7 @@ fn find_evictee(
     let client = match evictee {
         Evictee::Client(client) => Some(client).filter(is_known),
         Evictee::Connection(shown) => {
+            // Users see the low 32 bits of a connection's number as its id.
             let mut sockets = step.sessions.with_sockets();
             let found = sockets.find(|(id, _)| shown_id(*id) == shown);
             found.and_then(|(_, session)| Some(session.bound?.client))
@@ -123,6 +131,7 @@ fn find_evictee(
 /// connection out. Returns the epoch of the session.
 pub(super) fn notify_evicted_client(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
     let id = step.sessions.v11_connection_of(client)?;
+    // `StaleClient` is the protocol's reason for a member that has missed its heartbeats.
     Some(
         step.evict_connection(id, EvictionReason::StaleClient)?
             .epoch,

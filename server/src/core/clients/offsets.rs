@@ -1,6 +1,12 @@
 //! Handles requests that store, delete or read a consumer offset (spec chapter 06 section 10).
 //! Writes go through the partition's log. Reads come from the local replica, after a read barrier
 //! has made sure that it is up to date.
+//!
+//! An offset's `Meaning` is `LastRead` for the last message that was read, `NothingRead` for a
+//! consumer group that will read from the start, or `External` for an external offset. `resolve`
+//! checks the permission and turns the names in a request into a `Target`: the partition, the
+//! consumer's key, and its `Ownership`, which is `None` if the partition is not assigned to this
+//! member. `Cursor` is the byte reader of `wire`.
 
 use std::borrow::Cow;
 
@@ -72,6 +78,7 @@ pub(super) fn write_offset(
     request: &Request,
     bound: Bound,
 ) -> Served {
+    // The client whose membership in a consumer group applies to this connection.
     let member = polls::member_of(step, &request.info, bound)?;
     let (body, mut meaning) = plain_body(request);
     let (mut named, rest) = read_named(&body)?;
@@ -79,6 +86,7 @@ pub(super) fn write_offset(
     // Membership in an external group is checked by the system that manages it, and not here.
     let member = (meaning != Meaning::External).then_some(member);
     let target = resolve(step.metadata, &named, bound.user.id, member, None)?;
+    // Bring the records of who owned which partition up to the committed metadata.
     groups.refresh_assignments(step);
     let is_store = request.info.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
@@ -122,11 +130,14 @@ pub(super) fn write_offset(
     if let Some((token, offset)) = token.zip(offset)
         && mode != Some(StoreMode::Discard)
     {
+        // The store may finish the member's messages in flight.
         groups.record_store(token, (target.group, key), offset);
     }
     Ok(())
 }
 
+/// Checks that all nodes understand the offset. Any meaning but `LastRead` is stored under a
+/// reserved id, which needs the feature `ReservedOffsets`.
 fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
     match meaning {
         Meaning::LastRead => Ok(()),

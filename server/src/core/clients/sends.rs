@@ -1,6 +1,11 @@
 //! Handles `SendMessages` (spec chapter 06 section 4). It checks the permission, chooses the
 //! partition, keeps the connection's sends in order, reserves disk space, and forwards the frame
 //! without reading or copying its messages.
+//!
+//! A connection's `send_order` remembers the partition of each send, also across retries. A send's
+//! `Predecessor` is the previous send to the same partition: it is `Forwarded` once the partition
+//! has it, and `Missing` while its retry is awaited. `TransientNotAccepted` tells the client that a
+//! send had no effect, and `TransientNotCommitted` that its outcome is unknown.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +33,7 @@ pub(crate) fn send_target<'a>(
     stream: &Identifier<'_>,
     topic: &Identifier<'_>,
 ) -> Result<(u32, &'a Topic), ErrorCode> {
+    // Until the node knows which partitions exist, "not found" could be wrong.
     require_topology(metadata)?;
     let state = metadata.state();
     let found = state.streams().topic(stream, topic);
@@ -92,11 +98,13 @@ impl Sends {
         }
         // The connection's reader gave the frame away, so this moves it without a copy.
         let mut frame = request.frame.into_message().into_unique();
+        // This header has the connection's login in place of the ids that the client wrote.
         let mut header = header_for_plane(info, bound, group);
         if info.protocol == Protocol::V12
             && let Some(producer) = take_producer(frame.body_mut()).map_err(Refusal::Status)?
         {
-            // The producer identity reaches the partition in the checksum field.
+            // The producer's id, epoch and sequence number reach the partition in the checksum
+            // field.
             header.set_request_checksum(producer.pack());
         }
         frame.set_header(&header);
@@ -183,7 +191,7 @@ impl Sends {
     }
 }
 
-/// Buffers a send until the one before it has reached the partition, or refuses it.
+/// Buffers an early send until the one before it has reached the partition, or refuses it.
 fn keep_early(step: &mut Step<'_>, mut request: Request, group: GroupId) {
     let_connection_proceed(step, &mut request.info);
     let info = request.info;
@@ -205,6 +213,7 @@ fn refuses_sends(step: &Step<'_>, group: GroupId) -> bool {
     plane.is_some_and(|plane| plane.turns_sends_away(group))
 }
 
+/// Lets the connection serve its next request before this one has its reply.
 fn let_connection_proceed(step: &mut Step<'_>, info: &mut RequestInfo) {
     if std::mem::take(&mut info.blocks_connection) {
         step.sessions.proceed(info.connection);
@@ -225,6 +234,8 @@ pub(super) fn submit_partition(
     let mut preconditions = preconditions
         .map_err(|status| step.refuse_with(&info, status))
         .ok()?;
+    // If no node has accepted an earlier attempt, the write is certainly new. It is then executed
+    // even after later writes of the same login.
     preconditions.is_unadmitted = info.was_never_accepted();
     adjust(&mut preconditions);
     let input = |token| Input::Submit {
@@ -232,6 +243,7 @@ pub(super) fn submit_partition(
         group,
         request,
     };
+    // The `Wait` records which request the partition's answer to the token belongs to.
     Some(step.send_to_partition(Wait::Partition(info, group), group, preconditions, input))
 }
 

@@ -1,6 +1,10 @@
 //! Decides whether the inputs of a shard run inline, wait in its queue, or go to another thread
 //! together with the shard. A hop to another thread pays only for enough work, so each input has a
 //! weight, and a shard is lent once its queue is heavy enough.
+//!
+//! *Inline* means on the node's loop. A *batch* here is the inputs that the driver passes to the
+//! core in one turn of that loop. A *slot* has a shard's queue, and the shard itself unless it is
+//! lent. To *drain* a queue is to run or lend its inputs.
 
 use std::collections::VecDeque;
 
@@ -114,6 +118,7 @@ impl Lending {
         Self {
             threads: 1,
             weight_min: weight_min.max(1),
+            // `from_peers` is the share for received frames that wait for the core.
             frame_bytes_max: memory.map_or(usize::MAX, |shares| shares.from_peers / 2),
             is_batching: true,
             is_paused: false,
@@ -171,6 +176,7 @@ impl Shards {
         self.shard_out.append(&mut outputs);
         self.route_outputs(index, out);
         self.drain_queue(index, out);
+        // Deliver the inputs that shards have produced for each other, or through the redo file.
         self.relay_inputs(out);
     }
 
@@ -184,6 +190,9 @@ impl Shards {
         self.drain_queue(index, out);
     }
 
+    /// Whether a shard may go to another thread. It may not if its thread is the loop's own, if the
+    /// node is starting or stopping, or if it has groups to open or close, or partition folders to
+    /// read (`wants_recovery`).
     #[inline]
     fn may_lend(&self, index: usize) -> bool {
         let (slot, lending) = (&self.slots[index], &self.lending);
@@ -229,8 +238,8 @@ impl Shards {
     }
 
     /// Returns how many inputs at the front of a queue can run on another thread, and their weight.
-    /// A poll can if the budget has capacity for the largest reply, since only the shard knows
-    /// whether it needs less.
+    /// A poll can if the memory budget has capacity for the largest reply, since only the shard
+    /// knows whether it needs less.
     fn lendable_prefix(&mut self, index: usize) -> (usize, usize) {
         let polls = &mut self.polls;
         let inputs = self.slots[index].queue.inputs.iter();

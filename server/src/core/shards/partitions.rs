@@ -1,6 +1,9 @@
 //! Read access to the groups of all shards as if they were in one plane, for readiness, metrics and
 //! the graceful stop. It is available only while no shard is lent to another thread. This file also
 //! combines the shards' scrub passes into passes of the node.
+//!
+//! A *pass* is one read of all segments by the scrub. A *slot* here is the entry of one shard,
+//! which has the shard unless it is lent. `Unready` is the reason why a group cannot serve.
 
 use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals};
 use biplane_vsr::Unready;
@@ -18,6 +21,7 @@ pub(super) struct ScrubPasses {
     pub(super) is_scrubbing: bool,
     /// The shard has no groups, or the previous process had verified them all.
     needs_no_pass: bool,
+    /// The passes that the shard has completed.
     done: u64,
     /// The passes in `done` that a pass of the node has already counted.
     counted: u64,
@@ -91,6 +95,8 @@ impl<'a> Partitions<'a> {
         all.into_iter()
     }
 
+    /// Returns the node's passes, the bytes read, and the damaged ranges and files that were found
+    /// and repaired.
     pub(in crate::core) fn scrub_totals(self) -> ScrubTotals {
         let mut totals = ScrubTotals::default();
         totals.passes = self.0.scrub_passes;

@@ -10,15 +10,17 @@ use crate::format::tail_log::{Incarnation, Record};
 /// A message to or from the writer.
 #[derive(Debug, Clone)]
 pub(crate) enum Relayed {
-    /// A batch for the writer, from the plane with this index.
+    /// One tick's requests for the writer, from the plane with this index.
     Batch(usize, TailBatch),
     /// The writer's new status, for all other planes.
     Status(Status),
 }
 
-/// What the groups of a plane have asked of the tail log in one tick.
+/// What the groups of a plane have asked of the tail log in one tick. It is not a batch of
+/// messages.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct TailBatch {
+    /// The deferred ops to append.
     pub(super) records: Vec<Record>,
     /// The tick at which the op of the first record was applied.
     pub(super) applied_at: Option<u64>,
@@ -28,9 +30,10 @@ pub(crate) struct TailBatch {
     /// Records from before the restart that damage keeps from being replayed. They must be
     /// quarantined before they are removed.
     pub(super) stranded: Vec<Record>,
-    /// The number of partitions that had their first small write of this sync delay (the time
-    /// within which writes must be synced).
+    /// The number of partitions that had their first small write of this sync delay. Such
+    /// partitions are called *quiet*, and the log accepts records only if there are enough of them.
     pub(super) quiet_partitions: usize,
+    /// Whether a group needs its records synced now.
     pub(super) wants_sync: bool,
 }
 

@@ -4,6 +4,12 @@
 //! sealed and rewritten. It also tells the planes whether the log accepts records, and which of
 //! their records are synced. The *manifest* lists the files with their synced lengths, so that a
 //! restart notices a missing one.
+//!
+//! - A file is *open* while records are appended to it, and *sealed* afterwards.
+//! - A *batch* is one plane's records and requests of one tick.
+//! - A record's *serial number* rises with each record of its plane. It is *live* until covered.
+//! - A *quiet* partition is one with small writes, which gains from sharing the log's syncs.
+//! - A *pinned* file may not be removed.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -77,6 +83,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
+    /// Continues the log from the files and the manifest that startup has found.
     pub(super) fn new(found: Found) -> Self {
         let mut writer = Self {
             manifest: Manifest::new(found.listed),
@@ -91,6 +98,7 @@ impl Writer {
 
     /// Whether the log has no work left that the disk lets it do.
     pub(super) fn is_quiescent(&self) -> bool {
+        // If the disk refuses to remove the manifest, no file that it lists can be removed.
         let is_stuck =
             |name: &Name| self.manifest.is_stuck() && self.manifest.listed(*name).is_some();
         let is_quiescent = |(name, file): (&Name, &File)| file.is_quiescent(is_stuck(name));
@@ -139,6 +147,7 @@ impl Writer {
         self.number = self.number.wrapping_add(1);
         Name {
             number: self.number,
+            // The salt is a pseudo-random part of the file's name.
             salt: xxh3_64_with_seed(&self.number.to_le_bytes(), seed),
         }
     }
@@ -192,8 +201,10 @@ impl Writer {
 
     fn update_manifest(&mut self, cx: &mut TailContext<'_>) {
         let entry = |(name, file): (&Name, &File)| {
+            // The length that the file is sure to have after a crash, if it is sure to exist.
             let mut len = file.guaranteed_len();
-            // While the feature is off, an existing manifest stays correct but gets no new entries.
+            // While the feature level does not allow the manifest, an existing one stays correct
+            // but gets no new entries.
             if !cx.lists_required_files {
                 len = len.min(self.manifest.listed(*name));
             }

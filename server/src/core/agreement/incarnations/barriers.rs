@@ -3,8 +3,8 @@
 //! A barrier names a topology revision, and promises that no frame of a partition deleted by that
 //! revision follows. A partition uses a link only once both ends have reached its creation.
 //!
-//! The server's [`Mark::Barrier`] has no body, and travels in the partitions' queue. It overtakes
-//! the link's backlog, so the queued frames of deleted partitions are dropped first.
+//! The server's [`Mark::Barrier`] has no body, and is sent like a frame of a partition. It
+//! overtakes the frames that wait for the link, so those of deleted partitions are dropped first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ pub(super) struct Barriers {
     /// The revision for this node's barriers. All shards have closed the partitions deleted up to
     /// it.
     own: u64,
-    /// The partitions that were deleted after the revision `own`.
+    /// The partitions that were deleted after the revision `own`: a set of groups, or `Any` if it
+    /// is not known which.
     deleted: Option<Ended>,
     /// The *shared revision* of each peer, the one that both ends of its link have reached, as the
     /// shards last got it. `None` if the peer sends no barriers.
@@ -67,6 +68,9 @@ impl Barriers {
         let mut changes = Vec::new();
         let interval = config.timers.beat();
         for peer in peers.iter_mut() {
+            // `clock_and_links` also records the barriers that were exchanged with this peer. The
+            // mutation treats every peer as one without barriers, which leaves only views to tell
+            // incarnations apart.
             let support = match peer.clock_and_links.shared_revision() {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
                 None => Features::of_peer(peer, Feature::Barriers),

@@ -7,6 +7,11 @@
 //!
 //! The record has a *period* of use for each key. A key is *current* until its period ends, and
 //! *required* until the operator has retired it.
+//!
+//! To *retire* a key is to give up the messages under it, so that a node may start without it. A
+//! key is *unneeded* once those messages are gone. A node's `Settings` have the `key` that it is
+//! configured to encrypt with, and the `previous_keys` with which it only decrypts. A `SmallFile`
+//! keeps one value on disk, and `stored()` is the value that is durable.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -140,11 +145,13 @@ impl Keys {
     ) -> Option<DiskRequest> {
         let own = peers.settings();
         let key = own.key.as_ref()?;
+        // Only the reports of peers with the same history and the same roster count.
         for report in peers.iter().filter_map(Peer::same_history_report) {
             if report.condition.has_data && report.settings.nodes == own.nodes {
                 self.merge(own, report);
             }
         }
+        // Forget the oldest retired keys, so that the record fits into a node report.
         self.used.trim();
         let has_encrypted = self.may_encrypt() && self.used.is_current(key);
         self.wait = self.obstacle(key, peers, node);

@@ -15,7 +15,8 @@ use crate::core::root_password_reset::RootPasswordReset;
 pub(super) struct RootReset {
     /// The pending reset, with the hash that it replaces and the new one.
     command: Option<RootPasswordReset>,
-    /// Whether the command's file exists.
+    /// Whether the command's file exists. `SmallFile` tracks the durable value, and builds the disk
+    /// request that changes it.
     file: SmallFile<bool>,
 }
 
@@ -46,6 +47,7 @@ impl RootReset {
         out: &mut Vec<io::Output>,
     ) -> Option<DiskRequest> {
         let Some(command) = &self.command else {
+            // Encoding the value as `None` removes the file.
             return self.file.store(&false, |_| None, now);
         };
         // The command has read the whole log, so its old hash may come from an op that is not
@@ -63,6 +65,7 @@ impl RootReset {
         } else {
             AuditResult::Failed("password_changed_since")
         };
+        // The audit log records the result, without a user or address as its actor.
         let event = AuditEvent::new("recover_root_password", &root.username);
         audit.record(&Actor::default(), &event, result, now);
         self.command = None;
@@ -73,6 +76,7 @@ impl RootReset {
         self.file.on_completion(done, now);
     }
 
+    /// Checks that a pending reset (an "open order") still has its file.
     pub(super) fn check_invariants(&self) {
         assert!(
             self.command.is_none() || *self.file.stored(),

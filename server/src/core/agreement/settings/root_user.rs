@@ -4,6 +4,9 @@
 //! of one password differ by their salt, so a node compares two hashes by checking both against the
 //! password that it was started with. An empty node stores the root user of a peer with data before
 //! it applies any op, so that its state equals its peers'.
+//!
+//! To *adopt* a root user here is to store it as this node's own. `Settings` is the part of a node
+//! report that has the node's first root user.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +23,7 @@ use crate::core::{Job, JobResult, Output};
 
 /// The file with the first root user: its name and its password hash, on a line each.
 pub const ROOT_FILE: &str = "metadata/root.user";
-/// The bit that marks the job tokens of this module. Those of clients count up from 1.
+/// The bit that marks the job tokens of this module. Those of jobs for clients count up from 1.
 const JOB_TOKEN_BIT: u64 = 1 << 63;
 /// The number of hashes whose results are cached.
 const CHECKS_MAX: usize = 64;
@@ -60,6 +63,7 @@ impl RootCredentials {
             password,
             checks: BTreeMap::new(),
             last_token: JOB_TOKEN_BIT,
+            // The node cannot continue without this file, so a failed write is retried at once.
             file: SmallFile::new(path, FileQueue::RootUser, None).without_pause(),
         }
     }
@@ -128,6 +132,8 @@ impl RootCredentials {
     ) -> bool {
         let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
         let donors: Vec<&Settings> = donors.collect();
+        // The file is idle if no write of it is in flight. The mutation keeps the root user that
+        // the node was started with.
         let is_idle = self.file.is_idle(now);
         if !is_idle || mutated!(RootNotAdopted) || donors.iter().all(|it| is_own(it)) {
             return is_idle;
