@@ -13,6 +13,10 @@
 //! lower-layer state machines that are passed to it. It returns any other request, and the group
 //! carries that out. What has to wait for time to pass is scheduled in `group/waking.rs`.
 //!
+//! `cx.scratch.vsr` buffers the replica's outputs. A *split* moves what follows gap batches into a
+//! new segment. The files are *locked* during a purge, an install or a split. A *fork* is a
+//! divergence.
+//!
 //! # Example
 //!
 //! A primary has as many sends in flight as it admits, and one more in its write queue. A
@@ -120,13 +124,14 @@ pub(crate) struct Group {
     /// Segments that were quarantined after a torn write, until they can be removed.
     torn_folders: TornFolders,
     wake_state: WakeState,
-    /// What this replica knows of its lag, for read barriers.
+    /// What this replica knows of its lag, for read barriers; not the result of a read index.
     freshness: Freshness,
 }
 
 impl Group {
     fn accepts_requests(&self) -> bool {
-        // A pending purge leaves the next offset undecided (`allows_offsets`).
+        // A pending purge leaves the next offset undecided (`allows_offsets`), and a replica may
+        // lack messages that precede its log.
         self.part.replica.is_primary()
             && self.purge.allows_offsets(&self.part)
             && !self.part.state.lacks_messages()
@@ -160,6 +165,7 @@ impl Group {
     }
 
     fn answer_poll(&mut self, mut polled: FinishedPoll, cx: &mut Context) {
+        // The read was not for a consumer, but to compare a retried send with the stored batch.
         if let Some(possible_duplicate) = polled.take_possible_duplicate() {
             let stored = self.polls.finish(polled, self.part.key, cx);
             return self.clients.answer_possible_duplicate(
@@ -448,6 +454,7 @@ impl Group {
                 CommitAction::Purge(generation) => {
                     return self.purge.reach_marker(header.op(), generation);
                 }
+                // A batch at offset 0 shows that an older primary has purged without a marker.
                 CommitAction::OffsetsRestart => return self.purge.reach_batch(header.op()),
                 CommitAction::Diverged(reason) => return self.on_divergence(Some(reason), cx),
             }

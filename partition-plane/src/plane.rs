@@ -4,6 +4,10 @@
 //! by the group that the host has resolved. On a tick it visits only the groups that are due. The
 //! state that groups share is in the [`Context`]. The submodules add the rest of the plane's
 //! methods, by subject.
+//!
+//! A *log* in the public API is the group of one partition. A *recovery job* reads partition
+//! folders on behalf of the plane, which must not block. An *orphaned* folder belongs to no current
+//! partition, and a *sweep* searches for those.
 
 // Rustdoc lists methods in the order of their modules. Every host needs these two, so they come
 // first.
@@ -90,6 +94,7 @@ pub struct PartitionPlane {
     queue_owners: BTreeMap<Queues, GroupId>,
     /// The number of unanswered disk requests for each set of queues.
     open_disk_requests: BTreeMap<Queues, usize>,
+    /// The number from which the next group's set of disk queues is derived.
     next_slot: u64,
     /// The groups by the tick on which each must be called next, so that an idle group costs only
     /// its heartbeats. An entry is ignored if the group has been scheduled for another tick since.
@@ -115,6 +120,7 @@ pub struct PartitionPlane {
     /// Refused groups whose folders a recovery job is reading again. They may have been deleted
     /// since.
     rereading: BTreeSet<GroupId>,
+    /// Whether the host lets the plane read the folders of refused groups again.
     reread_policy: RereadPolicy,
     /// Groups that were closed here. Frames of the closed incarnation may still arrive, and they
     /// look like those of a new one.
@@ -134,11 +140,14 @@ pub struct PartitionPlane {
     /// The registered long polls.
     watches: Watches,
     read_barriers: ReadBarriers,
-    /// `None` if the host coordinates the nodes itself.
+    /// Applies the node-wide rules, such as barriers, the majority's clock and the disk rule.
+    /// `None` if the host does that itself.
     coordinator: Option<Coordinator>,
 }
 
 impl PartitionPlane {
+    /// Returns a plane without groups. The rules that `start` adds, such as barriers, offset jumps
+    /// and the disk rule, are still off.
     fn with_safety_rules_off(config: Config, options: RecoveryOptions) -> Self {
         Self {
             cx: Context::new(config, options),
@@ -183,8 +192,8 @@ impl PartitionPlane {
         &self.cx.limits
     }
 
-    /// Sets the time for message timestamps until the next tick, in microseconds since the epoch.
-    /// It is not checked against the peers' clocks, so it is for a host that
+    /// Sets the time for message timestamps until the next tick, in microseconds since the Unix
+    /// epoch. It is not checked against the peers' clocks, so it is for a host that
     /// [coordinates](crate::Coordination::ByHost).
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.cx.wall_micros = wall_micros;
@@ -228,7 +237,8 @@ impl PartitionPlane {
             Input::ForgetOffset { group, key } => {
                 plane.run_or_keep_command(group, PendingCommand::ForgetOffset(key))
             }
-            // The host's metadata is current, so frames of much higher views may pass again.
+            // The host's metadata is current, so frames of much higher views may pass again. The
+            // guard drops those in case they belong to another incarnation.
             Input::TopologyConfirmed => plane.cx.incarnation_guard.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
@@ -271,6 +281,7 @@ impl PartitionPlane {
                         *self.open_disk_requests.entry(queues).or_default() += 1;
                     }
                 }
+                // Remember a refused write, so that the sends that follow it are refused too.
                 Output::Reply {
                     token,
                     status: status::NOT_ACCEPTED,
@@ -325,6 +336,7 @@ impl PartitionPlane {
     /// Serves a client's request, or parks it until its group can serve it.
     fn request(&mut self, id: GroupId, request: Request) {
         let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
+        // `open_ticks` is how long the request may wait for its group to open.
         let opened_by = cx.now + terms.open_ticks;
         let deadline = match (self.slots.get(&id), &request.kind) {
             (Some(Slot::Running(group)), Kind::GetOffset(key)) => {
@@ -402,6 +414,8 @@ impl PartitionPlane {
             let barriers = &mut self.read_barriers;
             return barriers.on_answer(answer.header(), &mut self.slots, &mut self.cx);
         }
+        // A replica whose messages a purge may have removed ignores frames until current metadata
+        // rules that out.
         let parks = match self.slots.get(&group) {
             Some(Slot::Running(running)) if running.may_have_purged_messages(&mut self.cx) => false,
             Some(Slot::Running(running)) => {
@@ -481,6 +495,7 @@ impl PartitionPlane {
     fn advance_time(&mut self, wall_micros: u64) {
         let now = self.cx.now + 1;
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
+        // The timestamp that this tick gives to the replicas.
         self.cx.tick_micros = self.cx.stamp_micros();
         self.cx.budgets.begin_tick();
         self.reopen_diverged_groups();
@@ -496,6 +511,7 @@ impl PartitionPlane {
         // for a read.
         self.tick_transfer_provider();
         self.tick_handovers();
+        // Limit the list of losses that the host has not collected.
         self.cx.findings.bound_losses(self.slots.len());
         self.tick_scrub();
         for group in &self.opening_or_closing {
@@ -554,6 +570,7 @@ impl PartitionPlane {
         });
     }
 
+    /// Records whether a group allocates the disk space of a whole segment when it begins one.
     pub(super) fn record_preallocating(&mut self, group: GroupId, is_preallocating: bool) {
         self.cx.disk.set_preallocating(group, is_preallocating);
     }

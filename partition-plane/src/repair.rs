@@ -3,6 +3,17 @@
 //! repair crate has the protocol, and this file connects it to the partition.
 //!
 //! A replica never skips an op. If its peers have evicted one, it falls back to a state transfer.
+//!
+//! - A repair *session* is one exchange with one peer, and a *gap* is a run of ops that the log
+//!   lacks.
+//! - `GroupView` and `ServeFacts` describe the replica to the repair crate. Their `purge_deferred`
+//!   means that a committed purge is not applied yet.
+//! - `next_offset` is the offset that the next batch must have, and `committed_next` is the one
+//!   after the last committed message.
+//! - `purge.applied()` is the purge generation of the files.
+//! - `while_busy` returns a wake of every tick if its condition holds, and none otherwise.
+//! - `cx.peers.delays` has the measured link delays; `catch_up` is the time that a request and its
+//!   answer may take.
 
 use biplane_repair::{
     self as repair, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PrepareSource,
@@ -127,11 +138,13 @@ impl Repair {
     }
 
     pub(crate) fn on_transfer_ended(&mut self, outcome: Ended, repair_from: Option<ReplicaId>) {
+        // `trouble` describes a failure for the operator, and `prompt` starts the next repair
+        // without the usual wait.
         self.last_failure = biplane_state_transfer::trouble(outcome).map(str::to_owned);
         self.requester.prompt(repair_from);
     }
 
-    /// Steps the requester. The caller passes each output to [`Self::carry_out`].
+    /// Steps the requester. Each output must be passed to [`Self::carry_out`].
     pub(crate) fn step(
         &mut self,
         step: RepairStep<'_>,

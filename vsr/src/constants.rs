@@ -19,8 +19,9 @@ pub const PERSIST_RETRY_TICKS_MAX: u64 = ticks_from_secs(1);
 /// The maximum number of probes whose answers wait for the view to become durable. Further probes
 /// are dropped, and their senders repeat them.
 pub const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
-/// A reserved view, written into a journal entry that the next boot must not assume to be part of
-/// the log of the recorded log view. It is never sent to a peer.
+/// A reserved view. It is written into a journal entry that is not verified, so that the next boot
+/// does not take the entry for part of the log of the superblock's log view. It is never sent to a
+/// peer.
 pub(crate) const VIEW_UNVERIFIED: View = View(u32::MAX);
 /// The highest view that a replica enters. Frames of a higher view are ignored.
 pub(crate) const VIEW_MAX: View = View(u32::MAX - 1);

@@ -84,7 +84,8 @@ pub struct StatusView {
     /// Whether the replica has not been in status Normal since it started. It then does not act as
     /// primary, even if the view number names it.
     pub ceded: bool,
-    /// The op that must commit before recovered state may answer clients, or zero.
+    /// The op that must commit before the state that was recovered at the start may answer clients,
+    /// or zero.
     pub recovery_barrier: Op,
     /// The progress of state transfer.
     pub transfer_stage: TransferStage,
@@ -133,7 +134,7 @@ pub enum Ignored {
     Unchained,
     /// The prepare's timestamp does not exceed that of its predecessor.
     Timestamp,
-    /// The plane refused the prepare.
+    /// The caller's state machine (its `Plane`) refused the prepare.
     Plane,
     /// No prepare in flight has this op and identity.
     UnknownPrepare,

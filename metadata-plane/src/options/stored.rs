@@ -22,8 +22,9 @@ pub(super) const SPREAD: &str = "spread";
 pub(super) const RESIZE_POLICY_KEY: &str = "partition_resize_policy";
 pub(super) const FIXED: &str = "fixed";
 
-/// A hidden key outside the catalogue, which clients neither send nor see. It marks a topic whose
-/// retention was set by a release that rolls segments early.
+/// A hidden key outside the catalogue, which clients neither send nor see. It marks a topic with
+/// *prompt retention*: its segments also roll by age and by the size limit, before they are full,
+/// so that retention can remove them sooner.
 pub(crate) const PROMPT_RETENTION_KEY: &str = "prompt_retention";
 
 /// One stored option.

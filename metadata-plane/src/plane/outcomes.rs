@@ -1,5 +1,10 @@
 //! Delivers the result of a request, login or logout after the consensus core has committed,
 //! canceled or denied it. The result goes to the host, or to the backup that forwarded the request.
+//!
+//! A `Waiter` is the receiver of a result, stored under the `number` with which the request was
+//! given to the core. `OwnOpWithoutReply` is the waiter of an op that the plane has proposed
+//! itself. `machine` is the replicated state machine, and `answer_from_table` answers a request
+//! unless the client table reports it as new.
 
 use biplane_vsr::{DenyReason, Refusal};
 use biplane_wire::{

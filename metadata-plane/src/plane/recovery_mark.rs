@@ -6,8 +6,9 @@
 //! both as a lost disk. Afterwards, `metadata/refilled` has the topology revision up to which the
 //! node may have run partitions before the loss: 8 bytes, little-endian, and their XXH3.
 //!
-//! During a first boot by majority, the mark lists the peers that this node saw empty, with a bit
-//! for each, in the format of `metadata/refilled`.
+//! In a *first boot by majority*, a majority of empty nodes forms a new cluster without the absent
+//! ones. The mark then lists the peers that this node saw empty, with a bit for each, in the format
+//! of `metadata/refilled`. A *backup* here is a copy made by `biplane backup`.
 
 use biplane_journal::retry::{Pause, Steps};
 use biplane_journal::{

@@ -14,6 +14,10 @@
 //! - A request that expects certain partitions also waits for every resize and purge.
 //!
 //! Requests keep their order, so none starves.
+//!
+//! `machine` is the replicated state machine, and `waiters` has the requests that the core has not
+//! answered. `answer_from_table` answers a request unless the client table reports it as new. A
+//! *manager* is an active user who may manage users.
 
 use std::collections::VecDeque;
 
@@ -70,7 +74,8 @@ impl MetadataPlane {
     }
 
     /// Whether there are stale grants that the primary may remove now. It does not while an older
-    /// replica is connected, which might not apply an `UpdatePermissions` that no client made.
+    /// peer is connected, which might not apply an `UpdatePermissions` that no client made. The
+    /// mutation never removes them.
     fn can_remove_stale_grants(&self) -> bool {
         !self.stale_grants.is_empty()
             && !self.liveness.has_older_peer()
@@ -88,6 +93,8 @@ impl MetadataPlane {
             O::UpdatePermissions => changes_permissions(operation),
             _ => false,
         };
+        // An op may rebind names if a name or an id can mean another object after it. `depends_on`
+        // selects the ops that may change whether a resize is forbidden.
         (creates || changes_permissions(operation)) && self.can_remove_stale_grants()
             || self.is_in_flight(is_ahead)
             || submission.expected.created_at.is_some()
@@ -150,8 +157,8 @@ impl MetadataPlane {
             .is_some_and(|first| !self.must_wait(first))
             && let Some(submission) = self.queued_requests.pop_front()
         {
-            // The previous request may have filled the log, and this one may have become a
-            // duplicate while it waited.
+            // The previous request may have filled the log, so update the state machine's copy of
+            // its capacity. This request may have become a duplicate while it waited.
             self.refresh_machine_status();
             if !self.answer_from_table(submission.token, submission.header(), out) {
                 self.check_and_prepare(&submission, out);
@@ -183,6 +190,7 @@ impl MetadataPlane {
         // Wait for ops that may make a grant valid again. For example, an earlier primary may have
         // admitted the creation that the grant was meant for.
         let may_revalidate_grants = |operation| {
+            // `WithAssignments` is the replicated form of a topic's creation.
             use Operation::{CreateStream, CreateTopicWithAssignments};
             changes_permissions(operation)
                 || matches!(operation, CreateStream | CreateTopicWithAssignments)
@@ -274,7 +282,7 @@ impl MetadataPlane {
             _ => return None,
         };
         // Refuse only what would succeed. Apply itself refuses to delete root or to change its
-        // permissions, and it refuses every caller but the last manager.
+        // permissions, and it refuses every requesting user but the last manager.
         let target = state.users().user(&target)?.id;
         let is_possible =
             target != crate::state::users::ROOT_USER_ID || operation == Operation::UpdateUser;

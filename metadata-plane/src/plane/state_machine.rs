@@ -3,6 +3,11 @@
 //!
 //! Committed prepares are applied here. The consensus core also calls it, through the `Plane`
 //! trait, to ask whether it may accept a prepare or release a queued request.
+//!
+//! The *numbers* of partitions are their `consensus_group_id`s. Every replica raises its counter to
+//! those in the prepares that it appends, so that a new primary allocates none twice. "The table"
+//! is the client table, and *memberships* are those in consumer groups. Client id 0 marks an op
+//! that the primary has proposed itself.
 
 use std::collections::BTreeMap;
 
@@ -60,6 +65,7 @@ pub(crate) struct StateMachine {
 pub(crate) struct Committed {
     pub(crate) reply: Message,
     pub(crate) code: u32,
+    /// The changes of partitions that the host must carry out.
     pub(crate) topology: Vec<TopologyChange>,
     pub(crate) session: Option<SessionChange>,
 }
@@ -196,7 +202,7 @@ impl Plane for StateMachine {
         Durability::Disk
     }
 
-    /// Is called on the primary for each new prepare.
+    /// Is called on the primary for each new prepare, whose body it could still change.
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
         // Bodies are final before admission, so this only updates the bookkeeping.
         self.partition_numbers.raise_from(header.operation(), body);
@@ -211,7 +217,7 @@ impl Plane for StateMachine {
         }
         // Do not acknowledge a new prepare of the primary (`Live`) whose body cannot be applied, or
         // it might commit. A prepare that the cluster has already agreed on is accepted unchecked,
-        // because the log would otherwise have a gap for ever.
+        // because the log would otherwise have a hole for ever.
         if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
             return Err("the body does not decode");
         }

@@ -9,6 +9,10 @@
 //! Once the superblock refers to a snapshot, a boot trusts that the log's record at the snapshot's
 //! op is the committed one. After a state transfer it may be another, so the log erases it before
 //! the superblock is written.
+//!
+//! `Wal` is the prepare log. Its *slots* are the number of ops that it can hold, and its `floor` is
+//! the first op that it keeps. "The mark" is the recovery mark, and "the folder" is `metadata/`. A
+//! token is the number by which a disk completion is matched to its request.
 
 use std::sync::Arc;
 
@@ -268,7 +272,7 @@ impl Storage {
         }
     }
 
-    /// Begins a checkpoint. The caller must have checked that none is running.
+    /// Begins a checkpoint. None may be running.
     pub(crate) fn begin_checkpoint(
         &mut self,
         saved: SavedSnapshot,
@@ -351,7 +355,8 @@ impl Storage {
         &self.recovery_mark
     }
 
-    /// Adds peers of a first boot to the recovery mark. The next tick writes them.
+    /// Adds to the recovery mark the peers that this node saw empty during a first boot. The next
+    /// tick writes them.
     pub(super) fn record_first_boot_peers(&mut self, peers: biplane_vsr::ReplicaSet) {
         self.recovery_mark.record_first_boot_peers(peers);
     }

@@ -4,6 +4,9 @@
 //! The operation's target is resolved first. If it does not exist, the check passes and apply
 //! answers "not found", so a missing target is reported before a missing permission (protocol
 //! specification, chapter 05, section 8.1).
+//!
+//! An `Action` is what a user needs permission for, and `Rules` decides whether a user's
+//! permissions allow it.
 
 use super::MetadataState;
 use super::permissions::{Action, Rules};

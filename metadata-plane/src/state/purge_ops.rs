@@ -2,6 +2,10 @@
 //!
 //! Nothing here touches message data. The state records how often a partition was purged, and below
 //! which offset its messages must be deleted. The partition plane acts on that.
+//!
+//! Each operation returns `Applied`, its result. That lists a `TopologyChange` for each affected
+//! partition, by which the host tells the partition plane. `raise_revision` raises the topology
+//! revision.
 
 use biplane_wire::request::{StreamRequest, TopicRequest, TruncatePartition};
 use biplane_wire::{ErrorCode, GroupId};

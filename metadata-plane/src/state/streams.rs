@@ -2,6 +2,7 @@
 //! a stream, topic or consumer group by id or by name, so each has both indexes.
 //!
 //! Here `Group` is a consumer group, and `Partition` is a partition's metadata.
+//! The *topology* is the set of partitions.
 
 use std::collections::BTreeMap;
 

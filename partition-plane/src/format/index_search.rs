@@ -3,6 +3,10 @@
 //!
 //! The file has no checksum, so the result is only a hint. The caller checks it against the batch
 //! that it finds there.
+//!
+//! An `IndexEntry` has the offset, timestamp and byte position of a batch. Memory may have only the
+//! last entries of a segment's index. A `Location` is where those entries would let a read begin.
+//! "The caller" is the code that serves the poll.
 
 use std::ops::Range;
 
@@ -158,6 +162,7 @@ mod tests {
 
     fn find(segment: &Segment, file: &[u8], wanted: Start) -> IndexSearch {
         let paths = Paths::new(GroupId::partition(1, 2, 3).unwrap().unpack().unwrap());
+        // A summary has only the last index entry in memory.
         let mut search = IndexSearch::new(&segment.summary(), segment.locate(0), wanted).unwrap();
         while let Some(DiskOp::Read { offset, len, .. }) = search.read(&paths) {
             let rest = file.get(offset as usize..).unwrap_or_default();

@@ -3,6 +3,14 @@
 //!
 //! Their state machines never call each other. This file passes results between them, installs a
 //! fetched state, and decides whether this replica can offer its own state to a peer.
+//!
+//! - `transfer` is the receiving side of state transfer, and `offers` is the serving side. While a
+//!   peer waits for a flush before its offer, `offers` queues the clients' writes.
+//! - `purge.applied()` is the purge generation of the files.
+//! - `committed_next` is the offset after the last committed message.
+//! - A *split* moves the part of a segment after a run of gap batches into a new segment.
+//! - The `current_release` peers are those that have shown that they are not older peers.
+//! - `cx.scratch` has output buffers that are reused between calls.
 
 use biplane_state_transfer::{Flush, PartitionGate};
 use biplane_vsr::{self as vsr, Plane as _};
@@ -48,7 +56,8 @@ impl Group {
         self.transfer.pull(command, &mut self.part, cx);
         self.report_transfers();
         // The prepare log will continue from the installed state, so segments that stay must be
-        // synced first.
+        // synced first. Bytes are uncertain if they were found unsynced at startup, or if their
+        // sync failed.
         let is_synced =
             !(self.part.state.has_prepare_log() && self.part.manifest.has_uncertain_bytes);
         if self.are_files_idle() && is_synced {
@@ -85,6 +94,9 @@ impl Group {
         while let Some(install) = self.transfer.install()
             && let Some(event) = install.advance(&mut self.part, &mut self.storage, cx)
         {
+            // `Published` means that the new state, of this purge generation, is visible.
+            // `Advanced` means that the consensus core has moved to the installed op and has
+            // outputs.
             match event {
                 InstallEvent::OldMessagesDropped => self.polls.abandon(&self.part, cx),
                 InstallEvent::Published(generation) => {
@@ -98,8 +110,8 @@ impl Group {
 
     fn finish_install(&mut self, end: Installed, cx: &mut Context) {
         let (part, syncer) = (&mut self.part, &mut self.storage.syncer);
-        // The replica now has a primary's state, so it need not ask an older primary what its log
-        // began with.
+        // The replica now has a primary's state, so it need not ask an older primary for its base:
+        // the messages that it already had at op 0.
         self.older_primary.on_base_known();
         syncer.schedule_now(cx);
         for key in part.state.offsets.keys() {
@@ -139,6 +151,7 @@ impl Group {
         if let Some(answer) = replica.answer_query(request, state.extent()) {
             return cx.send(&self.part.spec, from, answer);
         }
+        // Keep applied prepares in memory for longer, because the peer will request them next.
         self.offers.on_peer_behind(cx);
         // An offer lists segments, so deferred ops must be flushed first.
         self.storage.deferred.release();
@@ -147,7 +160,8 @@ impl Group {
             && self.accepts_requests()
         {
             let no_op = Marker::NoOp.request_frame(self.part.id());
-            // If this is refused, it is proposed again when the peer repeats its request.
+            // The token marks an own request. If the no-op is refused, it is proposed again when
+            // the peer repeats its request.
             let _ = self.part.propose(SERVER_REQUEST_TOKEN, no_op, cx);
         }
         // The offer identifies segments by sums or by digests. Missing sums are computed now.
@@ -190,7 +204,8 @@ impl Group {
             && !replica.log().contains(applied)
     }
 
-    /// Collects the facts from which the provider decides whether a peer gets an offer.
+    /// Collects the facts (`PartitionGate`) from which the provider decides whether a peer gets an
+    /// offer.
     fn offer_conditions(
         &self,
         peer: ReplicaId,
@@ -212,7 +227,7 @@ impl Group {
             commit_max: replica.commit_max(),
             caught_up_primary: may_offer && has_offerable_files,
             // An older peer keeps asking a primary with an empty log until it gets a permanent
-            // refusal.
+            // refusal, which is the answer for a partition without a directory.
             has_directory: !is_empty || cx.peers.current_release().contains(peer),
             repairing: self.repair.requester().has_session(),
             // The provider refuses for now while a purge, an install or a split uses the files. The

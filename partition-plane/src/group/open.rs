@@ -4,6 +4,16 @@
 //! view than it has persisted. The op comes from the superblock, the checkpoint or the tail log,
 //! depending on where the partition keeps its log (chapter 03 section 9.3, chapter 04 section 5.3,
 //! chapter 06 section 16.3).
+//!
+//! - `recovered` is what recovery has read, and `Opening` adds the group's spec, disk queues and
+//!   superblock.
+//! - `LogStorage` says whether the log is in a prepare log (`Wal`), in the memory of a cluster
+//!   node, or on a single node.
+//! - `committed_next` is the offset after the last committed message.
+//! - The *end file* is `segments.end`. Bytes are *uncertain* if they lie beyond what it records as
+//!   synced.
+//! - The `syncer` schedules the sync rounds, and `findings.scrub` counts the damage that was found
+//!   and repaired.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +60,8 @@ use crate::transfer::offers::Offers;
 use crate::transfer::pull::Transfer;
 
 impl Group {
-    /// Opens a group whose files have been prepared. `opening.begin` says whether the partition is
-    /// new (`Fresh`) or may have run before (`Used`).
+    /// Opens a group whose files have been prepared. `opening.start_kind` says whether the
+    /// partition is new or may have run before.
     pub(crate) fn open(
         opening: Opening,
         registry_row: RegistryRow,
@@ -88,6 +98,7 @@ impl Group {
             boot.commit_min_checksum = Some(last.header().frame.checksum());
         }
         let mut state = state_of(&recovered, boot.commit_min, log_storage, cx);
+        // Acknowledge nothing until the prepares found at the start are synced and in the witness.
         let is_log_open = wal.as_ref().is_none_or(Wal::is_open);
         state
             .withheld_acks
@@ -95,6 +106,7 @@ impl Group {
         let data = (state, std::mem::take(&mut recovered.segments));
         let mut part = Partition::open(spec, queues, (boot, !registry_row.is_amnesic), data, cx)?;
 
+        // The stored receipts are valid only for the segment content that this hash identifies.
         let messages = part.messages_hash();
         part.state.receipts.restore(&recovered.receipts, messages);
         part.manifest = recovered.manifest.clone();
@@ -109,6 +121,7 @@ impl Group {
         if in_memory {
             checkpoints = resume(&mut part, &mut recovered, records.last(), registry_row, cx);
         }
+        // The operator may have accepted the loss of messages that no peer can supply.
         let is_accepting = cx.options.accept_damage.includes(part.spec.group);
         let segment_repair =
             is_accepting.then(|| Box::new(SegmentRepair::accepting_loss(&mut part)));
@@ -167,6 +180,7 @@ impl Group {
             transfer: Transfer::new(&part, cx).resume(&mut recovered),
             offers: Offers::default(),
             older_primary: OlderPrimaryQuery::new(may_lack_base),
+            // Remembers the committed ops that the next view must contain.
             fork_detector: DivergenceDetector::recovered(&recovered, &part),
             membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),
@@ -174,6 +188,7 @@ impl Group {
             pending_offer: None,
             // Folders with segments that were quarantined after a torn write.
             torn_folders: TornFolders::new(recovered.torn_folders, cx),
+            // The replica does not yet know how far it lags, which read barriers ask.
             freshness: Freshness::Unknown,
             wake_state: WakeState::new(cx.now),
             part,
@@ -284,6 +299,7 @@ fn boot_state(
     // The shared file may have newer views than the superblock.
     let record = record.map(|record| recovered.views.map_or(record, |it| it.applied_to(record)));
     let record = record.unwrap_or_else(|| opening::first_record(spec, begin, None, cx));
+    // `Single` has no peers, `Fresh` is a new group, and `Used` is one that may have run before.
     let start = match begin {
         _ if !cx.is_replicated() => vsr::Start::Single,
         StartKind::NewPartition => vsr::Start::Fresh { view },
@@ -334,13 +350,17 @@ fn state_of(recovered: &Recovered, applied: Op, log_storage: LogStorage, cx: &Co
             .segments
             .first()
             .map_or(0, |segment| segment.start),
+        // Unless the log is in memory, ops that commit again may repeat batches that the segments
+        // already have. `batch_ids` has the offsets and checksums of the last of those.
         segment_overlap: if end > 0 && log_storage != LogStorage::Memory {
             SegmentOverlap::Possible(recovered.batch_ids.clone())
         } else {
             SegmentOverlap::Ended
         },
+        // An interrupted install leaves the stored messages incomplete.
         stored_messages: StoredMessageStatus::recovered(recovered.is_install_unfinished),
         log_storage,
+        // `jump_lease` is the number of offsets that a jump skips.
         lease: Lease::new(cx.options.jump_lease),
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };

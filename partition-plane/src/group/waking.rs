@@ -28,6 +28,11 @@
 //! Elections are rate limited. A group that is about to start one may have to wait in the node's
 //! election queue. Its replica's timers are paused there, but its files are still written.
 //!
+//! A *task* is a state machine of the group other than the replica. `while_busy` returns a wake of
+//! every tick if its condition holds, and none otherwise. `cx.scratch.vsr` has the replica's
+//! outputs, `cx.tick_micros` is the time of the current tick, and `cx.budgets.elections` is the
+//! election queue. The `flusher` writes applied batches to the segments.
+//!
 //! # Invariants
 //!
 //! - Every state machine of the group is asked for its deadline, or is listed as having none.
@@ -66,6 +71,7 @@ pub(super) struct WakeState {
     /// The tick on which the group is called next. A value in the past means that none is
     /// scheduled.
     scheduled_at: u64,
+    /// Tells a backup that keeps up with a busy group from one that has fallen behind.
     lag: vsr::Lag,
 }
 
@@ -117,12 +123,16 @@ impl Group {
             purge,
             transfer,
             offers,
+            // The query that finds out what an older primary had at op 0.
             older_primary: older,
             repair,
-            // `segment_repair_wake` covers these two.
+            // `segment_repair_wake` covers these two. A pending offer is a peer's offer that waits
+            // for the digests of the local segments.
             segment_repair: _,
             pending_offer: _,
-            // These have no timers. They act only on an input, or in the `settle` after it.
+            // These have no timers. They act only on an input, or in the `settle` after it. They
+            // detect divergence, update the registry, remove what was quarantined after a torn
+            // write, and track the lag for read barriers.
             fork_detector: _,
             membership: _,
             torn_folders: _,
@@ -139,6 +149,8 @@ impl Group {
         if wake <= now {
             return wake;
         }
+        // Replies that are withheld until the write backlog shrinks, and writes that wait for
+        // admission, need every tick.
         wake.min(while_busy(clients.pending_replies.awaits_backlog()))
             .min(while_busy(!write_queues.is_empty()))
             .min(repair.wake(part, self.is_dormant(), now))
@@ -151,7 +163,7 @@ impl Group {
     }
 
     /// Whether the log needs every tick: a primary watches for late backups, and a backup measures
-    /// how long its gaps and its lag last.
+    /// how long its missing ops and its lag last.
     fn is_log_busy(&self) -> bool {
         !self.part.has_applied_whole_log() && (!self.part.only_awaits_commit() || self.is_behind())
     }
@@ -291,6 +303,7 @@ impl Group {
     /// again.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_ticks_to(cx.now - 1);
+        // For example, withhold acknowledgements by the disk rule.
         self.apply_node_conditions(cx);
         (self.wake_state.scheduled_at, self.wake_state.ticked_at) = (0, cx.now);
         // The reports of the primary's node count as its heartbeats.
@@ -307,6 +320,7 @@ impl Group {
                 .replica
                 .heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
         }
+        // `begins` says whether this tick would start an election or a probe.
         if let Some(begins) = self.part.replica.begins_next_tick() {
             if !cx.budgets.elections.admit(
                 self.part.id(),

@@ -3,6 +3,11 @@
 //! The manifest is two files. The *end file* says how far the segments are written and synced, and
 //! the *table* summarises the sealed segments. With them, a start need not read the segments, and
 //! can distinguish damage from a write that never reached the disk.
+//!
+//! A *summary* is a segment's totals and its last index entry. `manifest.synced` is the synced part
+//! of one segment; all earlier ones are completely synced. Each consumer offset has an *offset
+//! file*, which is *dirty* while it is out of date. A *tombstone* is a deleted offset file that
+//! remains under another name.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +39,8 @@ impl Partition {
         manifest.is_end_unsynced = cx.is_replicated() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
-            // Tells a later start whether the page cache, with its unsynced writes, has survived.
+            // Identifies the operating system's page cache. If a later start finds the same id, no
+            // unsynced write was lost.
             page_cache_id: cx.options.page_cache_id,
             first: self.segments.start(),
             written: manifest.written_end,
@@ -113,8 +119,8 @@ impl Partition {
         segment_manifest::reset(&self.paths)
     }
 
-    /// Returns the consumer offsets that may have a file. The caller must remove or replace all
-    /// those files.
+    /// Returns the consumer offsets that may have a file, and forgets that they may. All those
+    /// files must then be removed or replaced.
     pub(crate) fn take_offset_files(&mut self) -> BTreeSet<ConsumerKey> {
         let mut keys = std::mem::take(&mut self.manifest.offset_files);
         keys.extend(self.state.offsets.keys());

@@ -3,7 +3,7 @@
 //! - `queues`: the ids of the disk queues of each group.
 //! - `io_sequence`: runs a list of disk operations in order, with retries.
 //! - `write_backlog`: the acknowledged data that is not yet written or synced.
-//! - `rule`: decides from the age of that data whether the disk keeps up.
+//! - `rule`: the disk rule, which decides from the age of that data whether the disk keeps up.
 //! - `producer_throttle`: slows producers to the rate of the disk.
 //! - `state`: the results, as the groups see them.
 

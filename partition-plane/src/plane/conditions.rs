@@ -2,6 +2,9 @@
 //!
 //! It is one value that comes with every tick, so a host cannot forget a setter or leave a stale
 //! value behind. A *log* here is the replicated log of one partition.
+//!
+//! A *round* is one run of the read index. Nodes on which the host runs the rules that span a node,
+//! such as the disk rule, are said to be coordinated by the host.
 
 use biplane_vsr::{Delays, ReplicaSet};
 
@@ -15,7 +18,7 @@ use crate::node::disk::write_backlog::DiskPace;
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Conditions {
-    /// This node's wall clock, in microseconds since the epoch.
+    /// This node's wall clock, in microseconds since the Unix epoch.
     pub wall_micros: u64,
     /// Whether the plane or the host coordinates with the other nodes.
     pub coordination: Coordination,
@@ -27,8 +30,8 @@ pub struct Conditions {
     /// [deferring flushes](crate::RecoveryOptions::hold_ticks). With 0 on a full disk, it writes
     /// deferred messages only if a later op could not be stored without them.
     pub disk_room: u64,
-    /// The number of partitions of the node that may begin to defer flushes. It should be the
-    /// number whose files a graceful stop can sync in time.
+    /// The number of partitions of the node that may begin to defer flushes (*holders*). It should
+    /// be the number whose files a graceful stop can sync in time.
     pub holders_max: usize,
     /// The host accepts no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
     pub is_closed: bool,
@@ -111,7 +114,8 @@ pub enum Coordination {
     /// which no frame passes, and gives
     /// [`Input::TopologyConfirmed`](crate::Input::TopologyConfirmed).
     ByHost {
-        /// The time by this node's clock and [those of its peers](crate::PeerRecord::clock).
+        /// The time by this node's clock, unless a majority of [its peers'
+        /// clocks](crate::PeerRecord::clock) overrules it.
         clock: MajorityClock,
         /// Whether the disk keeps up, from one [`DiskRule`](crate::DiskRule) for all planes of the
         /// node.
@@ -142,8 +146,8 @@ pub struct Features {
     /// A prepare says which login sent its request, with a hash of the content. Otherwise replicas
     /// compute that hash themselves, which they cannot for encrypted messages.
     pub fingerprints: bool,
-    /// The peers that start a state transfer at the first `RangeEvicted`, and serve several
-    /// segments at once; `None` for all.
+    /// The peers that start a state transfer at the first `RangeEvicted` (the answer that requested
+    /// prepares are gone), and serve several segments at once; `None` for all.
     pub eager_peers: Option<ReplicaSet>,
     /// A state transfer compares segments by the sums of their batch checksums, which need no read.
     /// Otherwise both sides hash the segments, and a primary does that in advance while a peer is

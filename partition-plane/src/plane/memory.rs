@@ -1,5 +1,9 @@
 //! The methods for a host with a memory budget. The plane reports what each group keeps in memory,
 //! and the host chooses which group has to free some.
+//!
+//! *Cached* prepares are flushed ones that stay in memory for journal repair and for polls of
+//! recent messages. They can be evicted at once. `Kept` names the kinds of memory that eviction
+//! cannot free.
 
 use std::collections::BTreeMap;
 

@@ -5,6 +5,10 @@
 //! An answer is valid only for the reads that arrived before its query was first sent. Later reads
 //! share the next query. A barrier reserves no memory for a reply, because the host submits the
 //! read only after the barrier has ended.
+//!
+//! A *barrier* in this file is always a read barrier. `Freshness` here is what a replica remembers
+//! of its lag: whether its last barrier ended with the replica up to date (`CaughtUp`) or ran out
+//! of time (`TimedOut`).
 
 use std::collections::BTreeMap;
 
@@ -150,6 +154,7 @@ impl ReadBarriers {
         self.end_finished(id, slots, cx);
         if let Some(waiting) = self.waiting.get_mut(&id)
             && let Some(group) = slots.get(&id).and_then(Slot::running)
+            // These are the primary, or all peers while the replica probes for the view.
             && let peers = group.peers_to_ask(cx)
             && !peers.is_empty()
         {

@@ -1,5 +1,9 @@
 //! Restores, at startup, the list of gap batches in a partition's segments. Retention needs it,
 //! because gap batches do not count towards a size limit.
+//!
+//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
+//! result. A full gap batch stands for `GapSegment::COUNT` offsets. `estimated_sizes` lists the
+//! segments whose end is lost, so that their size is an estimate.
 
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
@@ -20,8 +24,8 @@ impl Folder<'_> {
             if let Some(runs) = listed {
                 found.gap_runs.set(segment, runs);
                 // The segment may have unknown runs: it is too small for its messages to have
-                // payloads, or has enough of them for a full gap batch and may begin with one. It
-                // then counts as 0 bytes (unmeasured) until it is verified.
+                // payloads, or has enough of them for a full gap batch and may begin with one.
+                // Retention then counts it as 0 bytes until it is verified.
             } else if gap::is_too_small_for_payloads(segment.size, segment.messages)
                 || segment.messages >= GapSegment::COUNT
                     && self.may_begin_with_gap_batches(segment.start)?

@@ -2,6 +2,10 @@
 //! `segments.table` to detect missing files. A damaged or missing offset is recorded as lost, so
 //! that the running replica can fetch it from a peer. A deleted file stays under another name, as a
 //! *tombstone*, until the table no longer lists it.
+//!
+//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
+//! result. A `ConsumerKey` names a consumer or a consumer group, whose files are in the folders
+//! `CONSUMERS` and `GROUPS`.
 
 use std::collections::BTreeSet;
 
@@ -78,7 +82,8 @@ impl Folder<'_> {
         let may_be_unwritten =
             !is_listed && !self.options.stopped_cleanly && !self.spec.options.needs_prepare_log();
         if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
-            // With the `replicated` policy, an offset may be ahead of the messages that survived.
+            // With the `replicated` policy, an offset may be ahead of the messages that survived,
+            // so it is lowered to their end.
             let end = found.segments.last().map_or(0, |segment| segment.next);
             found
                 .offsets

@@ -106,6 +106,7 @@ pub struct Recovered {
     pub(crate) lacks_gap_runs: bool,
     /// The base offsets and checksums of the last batches on disk, ascending.
     pub(crate) batch_ids: Vec<BatchId>,
+    /// The consumer offsets as their files have them.
     pub(crate) offsets: Vec<(ConsumerKey, u64)>,
     /// The purge generation of the files.
     pub(crate) purge_generation: u64,
@@ -132,12 +133,13 @@ pub struct Recovered {
     /// How often the node had replaced a lost folder of the partition when it created this one. It
     /// is stored in the file `refills`.
     pub(crate) folder_replacements: u64,
-    /// The content of the file `receipts`.
+    /// The content of the file `receipts`, which stores the sessions' receipts.
     pub(crate) receipts: Vec<u8>,
     /// The disk ops that must run, in order, before the replica starts.
     pub(crate) fixups: Vec<DiskOp>,
     /// Why some files or bytes are quarantined.
     pub(crate) quarantine_reason: Option<String>,
+    /// The quarantine folders that contain only what followed a torn write.
     pub(crate) torn_folders: Vec<TornFolder>,
     pub(crate) manifest: SegmentManifest,
     /// The known and the suspected damage.
@@ -146,8 +148,8 @@ pub struct Recovered {
     pub(crate) has_outdated_offset_list: bool,
     /// The deleted consumer offsets whose file remains under another name, as a tombstone.
     pub(crate) tombstones: Vec<ConsumerKey>,
-    /// Whether the files have all writes of the last process, synced or not, because the page cache
-    /// has survived.
+    /// Whether the files have all writes of the last process, synced or not, because the operating
+    /// system's page cache has survived.
     pub(super) page_cache_survived: bool,
     /// Damaged or missing files that may have cost data.
     pub(crate) lost_files: Vec<&'static str>,
@@ -282,6 +284,7 @@ impl Recovered {
             None => {
                 let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
                 let mut offsets = self.offsets.clone();
+                // A partition that has never had a message cannot have an offset that was read.
                 offsets
                     .retain(|(key, offset)| has_messages || key.clamp_to_end(*offset, 0).is_some());
                 offsets

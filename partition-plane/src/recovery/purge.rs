@@ -6,6 +6,12 @@
 //! is written after them. So a missing or low value in it can mean either an interrupted purge or a
 //! damaged file, and other files have to decide. Messages are removed only if those files show that
 //! nothing was written after the purge began, or that a log still has what was written.
+//!
+//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
+//! result. Its `redundant_files` are damaged or missing files whose content other files have too,
+//! while its `lost_files` may have cost data. A generation is *unverified* if it is above the one
+//! in metadata and no checksum confirms it. A `RemovalReason` says why messages may be removed, and
+//! builds the disk ops that do so.
 
 use biplane_wire::{Op, PrepareHeader};
 
@@ -105,6 +111,8 @@ impl Folder<'_> {
     fn accept_unproven(&self, stored: u64, is_damaged: bool, found: &mut Recovered) {
         let committed = self.spec.purge_generation;
         // A restore writes the committed generation, and no purge has reached the folder since.
+        // Such a folder has no `owner` file yet, and its superblock was written once, with a
+        // frontier.
         let is_just_restored = found.owner.is_none()
             && found.superblock.sequence == 1
             && (found.superblock.record).is_some_and(|record| record.offset_frontier > 0);

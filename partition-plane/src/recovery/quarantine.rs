@@ -1,6 +1,9 @@
 //! Plans to move or copy the data that recovery takes out of a partition into a quarantine folder
 //! beside it, `{partition}.fenced.{n}`. An operator can then still inspect that data. Recovery
 //! writes nothing itself, so each step is added to the planned disk ops in `found.fixups`.
+//!
+//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
+//! result. A `RemovalReason` says why messages may be removed, and builds the disk ops that do so.
 
 use std::ops::Range;
 

@@ -5,7 +5,17 @@
 //! truncates there and fetches the rest again, and a single node keeps the good batches after it.
 //! Anything else is *damage*, which stays in place until the running replica repairs it.
 //!
-//! Nothing is written here. Each change is planned as a disk op in `found.fixups`.
+//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
+//! result. Nothing is written here. Each change is planned as a disk op in `found.fixups`.
+//!
+//! - The *table* is `segments.table`, and the *end file* (`EndRecord`) is `segments.end`.
+//! - A `Segment` has the offsets from `start` to just below `next`.
+//! - A `BatchId` is a batch's base offset and checksum. The replica compares the last ones with its
+//!   log, to detect divergence.
+//! - `INDEX_STRIDE` is the distance in bytes between two entries of a rebuilt index.
+//! - A `RemovalReason` says why messages may be removed, and builds the disk ops that do so.
+//! - On a single node, `lost_messages_end` is an offset up to which messages were written and are
+//!   gone, and `skipped_from` is the first offset that polls skip for a loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -152,9 +162,12 @@ impl Folder<'_> {
         {
             found.manifest.synced = last.clone();
         }
+        // The segments below this offset have a synced index.
         found.manifest.indexed_below = sealed.values().next_back().map_or(0, |last| last.next);
         found.manifest.synced_sum = found.sums.of(&found.manifest.synced);
         found.manifest.sequence = end.as_ref().map_or(0, |end| end.sequence);
+        // This identifies the operating system's page cache, and is 0 if unknown. If the end file
+        // has the same id, no unsynced write was lost.
         let id = self.options.page_cache_id;
         let skipped_runs = table
             .gap_runs
@@ -294,7 +307,7 @@ impl Folder<'_> {
             }
         }
         // A split, which moves what follows a run of gap batches into a new segment, had created
-        // the following segments but not yet truncated this one (`Reason::Shed`).
+        // the following segments but not yet truncated this one. `Shed` is that truncation.
         if following == Some(next)
             && !rest.1.is_empty()
             && evidence.skipped_run_starts.contains(&next)
@@ -397,6 +410,7 @@ impl Folder<'_> {
             // anything.
             return Ok(false);
         }
+        // Bytes look unwritten if the file ends within the batch, or if a sector is all zeros.
         let path = self.paths.log(*start);
         Ok(evidence.exists && !evidence.page_cache_survived
             || scan::looks_unwritten(self.disk, &path, bytes, false)?)

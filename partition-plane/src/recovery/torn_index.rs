@@ -4,6 +4,10 @@
 //! or contain zeros. Recovery keeps only its good entries, and flushes append after them. The index
 //! is then correct but sparse, until the scrub or the first poll that needs it triggers a read of
 //! the segment.
+//!
+//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
+//! result. `manifest.synced` is the part of the last segment that is recorded as synced. If the
+//! operating system's page cache has survived since the last process, no unsynced write was lost.
 
 use biplane_journal::Chunk;
 
@@ -42,7 +46,7 @@ impl Folder<'_> {
         let written = entries
             .iter()
             .enumerate()
-            // A blank entry has zeros where its write did not reach the disk.
+            // An unwritten entry has zeros where its write did not reach the disk.
             .filter(|(number, entry)| !entry.is_unwritten(*number));
         let mut good: Vec<IndexEntry> = written
             .clone()
@@ -68,7 +72,7 @@ impl Folder<'_> {
         synced.index_size = position + bytes.len() as u64;
         if synced.has_index_entries_only_on_disk() {
             found.faults.sparse_indexes.insert(synced.start);
-            // Move the scrub back to this segment.
+            // Move the scrub back to this segment. It has verified the offsets below `below`.
             found.manifest.scrub_position.below =
                 found.manifest.scrub_position.below.min(synced.start);
         }

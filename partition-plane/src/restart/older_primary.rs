@@ -3,7 +3,11 @@
 //! Such a primary restarts its log at op 0 on top of whatever messages it has, and may purge
 //! without a marker. So op 0 says nothing about its *base*, the state from which its log begins.
 //! When the backup or its primary is at op 0, the backup queries the primary and compares their
-//! messages instead. The consensus core has the two corresponding rules for elections.
+//! messages instead. The consensus core has corresponding rules for elections.
+//!
+//! A *current* release is one that is not older. `has_shown_release` says whether a peer is known
+//! to run either kind. A purge is *pending* if metadata has committed it and the log has not
+//! reached it. `committed_next` is the offset after the last committed message.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_vsr::{PeerQuery, Standing};
@@ -71,8 +75,8 @@ impl OlderPrimaryQuery {
         }
     }
 
-    /// Queries the primary, if something depends on its answer. The caller must not call this
-    /// during a state transfer, because a query makes Apache Iggy replace its offer.
+    /// Queries the primary, if something depends on its answer. It must not be called during a
+    /// state transfer, because a query makes Apache Iggy replace its offer.
     pub(crate) fn tick(&mut self, part: &Partition, cx: &mut Context) {
         let (replica, primary) = (&part.replica, part.replica.primary());
         if !replica.is_normal() || replica.leads() || cx.now < self.due {
@@ -89,6 +93,7 @@ impl OlderPrimaryQuery {
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
             // The query asks for the primary's position, and `random` becomes part of its nonce.
+            // `token` returns a number that the plane has not used before.
             let random = (replica.config().seed ^ cx.token()).rotate_right(24);
             // A retry keeps its nonce, since the answer may take longer than the interval.
             let query = self
@@ -121,7 +126,8 @@ impl OlderPrimaryQuery {
         })
     }
 
-    /// Compares the messages of an older primary with the local ones.
+    /// Compares the messages of an older primary with the local ones. `has_offered` says whether
+    /// its answer was an offer.
     fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> QueryAction {
         let has_log = older.commit_max > Op::ZERO;
         let own = if has_log {

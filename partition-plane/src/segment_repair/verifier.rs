@@ -3,6 +3,17 @@
 //!
 //! The result replaces what was known about the segment's holes, index, digest and sum. A bad index
 //! file is rebuilt.
+//!
+//! - A *job* here is the verification of one segment, and a token is the number by which a disk
+//!   completion is matched to its request.
+//! - A `ScrubPosition` has the time at which a pass began, and the offset below which it has
+//!   verified the segments.
+//! - A `Walk` is a segment walk, and `IndexCheck` compares the index file with the batches that it
+//!   finds.
+//! - A *medium error* is a failed read that means a damaged disk. Reads fail in units of `BLOCK`
+//!   bytes.
+//! - A segment's `summary` is a copy with only the last index entry.
+//! - The `syncer` schedules the sync rounds, which also write the segment manifest.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -87,7 +98,8 @@ pub(super) struct Verifier {
 struct Job {
     /// The segment as it was when the job began.
     whole: Segment,
-    /// The running counter of the segment's sum at that time, to account for later appends.
+    /// The sum of the checksums of the batches appended to the segment by that time, to account for
+    /// later appends.
     counter: u64,
     /// Whether the scrub starts the reads. Otherwise the job is urgent, and reads without a pause.
     is_paced: bool,
@@ -155,7 +167,8 @@ impl Verifier {
             is_new = job.finish(&mut self.rebuilding, part, storage, cx);
         }
         let faults = &part.faults;
-        // `unchecked` segments show no damage, but must be read now, for example for their sums.
+        // The segments in `to_verify` show no damage, but must be read now, for example for their
+        // sums.
         let urgent = faults.suspects.first().or(faults.to_verify.last());
         if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
             // An urgent job displaces that of the scrub, which repeats its segment later.
@@ -302,7 +315,7 @@ impl Job {
         Some(len)
     }
 
-    /// Processes the bytes of a read: first the index file, then the log.
+    /// Processes the bytes of a read: first the index file, then the segment's `.log` file.
     fn on_data(&mut self, bytes: &[u8], asked: u64, cx: &Context) {
         self.backoff = Backoff::default();
         let Some(index) = &mut self.index else {
@@ -364,7 +377,7 @@ impl Job {
         let is_whole = holes.is_empty();
         let found = faults.set_holes(group, whole.start, holes);
         faults.to_verify.remove(&whole.start);
-        // The index is rebuilt below if it lacks entries (`coarse`).
+        // The index is rebuilt below if it lacks entries.
         faults.sparse_indexes.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);

@@ -7,6 +7,12 @@
 //!
 //! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
 //! understand it, or on a full disk, where it may wait for the very write that needs the space.
+//!
+//! `rule` computes which segments are due, and the `Remover` runs the disk operations of a removal.
+//! `spec.deleted_up_to` is the offset up to which a client has asked to delete segments, or 0.
+//! *Unwritten* batches are applied and not yet flushed. The reason `Dropped` stands for a removal
+//! by a drop marker, and `DueUnlogged` for one by the replica's own pass. Under the mutation
+//! `RetentionUnconfirmed`, each replica removes segments by whatever options it has.
 
 mod remover;
 pub(crate) mod rule;
@@ -103,7 +109,7 @@ impl Retention {
         if is_pass {
             self.due = cx.now + cx.limits.retention_ticks;
         }
-        // `drops` has the offsets of the last applied drop marker, and of the one in flight.
+        // `drop_markers` has the offsets of the last applied drop marker, and of the one in flight.
         let dropped = part.state.drop_markers.applied;
         let mut awaits_sync = dropped > 0
             && remove_below(dropped, RemovalReason::Dropped, &mut self.remover, part, cx);
@@ -155,7 +161,7 @@ impl Retention {
         awaits_sync
     }
 
-    /// Removes the oldest `count` segments, whose messages a committed purge or deletion covers.
+    /// Removes the oldest `count` segments, whose messages a committed purge or deletion includes.
     pub(crate) fn remove_covered(
         &mut self,
         count: usize,
@@ -179,10 +185,12 @@ impl Retention {
         let mut pass = RetentionPass::of(part, cx);
         pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
         let mut below = unretained_below(pass.due_below(&part.segments), part);
+        // If the topic's segments roll by age, a full disk also removes the active segment once its
+        // unwritten batches have all expired.
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
-                // `unread_from` is the first offset that some consumer has not read.
+                // Keep messages that some consumer has not read.
                 .filter(|end| *end <= part.first_unread_offset())
                 .unwrap_or(below);
         }
@@ -289,7 +297,7 @@ fn unretained_below(offset: u64, part: &Partition) -> u64 {
 }
 
 /// Removes a limited number of segments below `offset`. The oldest go first, so that a crash leaves
-/// no hole. Returns whether further segments wait for a sync.
+/// contiguous segments. Returns whether further segments wait for a sync.
 fn remove_below(
     offset: u64,
     reason: RemovalReason,
@@ -331,6 +339,7 @@ fn remove_oldest(
     part: &mut Partition,
     cx: &mut Context,
 ) {
+    // Tell the provider of state transfers that its offers list segments which are gone.
     cx.transfer_provider.trim(part.id());
     let successor = (count == part.segments.count()).then(|| part.segments.next_offset());
     if let Some(start) = successor {

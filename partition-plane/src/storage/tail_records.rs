@@ -1,9 +1,13 @@
 //! Tracks one group's records in the node's tail log.
 //!
-//! `Traffic` decides whether the group is quiet enough to use the tail log. `TailRecords` tells the
-//! log when a record is *covered*: a sync round has made the group's own files durable, so the
-//! record may be removed. Each record has a rising serial number, and the views of its op. The
-//! `deferral` module has an example.
+//! `Traffic` decides whether the group is *quiet*: it writes so little that it may use the tail
+//! log. `TailRecords` tells the log when a record is *covered*: a sync round has made the group's
+//! own files durable, so the record may be removed. Each record has a rising serial number, and the
+//! view and log view of its op (`OpViews`). The `deferral` module has an example.
+//!
+//! The `Syncer` runs the partition's sync rounds, which are numbered. The tail log's `Intake` says
+//! whether it accepts records. It is `Open` only if enough quiet partitions share the log, and
+//! `Failed` after a write or a sync of the log has failed.
 
 use std::collections::VecDeque;
 
@@ -129,6 +133,7 @@ impl TailRecords {
         let Some(Recorded { serial, .. }) = self.newest.take() else {
             return;
         };
+        // Sync at once if the node is stopping or frozen, or if the tail log cannot be relied on.
         let round = if cx.is_closed_to_writes || cx.files.tail_log.intake() == Intake::Failed {
             syncer.request_round_now(cx)
         } else {
@@ -140,6 +145,7 @@ impl TailRecords {
 
     /// Tells the tail log which records the completed sync rounds have covered.
     pub(super) fn cover_synced(&mut self, syncer: &Syncer, part: &Partition, cx: &mut Context) {
+        // The mutation `RecordGoesUnsynced` removes a record before the files are synced.
         while let Some(cover) = self.covers.front()
             && (syncer.has_completed(cover.round) || mutated!(RecordGoesUnsynced))
         {

@@ -7,6 +7,11 @@
 //! 4. After a clean stop, [`end_run`] leaves the marker that says so.
 //!
 //! Every change is one disk request, and is safe to repeat after a power cut.
+//!
+//! A *marker* here is a small file, not an op, and a *backup* is a copy made by `biplane backup`.
+//! `RESTORED_MARK` is the marker of a folder that was restored from one. `levels` keeps the level
+//! record, and `formats` deletes the files that are outdated because an older release has run since
+//! this one.
 
 mod folder;
 pub(crate) mod formats;
@@ -63,6 +68,7 @@ impl Core {
         if nodes > 1 && is_new {
             levels::record_new_folder(folder, nodes)?;
         }
+        // Save the writes that a plain replay of damaged redo files would lose.
         let lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
         // An `Order` is an operator command that `biplane recover` has left in the folder.
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
@@ -109,7 +115,9 @@ impl Core {
 /// copy after the next crash.
 ///
 /// A progress counter is a number that a node raises while it runs and that its peers remember.
-/// `reached` and `lapsed` are what this node remembers of the counters of all nodes.
+/// `reached` and `lapsed` are what this node remembers of the counters of all nodes; `lapsed` is
+/// for those that were later seen with a build without counters. `must_rejoin` says that the folder
+/// is an old copy.
 fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
     let stored = ProgressCounters::read(folder.view());
     if stored.must_rejoin && !starts_anew {

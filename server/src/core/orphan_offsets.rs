@@ -28,6 +28,8 @@ impl OrphanOffsets {
     /// Returns the deletes for the partitions that this node leads, if a search is due.
     pub(super) fn search(&mut self, planes: Planes<'_>, tick: u64) -> Vec<Input> {
         let metadata = planes.metadata;
+        // The metadata may be incomplete while the node refills it, or while its log from the boot
+        // has deletions that are not known to be committed (the topology is not settled).
         if tick < self.due || metadata.is_recovering() || !metadata.is_topology_settled() {
             return Vec::new();
         }
@@ -59,11 +61,12 @@ fn deletes(planes: Planes<'_>, group: GroupId) -> Option<impl Iterator<Item = In
     if !has_lost_groups || !plane.replica(group)?.is_primary() {
         return None;
     }
-    // Group ids are never reused. An id from `next_group_id` on belongs to a group whose creation
-    // this node has not applied yet.
+    // The ids of consumer groups are never reused. An id from `next_group_id` on belongs to one
+    // whose creation this node has not applied yet.
     let is_deleted = move |id: u64| id < topic.next_group_id && !topic.groups().contains_key(&id);
     let keys = plane.stored_offsets(group).into_iter().map(|(key, _)| key);
-    // A group may have keys for special offsets, whose `owner` is the group's ordinary key.
+    // A consumer group may have further keys, such as for an external offset. `owner` returns its
+    // ordinary key.
     let orphans = keys
         .filter(move |key| matches!(key.owner(), ConsumerKey::Group(id) if is_deleted(id.into())));
     Some(

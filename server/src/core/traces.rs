@@ -32,7 +32,7 @@ pub(crate) fn boot<T, E: Display>(boot: impl FnOnce() -> Result<T, E>) -> Result
     boot().inspect_err(|error| fail(&span, error))
 }
 
-/// Returns the span for reading a batch of partitions from the disk.
+/// Returns the span for reading the folders of several partitions from the disk.
 pub(crate) fn partition_recovery() -> Span {
     exported!("partition recovery")
 }
@@ -90,7 +90,7 @@ impl Phases {
     }
 }
 
-/// The repairs and state transfers that ran at the monitor's last check.
+/// The repairs and state transfers that ran when the node's health was last checked.
 #[derive(Debug, Default)]
 pub(super) struct Transfers(BTreeMap<(GroupId, &'static str, u8), Span>);
 

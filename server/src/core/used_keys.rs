@@ -1,6 +1,9 @@
 //! The record of which keys have encrypted a cluster's messages, so that no node starts without a
-//! key that stored messages need. It names each key by its fingerprint. Nodes store and report the
-//! record, and backups keep it.
+//! key that stored messages need. Nodes store and report the record, and the copies that `biplane
+//! backup` makes (*backups* here) keep it.
+//!
+//! A key is named by its *fingerprint*, a hash of the key. It is *retired* once the operator has
+//! let the node start without it. `checked_json` is JSON with a checksum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;
@@ -126,9 +129,9 @@ impl UsedKeys {
 /// What a node is started with beside the key that encrypts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OtherKeys {
-    /// `encryption.previous_keys`.
+    /// The keys of the setting `encryption.previous_keys`, which only decrypt.
     pub(crate) previous: BTreeSet<String>,
-    /// `encryption.retired_keys`.
+    /// The retired keys, from the setting `encryption.retired_keys`.
     pub(crate) retired: BTreeSet<String>,
     /// The keys that the data folder shows to have been used, whatever its record says.
     pub(crate) found: BTreeSet<String>,
@@ -138,7 +141,8 @@ pub(crate) struct OtherKeys {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct KeyReport {
     pub(super) fingerprint: String,
-    /// `encrypts`, `waits`, `decrypts` or `retired`.
+    /// `encrypts`, `waits` (it is the key to encrypt with, and the node may not use it yet),
+    /// `decrypts` or `retired`.
     pub(super) role: &'static str,
     pub(super) was_used: bool,
     /// A retained message may be encrypted with it.

@@ -37,6 +37,12 @@
 //! member ranks its peers' positions while it waits, and its answer then does not count for an
 //! *outranked* peer: one that ranks below another.
 //!
+//! `in_memory` is the state that only a replica with its log in memory has. A `Standing` is a
+//! peer's answer; it has *durable views* if the peer is not amnesic. Logs have *forked* if they
+//! have different ops at the same number. The timer `view_change_status` is the view change
+//! timeout, and `request_start_view` is the probe interval. `hash_chain_end` is the last op that
+//! chains to the applied one.
+//!
 //! # Invariants
 //!
 //! The tests are in `vsr/tests/positions.rs`, unless another file is named.
@@ -356,6 +362,7 @@ impl Replica {
         let Some(in_memory) = &mut self.in_memory else {
             return;
         };
+        // End a detachment, and go back to the op that was applied when it began.
         let detached = in_memory.attach();
         if let Some(applied) = detached {
             self.commit.install(applied);
@@ -371,6 +378,7 @@ impl Replica {
         for op in (self.commit_min().0 + 1..=head.0).map(Op) {
             self.log.set_trust(op, Trust::Verified);
         }
+        // The head's prepare carries the commit point at the time when it was created.
         let proven = self
             .log
             .header(head)
@@ -394,6 +402,7 @@ impl Replica {
             && let Some(request) = cx.plane.after_loss(self.config.group)
         {
             let op = self.prepare_request(request, None, cx);
+            // The log must now reach this op in this view.
             self.views.raise_head_at_view_start(op);
         }
     }

@@ -9,6 +9,11 @@
 //! on that peer. But every replica may know of a commit that none of them can read any more. So a
 //! replica that has refused reports only the commits that it can supply, and follows a new primary
 //! that has those. The last replica in the operator's round then leads, or names one that has more.
+//!
+//! `controls` has what the caller has set on the replica. Its `accepts_loss` says that a forced
+//! lead was refused here and the group has had no primary since. Its `has_partial_state` says that
+//! the plane lacks part of the applied state, as after an interrupted install. `in_memory` is set
+//! if the log is only in memory.
 
 use biplane_wire::{GroupId, Op, StartViewHeader, StateTransferTargetHeader, View};
 
@@ -18,7 +23,8 @@ use crate::parts::in_memory::ElectedByPosition;
 use crate::peer_query::PeerQuery;
 use crate::plane::Plane;
 
-/// The number of view change timeouts for which the group may still find a primary by itself.
+/// The number of view change timeouts (`view_change_status`) for which the group may still find a
+/// primary by itself.
 const WAIT_TIMEOUTS: u64 = 2;
 
 /// A pending operator command to lead.
@@ -185,6 +191,8 @@ impl Replica {
         self.role.take_amnesia();
         self.enter_view_change(view, cx);
         if self.in_memory.is_some() {
+            // Report this like an election by position in which not all replicas answered.
+            // `has_new_base` is set later, if the state has no position and must be given one.
             let outcome = ElectedByPosition {
                 may_have_lost: true,
                 was_complete: false,

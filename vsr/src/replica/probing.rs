@@ -5,6 +5,9 @@
 //! A probing replica acknowledges nothing until a primary answers. If none does, all replicas may
 //! have restarted at once, so it starts a view change with the log that it has. It does that when
 //! its probes have timed out, or as soon as all peers probe too.
+//!
+//! `transition!` logs a change of role. A handler returns `Handled`, whose error says why the input
+//! was ignored.
 
 use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
@@ -78,10 +81,12 @@ impl Replica {
                 election.probe_interval_passed = true;
                 self.timers.start(TimerName::Probe);
                 // The view may have started and its `StartView` been lost. The primary-elect has no
-                // replica to ask.
+                // replica to ask. The mutation omits this probe.
                 if !self.is_primary_by_view_number() && !mutated!(NoViewProbe) {
                     self.broadcast_request_start_view(cx.out);
                 }
+                // A primary-elect asks all peers for a prepare that it lacks. It also stops waiting
+                // for slow voters, or falls back to an election by position.
                 self.ask_by_identity(cx.out);
                 self.on_slow_election(cx);
             }
@@ -102,6 +107,7 @@ impl Replica {
 
     /// Starts a view change with the replica's own log, because no primary has answered.
     pub(super) fn elect_after_probing<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
+        // No peer has offered its state yet, so the transfer is given up.
         if self.transfer_stage == TransferStage::AwaitingTarget {
             self.abandon_transfer(cx);
         }
@@ -137,6 +143,7 @@ impl Replica {
         view: View,
         cx: &mut Context<'_, P>,
     ) {
+        // The first election after a start may be set to wait for all connected peers.
         if let Role::Recovering {
             probe,
             amnesia: None,

@@ -32,6 +32,11 @@
 //! 5. B has applied op 52 and recorded that commit point, so it will never nack an op that it
 //!    acknowledged. The caller removes the marker, and B is a member.
 //!
+//! A peer's answer is a `Standing`. It says whether the peer is *empty* (has neither log nor
+//! state), whether it has *durable views* (is not amnesic), and whether its release exchanges node
+//! reports (`takes_reports`). Only an older peer reports no extent. A *nack quorum* intersects
+//! every replication quorum.
+//!
 //! # Invariants
 //!
 //! The tests are in `metadata-plane/tests/recovery.rs`, unless another file is named.
@@ -61,7 +66,8 @@ use crate::peer_query::{Membership, PeerQuery, Standing};
 use crate::quorum::{Quorums, ReplicaSet};
 use crate::unready::Unready;
 
-/// The number of view change timeouts for which a blank majority waits for a replica with data.
+/// The number of view change timeouts (`view_change_status`) for which a blank majority waits for a
+/// replica with data.
 const FIRST_BOOT_TIMEOUTS: u64 = 2;
 
 /// When replicas without data may conclude that their group is new. They cannot tell that from the
@@ -75,8 +81,8 @@ pub enum FirstBoot {
     AllReplicas,
     /// Also when a majority is, and no other replica has answered for a while.
     Majority,
-    /// The replica was restored from a backup, in view 0: when all replicas are still in that view.
-    /// Such a group commits nothing before its first election.
+    /// The replica was restored in view 0 from a copy that `biplane backup` made: when all replicas
+    /// are still in that view. Such a group commits nothing before its first election.
     Restored,
 }
 
@@ -292,7 +298,7 @@ impl Amnesia {
         }
         let min_view = view.max(self.query.view_max());
         // If the group is known to have existed, only a nack quorum of replicas that kept their
-        // files can confirm that it is empty.
+        // files can confirm that it is empty. The mutation omits that check.
         let is_confirmed = self.may_be_first_boot()
             || self.query.count_with_durable_views() >= quorums.nack
             || crate::mutated!(MissingStartsEmpty);
@@ -300,7 +306,7 @@ impl Amnesia {
             && !is_detached
             && is_confirmed
             && self.query.answers().all(|peer| peer.is_empty);
-        // A restored group commits nothing before its first election, so the backup is still
+        // A restored group commits nothing before its first election, so the restored data is still
         // current.
         let is_unchanged = self.first_boot == FirstBoot::Restored
             && min_view == View(0)
@@ -353,6 +359,7 @@ impl Amnesia {
         }
     }
 
+    /// Returns why the replica is not ready, for the operator.
     pub(crate) fn unready(&self, is_normal: bool, quorums: Quorums) -> Unready {
         let lacks_voters = self.query.count_with_durable_views() < quorums.view_change;
         match self.stage {

@@ -10,6 +10,7 @@ use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backup {
+    /// The prepares that arrived before their predecessors.
     pub(crate) early_prepares: EarlyPrepares,
     /// The `PrepareOk` frames that were sent, oldest first. Each is reused once all other
     /// references to it are dropped.
@@ -19,7 +20,7 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// Builds a sealed `PrepareOk` frame, reusing the oldest buffer if it is free.
+    /// Builds a `PrepareOk` frame with its seal, reusing the oldest buffer if it is free.
     pub(crate) fn acknowledgement(&mut self, mut header: PrepareOkHeader) -> Message {
         self.has_sent = true;
         header.frame.set_size(HEADER_SIZE as u32);

@@ -1,6 +1,9 @@
 //! The census of an election by position: the positions that a replica has collected from its peers
 //! in one view, and the ranking that chooses the next primary from them. A group whose logs are
 //! only in memory elects this way when too few members are left for an ordinary view change.
+//!
+//! In a ranking, `quorum` is the size of a view change quorum. A replica whose position is at op 0
+//! counts as having no position.
 
 use biplane_wire::{Op, ReplicaId};
 

@@ -84,13 +84,15 @@ impl Election {
         }
     }
 
-    /// Whether this view had a quorum and enough time to start.
+    /// Whether this view had a quorum and enough time to start, which is half of the view change
+    /// timeout (`view_change_status`).
     pub(crate) fn had_quorum_and_time(&self, config: &Config, quorums: Quorums, now: u64) -> bool {
         self.voters.len() + 1 >= quorums.view_change
             && now - self.since >= u64::from(config.timers.view_change_status / 2)
     }
 
-    /// Creates the state of the next view change, and counts this one as failed.
+    /// Creates the state of the next view change, and counts this one as failed. `was_own_turn`
+    /// says that this replica was the primary-elect.
     pub(crate) fn after_failure(&self, config: &Config, was_own_turn: bool, now: u64) -> Self {
         let failed = FailedViews {
             count: self.failed.count.saturating_add(1),

@@ -22,7 +22,7 @@ pub(crate) struct Primary {
     due: StartViewsDue,
 }
 
-/// A request that waits to be prepared, with the caller's token.
+/// A request that waits to be prepared, with the token by which the caller matches its result.
 #[derive(Debug)]
 pub(crate) struct QueuedRequest {
     pub(crate) request: FrameBuffer,
@@ -43,6 +43,7 @@ pub(crate) struct StartViewsDue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProbeAnswer {
     pub(crate) to: ReplicaId,
+    /// The incarnation of the probing replica, which the answer repeats.
     pub(crate) incarnation: u128,
 }
 
@@ -120,6 +121,8 @@ impl Primary {
         self.idle_heartbeats = self.idle_heartbeats.saturating_add(1);
     }
 
+    /// Returns the ticks between heartbeats: `commit` normally, and the longer `commit_idle` once
+    /// the primary is idle.
     pub(crate) fn heartbeat_interval(&self, timers: &Timers) -> u32 {
         if self.idle_heartbeats >= HEARTBEATS_UNTIL_IDLE {
             timers.commit_idle

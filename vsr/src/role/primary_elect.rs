@@ -44,6 +44,7 @@ impl PrimaryElect {
     /// Creates the state for leading with the replica's own log up to `head`. Nothing has to be
     /// fetched.
     pub(crate) fn with_own_log(head: Op, commit: Op) -> Self {
+        // `extras` would be committed headers that only votes of lower log views include.
         let merged = MergedLog {
             head,
             commit,
@@ -64,6 +65,7 @@ impl PrimaryElect {
 
     /// Whether `log` has every op of the merged log above `commit_min`, verified and durable.
     pub(crate) fn is_complete_in(&mut self, log: &Log, commit_min: Op) -> bool {
+        // The mutation starts the view with the headers alone, without fetching the prepares.
         mutated!(ElectWithoutBodies)
             || log.advance_over_verified_durable(
                 &mut self.complete_through,
@@ -89,6 +91,7 @@ impl PrimaryElect {
     /// present nor nacked.
     pub(crate) fn abandon(self, log: &mut Log, commit_max: Op) {
         let fetched = self.fetched.into_iter();
+        // The mutation leaves the fetched ops in the replica's own log.
         let uncommitted = fetched.filter(|it| it.op > commit_max && !mutated!(FetchedIsOwn));
         for Fetched { op, fills_damage } in uncommitted {
             let trust = if fills_damage {

@@ -22,8 +22,8 @@ pub struct PeerRecord {
     received: u64,
     /// The tick at which this node repeats its barrier, because a full queue may have dropped it.
     due: u64,
-    /// The tick of the peer's last status (its node report), which has its wall clock and the nodes
-    /// to which it has no link.
+    /// The tick of the peer's last *status*: the message, such as a node report, that has its wall
+    /// clock and the nodes to which it has no link.
     heard_at: u64,
     clock: Option<u64>,
     unlinked: ReplicaSet,
@@ -45,7 +45,7 @@ impl PeerRecord {
         self.received = self.received.max(revision);
     }
 
-    /// Returns whether the caller must send a barrier now, and if so records it as sent. One is due
+    /// Returns whether this node must send a barrier now, and if so records it as sent. One is due
     /// for each new revision, and every `interval` ticks.
     pub fn take_due_barrier(&mut self, revision: u64, interval: u64, now: u64) -> bool {
         let is_due = self.sent < revision || self.due <= now;

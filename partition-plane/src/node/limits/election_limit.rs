@@ -12,6 +12,8 @@
 //! nodes. An election that cannot end, because too many replicas are down, stops counting after a
 //! timeout. While a peer is disconnected, restarted groups may probe for their view for a long time
 //! without an answer. Probes are cheap, so they then bypass the window and begin at a fixed rate.
+//!
+//! To *admit* a group here is to let it begin its election or its probe.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -11,6 +11,10 @@
 //! the file consists mostly of outdated rows and is replaced again. A last batch that a crash
 //! interrupted was never confirmed, and is ignored. Any other unreadable batch is damage, and then
 //! no row of the file is trusted.
+//!
+//! A *batch* here is a set of changes that are written together, and a *step* is one call of the
+//! plane. A change is in `requested` until its step ends, then in `waiting`, and in `writing` while
+//! its batch is written.
 
 mod format;
 mod relay;
@@ -89,6 +93,8 @@ impl<R: Row> Change<R> {
 #[derive(Debug)]
 pub(crate) struct SharedFile<R> {
     identity: NodeIdentity,
+    /// Whether this plane writes the file. If a node has several planes, one writes for all, and
+    /// the host relays the changes between them. `Alone` means that there is only one.
     role: Role<R>,
     is_loaded: bool,
     /// Whether the file existed and was intact when it was read at the start.
@@ -102,6 +108,7 @@ pub(crate) struct SharedFile<R> {
     writing: Vec<Change<R>>,
     /// The disk operations of the write in flight.
     steps: Steps,
+    /// The number of the last disk request, by which its completion is matched.
     token: u64,
     /// The length of the file, the number of its next batch, and the number of changes in it.
     /// `None` makes the next write replace the file, as at the start of a process.
@@ -265,8 +272,8 @@ impl<R: Row> SharedFile<R> {
         self.steps.extend([paths::replace(path(R::NAME), bytes)]);
     }
 
-    /// Handles a disk completion, and returns the changes that have become durable. The caller then
-    /// calls [`Self::pump`].
+    /// Handles a disk completion, and returns the changes that have become durable. Call
+    /// [`Self::advance_writes`] afterwards.
     pub(crate) fn complete(
         &mut self,
         done: &DiskCompletion,
@@ -278,6 +285,7 @@ impl<R: Row> SharedFile<R> {
         }
         if let Err(error) = &done.result {
             tracing::warn!(%error, file = R::NAME, "a write failed, will retry");
+            // `disk_pause` is the backoff before the retry.
             self.steps.fail(now, limits.disk_pause());
             return Vec::new();
         }

@@ -3,6 +3,11 @@
 //! `dormant.superblocks` and `views.superblocks` store views, so that many elections share one
 //! sync. `partitions.known`, the *registry*, lists the partitions that have run here, so that a
 //! restart notices a lost folder.
+//!
+//! The *page cache id* identifies the operating system's page cache. It stays the same between two
+//! starts only if no unsynced write can have been lost, and 0 means unknown. Each file has its own
+//! disk queue, taken from the set `Queues::SHARED` that belongs to no partition; the names of those
+//! queues mean nothing here.
 
 use biplane_journal::{QueueId, SuperblockRecord};
 use biplane_wire::{Op, View};

@@ -3,6 +3,9 @@
 //! The checkpoint lets the log *drain*: its records up to that op become dead, and a rewrite of the
 //! file drops them. A compaction frees memory, shrinks the file, or removes messages that retention
 //! or a purge has already removed from the segments.
+//!
+//! `Wal` is the prepare log, and its *live* records are those that are not dead. `committed_next`
+//! is the offset after the last committed message.
 
 use biplane_journal::Wal;
 use biplane_vsr::constants::ticks_from_secs;
@@ -141,6 +144,7 @@ impl Compaction {
         if !(has_removed || wal.file_len() >= bytes_min) || !is_healthy || !is_possible(part, cx) {
             return None;
         }
+        // The node limits how many logs begin a compaction in one period.
         if !cx.budgets.try_begin_compaction(cx.now) {
             self.check = earlier.map(|op| (cx.now + COMPACTION_PERIOD_TICKS, op));
             return None;
@@ -152,8 +156,8 @@ impl Compaction {
         })
     }
 
-    /// Records that the checkpoint at `mark` is durable. Returns the least number of drained bytes
-    /// that make a rewrite of the file worthwhile.
+    /// Records that the checkpoint at `target` is durable. Returns the least number of drained
+    /// bytes that make a rewrite of the file worthwhile.
     pub(super) fn finish(
         &mut self,
         reason: CompactionReason,
@@ -216,9 +220,9 @@ fn is_possible(part: &Partition, cx: &Context) -> bool {
         && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0
 }
 
-/// Returns the tick of the next check. All logs of a node check at the same ticks, so that their
-/// rewrites retire the redo file only once. Nodes that started together use different ticks, so
-/// that a quorum can keep appending.
+/// Returns the tick of the next check. All logs of a node check at the same ticks, because a
+/// rewrite ends the use of the current redo file, and that should happen only once for all. Nodes
+/// that started together use different ticks, so that a quorum can keep appending.
 fn next_check_tick(cx: &Context) -> u64 {
     let node = cx.identity;
     let phase = CHECK_TICKS * u64::from(node.replica.0) / u64::from(node.replica_count);

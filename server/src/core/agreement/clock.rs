@@ -14,7 +14,7 @@ const TOLERANCE_MICROS: u64 = MajorityClock::TOLERANCE_MICROS;
 
 #[derive(Debug, Default)]
 pub(super) struct Clock {
-    /// The reading of the own clock at the last tick, in microseconds since the epoch.
+    /// The reading of the own clock at the last tick, in microseconds since the Unix epoch.
     own: u64,
     majority: MajorityClock,
     /// An upper bound on the timestamps that this process has given to messages.
@@ -32,8 +32,9 @@ impl Clock {
         self.majority
     }
 
-    /// Records that a message may get a timestamp of this time, for the warning `log_ahead`. If the
-    /// own clock and the majority disagree, `stamp` returns the later time.
+    /// Records that a message may get a timestamp of this time, for the warning that timestamps lie
+    /// in the future (`log_ahead`). If the own clock and the majority disagree, `stamp` returns the
+    /// later time.
     pub(super) fn record_stamp(&mut self, micros: u64) {
         self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
@@ -42,6 +43,7 @@ impl Clock {
     /// a report at once. That happens at most once per report interval, because the reports of a
     /// clock that keeps jumping would fill a narrow link.
     pub(super) fn tick(&mut self, own: u64, peers: &Peers, now: u64) -> bool {
+        // A peer's clock is known only if it is not foreign and has sent a node report.
         let clocks = peers
             .iter()
             .filter_map(|peer| peer.known_clock_and_links().clock(now));
@@ -62,6 +64,7 @@ impl Clock {
     /// Returns warnings about skewed clocks, and about timestamps that lie in the future. `logged`
     /// is the last timestamp in the metadata log.
     pub(super) fn warnings(&self, peers: &Peers, logged: u64, now: u64) -> Vec<OperatorWarning> {
+        // This is the time in use: the own clock, unless the majority overrules it.
         let time = self.majority.correct(self.own);
         let skew = |whose: String, clock: u64| {
             let side = if clock > time { "ahead of" } else { "behind" };

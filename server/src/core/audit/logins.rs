@@ -1,5 +1,9 @@
 //! Finds out why a login was refused, for the audit log. The client gets a less specific error on
 //! purpose, so the exact reason is looked up in the metadata afterwards.
+//!
+//! A *token* here is always a credential: an access token, or a signed token that the HTTP API has
+//! issued, whose claims are an `Issued`. A *fingerprint* identifies an access token. An `Actor` is
+//! the sender of a request, as the audit log names it.
 
 use std::net::SocketAddr;
 
@@ -64,6 +68,7 @@ impl PresentedCredential {
         metadata: &'a MetadataPlane,
     ) -> (Option<&'a User>, Option<TokenMark>, Reason) {
         let users = metadata.state().users();
+        // The last argument would recognise the client id of the login's session, and it has none.
         let is_deleted =
             |owner, fingerprint| metadata.is_token_revoked(owner, fingerprint, |_| false);
         match self {
@@ -72,6 +77,7 @@ impl PresentedCredential {
                 None => (None, None, Reason::UnknownUser),
             },
             Self::Token(hash) => {
+                // `trace_token` finds a token that exists, or whose removal is remembered.
                 let Some((owner, fingerprint)) = metadata.trace_token(hash.to_hex().as_str())
                 else {
                     return (None, None, Reason::InvalidToken);

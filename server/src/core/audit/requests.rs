@@ -1,5 +1,10 @@
 //! Describes a client's request for the audit log: its action, its object, and the permission that
 //! it needs. Numeric ids become names, because ids are reused after a deletion.
+//!
+//! A *right* is a permission, and a *token* is an access token. `command_of` returns `None` for a
+//! request that is not a 0.11 command, such as the 0.12 requests `FETCH` (a poll) and
+//! `GET_PARTITION_ROUTE` (which asks for a partition's primary). An event `is_unverified` if its
+//! object names no known user or token; it is then logged only if the request succeeds.
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::users::UserStatus;

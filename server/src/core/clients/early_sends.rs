@@ -3,6 +3,9 @@
 //!
 //! An early send stops counting against its connection's memory limit, or the node could not read
 //! the retry. Until it is answered, it counts against a separate memory share.
+//!
+//! `RequestInfo` is what is known of a request apart from its body. Its `early_send_bytes` is what
+//! it has taken of that share, or 0.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +52,7 @@ impl EarlySends {
             self.unanswered.insert(id, own + 1);
             self.free_bytes -= bytes;
             info.early_send_bytes = bytes;
+            // `Release` tells the driver that these bytes no longer count against the connection.
             out.push(Output::Release(id, std::mem::take(&mut info.size)));
         }
         self.sends.insert(key, request);
@@ -83,7 +87,7 @@ impl EarlySends {
         self.sends.values().map(|request| &request.info)
     }
 
-    /// `served` lists the requests that all parts keep.
+    /// `served` lists all unanswered requests of the node's clients, wherever they wait.
     pub(super) fn check_invariants(&self, served: &[&RequestInfo]) {
         let mut unanswered = BTreeMap::new();
         let mut bytes = 0;
@@ -101,6 +105,7 @@ impl EarlySends {
         );
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([("an early send", self.share_bytes - self.free_bytes)])
     }

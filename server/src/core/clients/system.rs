@@ -1,6 +1,11 @@
 //! Builds the replies that describe the node and its cluster: the roster, the connected clients,
 //! statistics and the diagnostic archive (spec chapter 07 sections 8.2 to 8.4). These come from the
 //! node's own state and not from the replicated log.
+//!
+//! In this file, a `Member` is a node of the roster, *host* is the machine or its address, and a
+//! *snapshot* is the diagnostic archive. An `Account` is a user id with its creation time, because
+//! ids are reused. `with_sockets` lists all connections except those of HTTP. `Text32` and
+//! `Counted` encode a string and a list with a length in front.
 
 use std::net::Ipv4Addr;
 

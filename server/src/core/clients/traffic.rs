@@ -1,4 +1,7 @@
 //! Counts the sends and polls that a partition has answered, for the metrics of its topic.
+//!
+//! `Partition` here is an output of the partition plane. A `Wait` is the request that a token
+//! stands for, and `Wait::Partition` is one that was passed to a partition.
 
 use biplane_partition_plane::Output as Partition;
 

@@ -3,7 +3,8 @@
 //!
 //! Writes of messages are retried until they succeed, and would use up the reserve before an
 //! operator could log in and delete a topic. But some of those writes must complete before the node
-//! can free any space. So each kind of file may use the reserve down to its own floor.
+//! can free any space. So each kind of file may use the reserve down to its own *floor*: the bytes
+//! that it must leave free.
 
 use biplane_journal::DiskPath;
 
@@ -23,6 +24,7 @@ pub fn holds_messages(path: &DiskPath) -> bool {
 #[must_use]
 pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
     let name = path.as_str();
+    // These are the redo files.
     if name.starts_with("commits/redo.") {
         reserve / 4
     } else if is_replaced || !holds_messages(path) {
@@ -40,8 +42,9 @@ pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
     }
 }
 
-/// Returns the bytes of a `reserve` that prepare logs can use and segments cannot. The redo files
-/// defer no more than this.
+/// Returns the bytes of a `reserve` that prepare logs can use and segments cannot. The writes that
+/// only the redo files have, and that must still be copied to the prepare logs, may not exceed
+/// this.
 pub(in crate::core) fn redo_share(reserve: u64) -> u64 {
     reserve / 4
 }

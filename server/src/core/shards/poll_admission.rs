@@ -1,6 +1,10 @@
 //! Admits polls to the memory budget, so that slow readers cannot exhaust the node's memory. The
 //! size of a reply is known only afterwards. So a poll reserves the largest possible one, and waits
 //! while that does not fit beside the replies that clients have not read.
+//!
+//! To *admit* a poll here is to let it run, and a *reservation* is memory that is set aside for it.
+//! `Input` and `Output` are those of a shard. `PollSource` says where a poll would find its
+//! messages now.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,8 +39,9 @@ pub(in crate::core) struct PollAdmission {
     /// The bytes of unread replies: what the driver last reported, plus the replies since.
     pub(in crate::core) unread_reply_bytes: usize,
     tick: u64,
+    /// The number of polls that have had to wait for memory.
     pub(in crate::core) delayed: u64,
-    /// The number of replies that were cut off at `reply_max`.
+    /// The number of replies that reached `reply_max`, the largest size of a reply.
     pub(in crate::core) truncated_replies: u64,
 }
 
@@ -66,6 +71,7 @@ impl PollAdmission {
     pub(in crate::core) fn must_see(input: &Input) -> bool {
         match input {
             Input::Request { input, .. } => matches!(input, plane::Input::Poll { .. }),
+            // `Close` deletes one group, and `Replace` replaces the list of all groups.
             other => matches!(other, Input::Close(_) | Input::Replace(..)),
         }
     }
@@ -87,8 +93,8 @@ impl PollAdmission {
                 let (token, group, source) = (*token, *group, plane.poll_source(*group, query));
                 let adds_to_reply = preconditions.is_addition;
                 let admitted = self.admit(token, group, input, source);
-                // A poll that adds to a reply must not wait, because that reply already uses
-                // memory.
+                // A poll whose messages are added to a reply that already has some (`is_addition`)
+                // must not wait, because that reply already uses memory.
                 if admitted.is_none() && adds_to_reply {
                     self.refuse(|poll| poll.token == token, out);
                 }
@@ -204,6 +210,7 @@ impl PollAdmission {
         !self.waiting.is_empty()
     }
 
+    /// `is_awaited` says whether a client's request still waits for the answer to a token.
     pub(super) fn check_invariants(&self, is_awaited: impl Fn(u64) -> bool) {
         assert!(
             self.running.len() <= (self.capacity / self.reservation).max(1),
@@ -226,6 +233,7 @@ impl PollAdmission {
         }
     }
 
+    /// Names what is still kept for clients, which is a leak once all of them are gone.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([
             ("a waiting poll", self.waiting.len()),
@@ -251,6 +259,7 @@ mod tests {
     }
 
     fn passes(polls: &mut PollAdmission, token: u64, source: PollSource) -> bool {
+        // `admit` does not look at the input, so any variant will do.
         polls
             .admit(token, GroupId(1), Input::AllowSharedFileWrites, source)
             .is_some()

@@ -1,6 +1,23 @@
 //! Routes each input to the shards that it concerns. Most inputs name one group and go to its
 //! shard, and node-wide events go to all. A question about many groups is split, and the shards'
 //! answers are joined.
+//!
+//! `slots` has one entry for each shard, `polls` limits the memory of polls, and `commit` gathers
+//! the synced writes of all groups into the redo files. A `log` is the description of one
+//! partition. These inputs and questions are not obvious from their names:
+//!
+//! - `TopologyConfirmed`: the node's metadata is known to be current.
+//! - `SharedRevision`: only groups created up to this topology revision may exchange frames with
+//!   the peer.
+//! - `History`: the history that the node's partition folders belong to.
+//! - `PeerGone`: a quorum has lost its links to the peer.
+//! - `BeginStop`: a graceful stop begins, and `lead` says which node should take over.
+//! - `Replace`: these are all groups that exist.
+//! - `Recovered`: what a job has read in a shard's partition folders.
+//! - `Export`: a query of `biplane backup`.
+//! - `PurgeCommitted`: whether each partition has committed the op of its last purge.
+//! - `Route`: a partition's view and primary.
+//! - `SealedEnd`: the offset at which a given number of sealed segments end.
 
 use biplane_partition_plane as plane;
 use biplane_wire::GroupId;
@@ -94,7 +111,8 @@ impl Shards {
         }
     }
 
-    /// Returns the shard of an input that concerns only one. A backup survey begins with the first.
+    /// Returns the shard of an input that concerns only one. A survey names no group, and begins
+    /// with the first shard.
     #[inline]
     pub(super) fn index_for(&self, input: &Input) -> usize {
         let group = match input {
@@ -126,6 +144,7 @@ impl Shards {
 
     fn tick(&mut self, conditions: &plane::Conditions, out: &mut Vec<Output>) {
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
+        // The shards that are scrubbing share one rate, so each is told how many others are.
         let scrubbing = self.count_scrub_passes();
         for index in 0..self.slots.len() {
             let is_scrubbing = self.slots[index].scrub_passes.is_scrubbing;
@@ -133,6 +152,7 @@ impl Shards {
             of_shard.others_scrubbing = scrubbing.saturating_sub(is_scrubbing.into());
             self.deliver(index, Input::Tick(of_shard), out);
         }
+        // Deliver the inputs that `commit` and the shards have produced for other shards.
         self.relay_inputs(out);
         // File records say which files must exist, and depend on the feature level.
         self.commit

@@ -2,6 +2,9 @@
 //!
 //! The log is read once at the start, but partitions open one by one. So each partition's records
 //! wait here until it opens and replays them, or turns out to be deleted.
+//!
+//! `Found` is the tail log as the start has read it, and a `Name` is the name of one of its files.
+//! An `Incarnation` is a group id with the revision that created the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,8 +88,8 @@ impl RecoveredRecords {
         self.records.get(&incarnation).map_or(&[], Vec::as_slice)
     }
 
-    /// Hands over the records of a partition, and returns their highest serial number. The caller
-    /// must cover them later.
+    /// Removes the records of a partition, and returns their highest serial number. The partition
+    /// must report them as covered later.
     pub(crate) fn take(&mut self, incarnation: Incarnation) -> Option<u64> {
         self.deleted.remove(&incarnation);
         Some(self.records.remove(&incarnation)?.last()?.serial)

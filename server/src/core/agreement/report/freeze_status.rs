@@ -1,7 +1,8 @@
 //! The part of a node report that describes a freeze.
 //!
-//! Nodes merge each other's freeze records, and compare their progress to find when a phase is
-//! over.
+//! A `FreezeRecord` is the operator's last command to freeze the cluster or to *thaw* it (end the
+//! freeze). A freeze has phases: the nodes first refuse new writes, and later confirm none at all.
+//! Nodes merge each other's records, and compare their progress to find when a phase is over.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,8 @@ pub(in crate::core::agreement) struct FreezeStatus {
     pub(in crate::core::agreement) record: FreezeRecord,
     /// Whether `record` is durable on the node.
     pub(in crate::core::agreement) is_stored: bool,
-    /// How far the node's planes have become idle since it adopted `record`.
+    /// How far the node's planes have come to rest, which means become idle, since it took over
+    /// `record`.
     pub(in crate::core::agreement) rest: FreezeProgress,
 }
 
@@ -28,8 +30,8 @@ pub(in crate::core::agreement) enum FreezeProgress {
     Answering,
     /// Some replica is not ready, or has not applied its whole log.
     Applying,
-    /// All ops are applied, but may be unsynced. The value is a digest of every group's last op.
+    /// All ops are applied, but may be unsynced. The value is a hash of every group's last op.
     Syncing(u64),
-    /// All ops with this digest are durable.
+    /// All ops with this hash are durable.
     Synced(u64),
 }

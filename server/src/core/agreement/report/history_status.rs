@@ -11,7 +11,7 @@ use crate::core::cluster_identity::ClusterIdentity;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core::agreement) struct ConfirmedId {
     pub(in crate::core::agreement) id: u64,
-    /// When the history began, in microseconds since the epoch. It is only shown to operators.
+    /// When the history began, in microseconds since the Unix epoch. It is only shown to operators.
     pub(in crate::core::agreement) began_at: u64,
 }
 

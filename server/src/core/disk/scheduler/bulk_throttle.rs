@@ -1,5 +1,6 @@
-//! Limits how many bulk requests (uncached reads and state transfers) run at once while live writes
-//! are late. The limit drops to one, and doubles step by step once nothing is late.
+//! Limits how many bulk requests (uncached reads and state transfers) run at once while the writes
+//! and syncs of current traffic are late. The limit drops to one, and doubles step by step once
+//! nothing is late.
 //!
 //! A sync passes through the disk's queue several times, each time behind all reads that are in it.
 //! One read at a time still keeps the disk busy, so readers get all the capacity that writers
@@ -7,7 +8,8 @@
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
-/// The threads of each bulk class on a disk that keeps up.
+/// The number of requests of each bulk kind that may run at once, one on each thread, on a disk
+/// that keeps up.
 const THREADS_MAX: usize = 8;
 /// A write or a sync is late if it has not completed after this time.
 pub(super) const LATE_TICKS: u64 = ticks_from_millis(100);
