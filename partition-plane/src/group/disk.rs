@@ -264,7 +264,7 @@ impl Group {
             self.step_transfer(PullCommand::Cancel, cx);
             self.storage.begin_stop();
             if cx.is_stopping && self.part.manifest.needs_end_sync_at_stop {
-                self.storage.syncer.(cx);
+                self.storage.syncer.schedule_now(cx);
             }
         }
         self.sync_committed(cx);
