@@ -69,6 +69,8 @@ pub struct RecoveryOptions {
     /// at all times, and no batch may have more messages.
     #[doc(hidden)]
     pub jump_lease: u64,
+    /// Whether this start has found the tail log damaged. The plane sets it for each recovery.
+    pub(crate) is_tail_log_damaged: bool,
 }
 
 impl Default for RecoveryOptions {
@@ -88,6 +90,7 @@ impl Default for RecoveryOptions {
             holders_max: DEFERRING_PARTITIONS_MAX,
             tail_crowd: TAIL_LOG_PARTITIONS_MIN,
             jump_lease: JUMP_LEASE,
+            is_tail_log_damaged: false,
         }
     }
 }

@@ -56,7 +56,12 @@ pub struct RecoveryResult {
 
 impl RecoveryJob {
     /// Reads the folders. Blocks on the disk and writes nothing.
-    pub fn run(self, view: &dyn DiskView) -> RecoveryResult {
+    pub fn run(mut self, view: &dyn DiskView) -> RecoveryResult {
+        let read_shared = || Box::new(SharedFiles::read(self.identity, view));
+        let shared_files = self.reads_shared_files.then(read_shared);
+        if let Some(files) = &shared_files {
+            self.options.is_tail_log_damaged = files.tail_log.is_damaged();
+        }
         let mut scanner = QuarantineScanner::default();
         let read = |(spec, owner): (GroupSpec, _)| {
             let settings = (&self.limits, &self.options);
@@ -69,10 +74,9 @@ impl RecoveryJob {
             }
             (spec, recovered)
         };
-        let read_shared = || Box::new(SharedFiles::read(self.identity, view));
         RecoveryResult {
             seed: self.seed,
-            shared_files: self.reads_shared_files.then(read_shared),
+            shared_files,
             folders: self.specs.into_iter().map(read).collect(),
             sweep_result: self.sweep.map(|sweep| sweep.run(self.identity, view)),
         }
@@ -129,7 +133,10 @@ impl PartitionPlane {
             seed: self.cx.seed,
             identity: self.cx.identity,
             limits: self.cx.limits.clone(),
-            options: self.cx.options.clone(),
+            options: RecoveryOptions {
+                is_tail_log_damaged: self.cx.files.tail_log.is_damaged(),
+                ..self.cx.options.clone()
+            },
             reads_shared_files: !self.cx.files.is_loaded(),
             specs: self.awaiting_job.drain(..count).map(with_owner).collect(),
             sweep: self.sweep.take(),

@@ -163,6 +163,15 @@ impl Folder<'_> {
         if last.next != next {
             return Ok(false);
         }
+        if self.options.is_tail_log_damaged {
+            // The log may have lost its synced copy of these messages, and so may the peers' logs.
+            let later = found.segments[count..]
+                .iter()
+                .map(|it| (it.start, 0..it.size));
+            for (start, bytes) in Vec::from_iter(later.chain([(start, last.size..size)])) {
+                self.quarantine_copy(self.paths.log(start).name(), bytes, found)?;
+            }
+        }
         // Remove the newest first, so that a crash in between leaves contiguous segments.
         let later = found.segments.drain(count..).rev();
         truncations.extend(later.flat_map(|segment| {

@@ -207,6 +207,9 @@ impl Trial<'_> {
             // The redo files also have the dead bytes of writes that were put in place long ago.
             let entries = folders.iter().flatten();
             let entries = entries.filter(|(path, _)| !path.starts_with("commits/redo"));
+            // So has the tail log, of messages that have reached the segment that is damaged now.
+            let is_in_segment = self.case.path.ends_with(".log");
+            let entries = entries.filter(|(path, _)| !(is_in_segment && path.ends_with(".tail")));
             let mut files = entries.filter_map(|(_, bytes)| bytes.as_ref());
             files.any(|bytes| bytes.windows(payload.len()).any(|it| it == payload))
         };
@@ -262,7 +265,10 @@ impl Trial<'_> {
             // A backup node may take a moment to carry the purge out.
             let has_purged = (0..20).any(|_| {
                 self.client.play.run(100);
-                self.client.read(node).messages.iter().eq(&sent)
+                // A send that is repeated at a new primary, under a new login, is stored twice.
+                let served = self.client.read(node).messages;
+                let was_sent = |id: u128| sent.iter().any(|it| it.2 == id);
+                sent.iter().all(|it| served.contains(it)) && served.iter().all(|it| was_sent(it.2))
             });
             if !has_purged {
                 return Err(format!(

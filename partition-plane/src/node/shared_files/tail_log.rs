@@ -73,6 +73,11 @@ impl TailLog {
         }
     }
 
+    /// Whether the start has found a file of the log damaged or missing.
+    pub(crate) fn is_damaged(&self) -> bool {
+        !self.recovered_records.damage().is_empty()
+    }
+
     /// Reports the damaged and the quarantined files that were found at the start.
     pub(crate) fn report(&self, findings: &mut Findings) {
         for (path, reason) in self.recovered_records.damage() {
