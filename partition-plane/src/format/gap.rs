@@ -1,10 +1,11 @@
-//! Builds and recognises gap batches: placeholder batches that stand for messages whose loss was
-//! accepted, or for offsets that were skipped.
+//! Builds and recognises gap batches: placeholder batches that stand for damaged messages that an
+//! operator has given up (`biplane recover accept-damage`), or for offsets that were skipped.
 //!
 //! A gap batch is a valid batch with the size and the offsets of what it replaces. So the segments
 //! stay contiguous, and every version can verify and transfer them. Polls skip it. It is recognised
-//! by its origin timestamp, the header field that otherwise has the producer's clock. There that
-//! field is derived from the base timestamp, which a producer cannot know in advance.
+//! by its origin timestamp, the header field that otherwise has the producer's clock. A gap batch
+//! derives that field from its base timestamp. The primary assigns base timestamps, so a producer
+//! cannot forge a gap batch.
 
 use std::ops::Range;
 
@@ -14,8 +15,8 @@ use biplane_wire::{BatchBuilder, BatchHeader, stamp_batch};
 use super::batch::BATCH_HEADER;
 use super::consumer_offsets::ConsumerKey;
 
-/// The key with which `biplane backup` polls. Only its polls return gap batches too. No consumer
-/// group has this id.
+/// The consumer group as which `biplane backup` polls. Only its polls return gap batches too. No
+/// real consumer group has this id.
 pub(crate) const BACKUP_COMMAND_KEY: ConsumerKey = ConsumerKey::Group(u32::MAX);
 /// A gap batch has the origin timestamp `base_timestamp ^ GAP_TAG`.
 const GAP_TAG: u64 = u64::from_be_bytes(*b"\0\0\0gap!\0");
@@ -55,8 +56,9 @@ pub(crate) fn can_contain_messages(bytes: u64, count: u64) -> bool {
     }
 }
 
-/// Whether `bytes` is too small for `count` messages with payloads. Apart from the message headers,
-/// it then covers at most the batch headers of half-full gap batches.
+/// Whether `bytes` is too small for `count` messages with payloads, which indicates gap batches for
+/// skipped offsets. Beyond the message headers, it then leaves room for at most one batch header
+/// per `GapSegment::COUNT / 2` messages.
 pub(crate) fn is_too_small_for_payloads(bytes: u64, count: u64) -> bool {
     let spare = bytes.saturating_sub(count.saturating_mul(FRAME));
     spare <= count.div_ceil(GapSegment::COUNT / 2) * HEADER
@@ -136,6 +138,7 @@ impl GapSegment {
 mod tests {
     use super::*;
     use crate::format::batch;
+    // `T` is an arbitrary timestamp.
     use crate::format::testing::{T, two_batch_segment};
 
     #[test]

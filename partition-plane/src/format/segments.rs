@@ -6,13 +6,14 @@
 //! in place. When a new segment begins (a *roll*) depends only on committed ops. So every replica
 //! ends its segments at the same batch, however it groups its flushes.
 //!
-//! An index has about one entry for each *stride* of 64 KiB. A segment's *summary* is a copy with
-//! only its last index entry.
+//! Each segment has a sparse index from offsets and timestamps to byte positions, with about one
+//! entry for each *stride* of 64 KiB. A segment's *summary* is a copy with only its last index
+//! entry. A `Location` is a segment and a byte position in it at which a read can begin.
 //!
-//! A segment's *log file* has its batches, and its `next` is the offset after its last message.
-//! `BatchMeta` describes one batch without its bytes. The `Cursor` here is a copy of the last
-//! segment's fields, on which a plan tries out its appends. `Totals` has aggregates of the sealed
-//! segments, such as their sizes.
+//! A segment's *log file* has its batches. Its `start` is its first offset, and its `next` is the
+//! offset after its last message. `BatchMeta` describes one batch without its bytes. The `Cursor`
+//! here is a copy of the last segment's fields, on which a plan tries out its appends. `Totals` has
+//! aggregates of the sealed segments, such as their sizes.
 
 mod cursor;
 mod totals;
@@ -49,7 +50,7 @@ pub struct FlushPart {
     pub start: u64,
     /// Whether this flush creates the segment's files.
     pub creates: bool,
-    /// Byte position of the first batch in the log.
+    /// Byte position of the first batch in the log file.
     pub position: u64,
     /// The batches, as indexes into the list from which the plan was made.
     pub batches: Range<usize>,
@@ -227,8 +228,8 @@ impl Segments {
         self.totals().bytes(self.count()) + self.active().size
     }
 
-    /// Returns the bytes of the first `count` segments that count towards a size limit. Gap batches
-    /// do not.
+    /// Returns the bytes of the first `count` segments that count towards retention's size limit.
+    /// Gap batches do not.
     pub(crate) fn bytes_toward_limit(&self, count: usize) -> u64 {
         let bytes = if count < self.count() {
             self.totals().bytes(count)
@@ -262,9 +263,9 @@ impl Segments {
     }
 
     /// Works like [`Self::plan`], but each batch whose index is in the ascending list `rolls`
-    /// begins a new segment.
+    /// begins a new segment, because it follows a roll marker.
     pub(crate) fn plan_with_rolls(&self, batches: Vec<BatchMeta>, rolls: &[usize]) -> FlushPlan {
-        // At a forced roll, any segment that is not empty counts as full.
+        // Before such a batch, any segment that is not empty counts as full.
         let full_at = |index| {
             if rolls.contains(&index) {
                 1

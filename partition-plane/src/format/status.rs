@@ -3,15 +3,16 @@
 
 /// The body does not decode.
 pub const INVALID_COMMAND: u32 = 3;
-/// The same request is in flight, or its outcome is not known yet.
+/// `TransientNotCommitted`: the same request is in flight, or its outcome is not known yet.
 pub const NOT_COMMITTED: u32 = 57;
-/// The request had no effect. The client may retry it, on this node or another.
+/// `TransientNotAccepted`: the request had no effect. The client may retry it, on this node or
+/// another.
 pub const NOT_ACCEPTED: u32 = 58;
-/// The cipher failed.
+/// The node failed to encrypt the messages for storage.
 pub const CANNOT_ENCRYPT: u32 = 71;
 /// A stored message does not decrypt.
 pub const CANNOT_DECRYPT: u32 = 72;
-/// No consumer offset is stored under this key.
+/// No offset is stored for this consumer or consumer group.
 pub const OFFSET_NOT_FOUND: u32 = 3021;
 /// The partition already has the maximum number of consumer offsets.
 pub const TOO_MANY_OFFSETS: u32 = 3024;

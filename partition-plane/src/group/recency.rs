@@ -1,11 +1,13 @@
 //! Decides whether a replica is up to date enough to answer a read.
 //!
-//! A backup may lag behind acknowledged writes. A *read barrier* makes the read wait until the
-//! backup has applied the primary's commit point, like Raft's read index. This file also has the
-//! primary's answer to that query; `plane/read_barriers.rs` tracks the waiting reads.
+//! A backup may lag behind acknowledged writes. A *read barrier*, here just "barrier", queries the
+//! primary for its commit point and makes the read wait until the backup has applied it, like
+//! Raft's read index. This file also has the primary's answer to that query;
+//! `plane/read_barriers.rs` tracks the waiting reads.
 //!
-//! A replica `has_applied_view` once it is Normal and has applied every op that its view took over.
-//! It `has_unreliable_data` while its messages may be incomplete or wrong.
+//! A replica `has_applied_view` once it is Normal and has applied every op that its view inherited
+//! from earlier views. It `has_unreliable_data` while its messages may be incomplete or wrong. It
+//! `leads` while it has the primary's role; `is_primary` also requires that it can serve requests.
 
 use biplane_vsr::{ReplicaSet, Status};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader};
@@ -45,11 +47,12 @@ impl Freshness {
     }
 }
 
-/// Returns the connected peers that understand queries. Any other peer would mistake each query for
-/// a state transfer request, and build an offer.
+/// Returns the connected peers that understand peer queries. An older peer would mistake each query
+/// for a state transfer request, and build an offer.
 fn answering_peers(cx: &Context) -> ReplicaSet {
-    // Both sets have only peers of a recent release. The host has named the first, and the second
-    // have shown it on their link.
+    // Either set is taken as evidence that a peer is not an older peer. The host names the first:
+    // the peers that start a state transfer as soon as repair finds an op gone. The second have
+    // shown on their link that their release keeps checkpoints of partitions.
     let know_queries = cx.peers.quick_to_transfer.union(cx.peers.current_release());
     know_queries.minus(cx.peers.disconnected())
 }
@@ -62,7 +65,7 @@ impl Group {
             return false;
         }
         match (recency, self.freshness) {
-            // A new primary must first apply the ops that its view took over from earlier views.
+            // A new primary must first apply the ops that its view inherited.
             _ if replica.is_primary() => recency == Recency::Arrival && !replica.has_applied_view(),
             (Recency::Start, Freshness::FirstHeartbeat(commit)) => !self.can_read_through(commit),
             (Recency::Start, Freshness::CaughtUp | Freshness::TimedOut) => false,
@@ -80,9 +83,10 @@ impl Group {
         replica.commit_min() >= op && replica.has_applied_view() && !self.has_unreliable_data()
     }
 
-    /// Returns the peers that a read barrier queries. A recovering replica asks all of them. The
-    /// primary then answers with a heartbeat, which saves the wait for the replica's first probe.
-    /// That wait is as long as the read's timeout.
+    /// Returns the peers that a read barrier queries. A recovering replica does not know the
+    /// primary, so it asks all of them, and the primary answers with a heartbeat. Otherwise the
+    /// replica would learn its view only from its first probe, which it sends after a delay as long
+    /// as the read's timeout.
     pub(crate) fn peers_to_ask(&self, cx: &Context) -> ReplicaSet {
         let replica = &self.part.replica;
         match replica.status().status {
@@ -118,6 +122,7 @@ impl Group {
         } else {
             replica.commit_max()
         };
+        // `scratch.vsr` is a reusable buffer for the replica's outputs.
         replica.broadcast_commit_now(&mut cx.scratch.vsr);
         if let Some(answer) = replica.answer_read_query(request, op) {
             cx.send(&self.part.spec, from, answer);

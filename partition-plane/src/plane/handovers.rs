@@ -7,7 +7,9 @@
 //! goes to its preferred primary instead, while the host allows that.
 //!
 //! A partition's *preferred primary* is the node that its topic and partition ids select. The
-//! *successor* is the node that should lead a group next.
+//! *successor* is the node that should lead a group next. An *attempt* is one period of asking the
+//! peers about the successor. `cx.budgets` has this plane's part of the node's limits, such as that
+//! on concurrent elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +107,8 @@ pub(super) struct Handovers {
     backoffs_for: Option<ReplicaId>,
     /// The partitions of spread topics.
     spread: BTreeSet<GroupId>,
-    /// The peers that may currently lead the spread partitions that prefer them.
+    /// The peers that may currently lead the spread partitions that prefer them. The name does not
+    /// refer to the host, the program that embeds the plane.
     hosts: ReplicaSet,
 }
 
@@ -163,8 +166,9 @@ impl PartitionPlane {
         Some(ReplicaId(((key.topic + key.partition) % count) as u8))
     }
 
-    /// Returns the node that should lead a group. A node keeps its own spread partitions until it
-    /// leaves, so a metadata election moves none of them.
+    /// Returns the node that should lead a group. The server gathers the groups at the metadata
+    /// primary. A node keeps the spread partitions that prefer it until it is leaving, so a
+    /// metadata election moves none of them.
     fn successor(&self, group: GroupId) -> Option<ReplicaId> {
         let Handovers {
             lead,
@@ -405,6 +409,7 @@ impl PartitionPlane {
             attempt.ready.insert(from);
         }
         let quorum = Quorums::new(replica.config().replica_count).view_change;
+        // Older peers are not queried, and are assumed to vote. The 1 is this replica.
         let voters = attempt.ready.union(self.cx.peers.older()).len() + 1;
         if successor.is_some_and(|it| attempt.ready.contains(it)) && voters >= quorum {
             self.hand_over(group);
@@ -412,7 +417,8 @@ impl PartitionPlane {
         true
     }
 
-    /// Makes the replica hand over. The handover `is_final` if the node is stopping.
+    /// Makes the replica hand over. The handover `is_final` if the node is stopping: the replica
+    /// then also skips its next turn as primary.
     pub(super) fn hand_over(&mut self, group: GroupId) {
         let (is_final, successor) = (self.handovers.is_stopping, self.successor(group));
         let handovers = &mut self.handovers;

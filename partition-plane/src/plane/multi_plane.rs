@@ -1,8 +1,9 @@
 //! Lets a node run several planes, each with a share of its groups, so that it can use several
 //! threads.
 //!
-//! The files that all partitions share have one writer, the first plane, so the layout on disk does
-//! not depend on the number of planes. The host carries the changed rows between the planes:
+//! The shared files, in which each partition has a row, have one writer, the first plane. So the
+//! layout on disk does not depend on the number of planes. The host carries (*relays*) the changed
+//! rows between the planes:
 //!
 //! ```text
 //!   other plane ── rows to write ──► first plane ──► one batch, one sync
@@ -26,17 +27,17 @@ use crate::recovery::Views;
 /// in order.
 #[derive(Debug, Default)]
 pub struct Rows {
-    /// The views of partitions without files.
+    /// The views and log views of partitions without files.
     dormant: Vec<Change<DormantViews>>,
     registry: Vec<Change<RegistryRow>>,
-    /// The views of partitions with files.
+    /// The views and log views of partitions with files.
     views: Vec<Change<Views>>,
     /// Messages to or from the writer of the tail log.
     tail: Vec<Relayed>,
 }
 
-// Released programs may rely on these traits. The buffers in `tail` lack them, but no method of
-// `Rows` changes a buffer, so a panic leaves none half changed.
+// `Rows` is public, so programs built on earlier releases may rely on these traits. The buffers in
+// `tail` lack them, but no method of `Rows` changes a buffer, so a panic leaves none half changed.
 impl UnwindSafe for Rows {}
 impl RefUnwindSafe for Rows {}
 
@@ -70,8 +71,8 @@ impl PartitionPlane {
     /// Joins newly started planes into one node. `owner` returns the index of a group's plane. The
     /// planes divide the node's limits on elections, handovers, repairs and transfers among them.
     ///
-    /// This reads the shared files, so it blocks on the disk. They are not written before
-    /// [`PartitionPlane::release_rows`]. With only one plane, it does nothing.
+    /// This reads the shared files through `view`, which blocks on the disk. They are not written
+    /// before [`PartitionPlane::release_rows`]. With only one plane, it does nothing.
     pub fn join(planes: &mut [Self], owner: impl Fn(GroupId) -> usize, view: &dyn DiskView) {
         let count = planes.len();
         let [first, others @ ..] = planes else {
@@ -83,6 +84,7 @@ impl PartitionPlane {
         let files = SharedFiles::read(first.cx.identity, view);
         // The loss detector uses the shared files to find replicas that may have lost data.
         first.loss_detector.load_shared_files(files, &mut first.cx);
+        // The "budgets" are the limits named above.
         first.cx.divide_budgets(count);
         first.cx.files.become_writer();
         for (index, plane) in (1..).zip(others) {

@@ -7,6 +7,9 @@
 //!
 //! A checkpoint is taken when the log is half full. *Compaction* takes one earlier, to free memory,
 //! to shrink the file, or to remove messages that retention or a purge has deleted.
+//!
+//! `Syncer` runs the partition's sync rounds, and `OffsetWriter` writes its consumer offset files.
+//! To *halt* is to tell the host that the process must stop.
 
 mod compaction;
 
@@ -45,8 +48,8 @@ struct EarlyCheckpoint {
     /// The op at which the checkpoint is taken.
     target: CheckpointTarget,
     /// The sync round that records the checkpoint's messages as synced. The checkpoint waits for
-    /// it: a restart truncates the segments at a defect after the recorded end, and needs the log
-    /// for the rest.
+    /// it, because a restart truncates the segments at any defect beyond the end that is recorded
+    /// as synced, and needs the log to restore what it has removed.
     round: u64,
 }
 
@@ -62,6 +65,7 @@ impl PrepareLog {
     }
 
     pub(crate) fn wake(&self) -> u64 {
+        // `while_busy` asks for every tick if its argument is true, and otherwise for none.
         while_busy(self.needs_tick()).min(self.compaction.wake())
     }
 
@@ -133,6 +137,7 @@ impl PrepareLog {
         let mut outputs = Vec::new();
         let wal = self.wal.as_mut()?;
         let result = call(wal, &mut outputs);
+        // The replica acknowledges nothing until the log's files are open.
         part.state
             .withheld_acks
             .withhold_if(WithholdReason::OpeningLog, !wal.is_open());
@@ -208,8 +213,9 @@ impl PrepareLog {
             for (op, checksum) in unfinished {
                 part.step(vsr::Input::Appended { op, checksum }, cx);
             }
-            // The prepare from which the replica restarted was never in the partition's cache, so
-            // normal eviction would miss it.
+            // Prepares normally leave memory through `resident`, the list of applied ops. The
+            // prepare from which the replica restarted was never in that list, so it is dropped
+            // here.
             if let Some(oldest) = part.state.resident.front()
                 && let Some(below) = oldest.op.min(checkpoint).previous()
             {
@@ -303,6 +309,8 @@ impl PrepareLog {
                 superblock.write(superblock.frontier(), part, cx);
             }
         }
+        // `has_uncertain_bytes` says that the end of the segments may not be on disk: it was found
+        // unsynced at startup, or its sync failed.
         if self.drained >= checkpoint
             && through > checkpoint
             && offsets.has_written(through, part)
@@ -360,6 +368,7 @@ mod tests {
     fn appending(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let (mut log, mut part, mut cx) = opened(has_group_commit);
         while answer(&mut log, None, &mut part, &mut cx) > 0 {}
+        // `scratch.vsr` is a reusable buffer for the replica's outputs.
         let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
         let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
         let prepare = part.replica.log().get(Op(1)).unwrap().clone();

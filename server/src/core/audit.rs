@@ -4,6 +4,10 @@
 //!
 //! A line never contains what a client sent as a credential. A name that matches no user or token
 //! may be a mistyped secret, so it is left out too.
+//!
+//! A *token* here is always an access token, and a *right* is a permission. A line has an *action*
+//! (the command), its *object* (the names of what it acts on) and, for a change, a *detail* (the
+//! new names, options or permissions).
 
 pub(crate) mod logins;
 pub(crate) mod requests;
@@ -18,7 +22,8 @@ use tracing::{info, warn};
 const TARGET: &str = "biplane_audit";
 /// Stands for a name that the node does not know.
 const UNKNOWN: &str = "?";
-/// The most rate-limited lines of one kind in a window, and how many of them may be alike.
+/// The most rate-limited lines of one kind in a time window, and how many of them may be *alike*:
+/// equal in result, user, token, IP address, action and object.
 const LINES_MAX: usize = 15;
 const ALIKE_MAX: usize = 3;
 const WINDOW_TICKS: u64 = ticks_from_secs(60);
@@ -38,6 +43,7 @@ pub(crate) enum Reason {
     InvalidToken,
     ExpiredToken,
     DeletedToken,
+    /// The login is malformed, or of another protocol version.
     BadLogin,
     MissingRight,
 }
@@ -81,7 +87,7 @@ impl Actor {
         }
     }
 
-    /// Marks the token as unknown, for a session that logged in at another node.
+    /// Marks the token as unknown. Only the node at which a 0.12 session logged in knows its token.
     pub(super) fn mark_token_unknown(&mut self) {
         UNKNOWN.clone_into(&mut self.token);
     }
@@ -139,7 +145,7 @@ pub(crate) enum AuditResult {
     /// The user lacks the permission of this name.
     Forbidden(&'static str),
     /// A 0.12 session has logged in with a token at a backup. The backup logs that, because the
-    /// primary cannot name the token.
+    /// primary, which logs the session's changes, does not know which token it was.
     LoggedIn,
 }
 
@@ -171,6 +177,8 @@ struct Window {
 }
 
 impl Window {
+    /// Counts a line with the hash `digest` against the limits, and returns whether it may be
+    /// logged.
     fn admits(&mut self, digest: u64, now: u64) -> bool {
         if now >= self.period.ends_at {
             self.period.begin(WINDOW_TICKS, now);

@@ -1,6 +1,6 @@
 //! The tracing spans that give log lines their context: the node, and the frame or request that was
-//! being served. The planes log their group, but only the core knows which peer or operation led to
-//! a line.
+//! being served. The planes log their group, but only the core knows which peer or which kind of
+//! client request (its *operation*) led to a line.
 //!
 //! The node's span always exists. The spans of frames and requests cost something each time, so
 //! they exist only if the log filter enables `debug`.
@@ -18,6 +18,7 @@ pub(crate) fn node(replica: ReplicaId) -> Span {
 /// Returns the span around the handling of a replica's frame.
 pub(super) fn frame(peer: ReplicaId, frame: &ReplicaFrame) -> Span {
     let op = || match frame {
+        // A `RepairPrepare` is a prepare that answers a repair request.
         ReplicaFrame::Prepare(typed) | ReplicaFrame::RepairPrepare(typed) => {
             Some(typed.header().op().0)
         }

@@ -14,6 +14,12 @@
 //! - `adoption` has the headers of the last adopted `StartView`.
 //! - `in_memory` tracks the position of a log that is only in memory.
 //! - *Recorded* means durable in the superblock.
+//! - The *view's log* is the merged log on a primary-elect, and otherwise the log of the adopted
+//!   `StartView`. The view *lists* the ops whose headers it has supplied.
+//! - `Plane` is the trait of the application that the replica serves: the metadata plane, or one
+//!   partition. It *accepts* a prepare if its checks let the prepare enter the log.
+//! - An entry's `Storage` says whether it needs only memory, is being written, or is on disk.
+//! - `acknowledged` tracks how far the replica has acknowledged its log.
 
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
@@ -307,6 +313,8 @@ impl Replica {
             return;
         }
         if let Some(listed) = self.view_log_header(self.commit_min()).copied() {
+            // This only replaces the record of the highest applied op; no state transfer is
+            // involved.
             self.commit.install(Applied {
                 op: self.commit_min(),
                 identity: Some(listed.frame.checksum()),

@@ -22,8 +22,9 @@
 //!
 //! 1. The caller writes a durable *amnesia marker*, so that a restart of B begins again here.
 //! 2. B queries its peers, until all have answered or a view-change quorum that is not amnesic.
-//!    Every view in which B voted is durable on one of them, so the highest answer, 3, is the
-//!    minimum for B's view. If A is down, B keeps waiting, and C cannot be elected with op 40.
+//!    Quorums intersect, so one of them has stored each view that B helped to start, or a later
+//!    one. The highest answer, 3, is therefore the minimum for B's view. If A is down, B keeps
+//!    waiting, and C cannot be elected with op 40.
 //! 3. B probes with the incarnation of this boot. It adopts only a `StartView` that is newer than
 //!    its loss: one that repeats that incarnation, or has a view above that minimum. A answers with
 //!    head 52. Every op that B acknowledged, and that survived, is at or below that head.
@@ -32,14 +33,19 @@
 //! 5. B has applied op 52 and recorded that commit point, so it will never nack an op that it
 //!    acknowledged. The caller removes the marker, and B is a member.
 //!
-//! A peer's answer is a `Standing`. It says whether the peer is *empty* (has neither log nor
-//! state), whether it has *durable views* (is not amnesic), and whether its release exchanges node
-//! reports (`takes_reports`). Only an older peer reports no extent. A *nack quorum* intersects
-//! every replication quorum.
+//! A peer's answer is a `Standing`. It has the peer's `Membership`: member, amnesic or blank. It
+//! also says whether the peer is *empty* (has neither log nor state), whether it has *durable
+//! views* (is not amnesic), and whether its release exchanges node reports (`takes_reports`). Only
+//! an older peer reports no extent.
+//!
+//! A *nack quorum* intersects every replication quorum. The *first view* is view 0. `RangeEvicted`
+//! is a peer's answer that the prepares requested for repair are not in its log. `Unready` lists
+//! the reasons why a replica lacks its data or a quorum.
 //!
 //! # Invariants
 //!
-//! The tests are in `metadata-plane/tests/recovery.rs`, unless another file is named.
+//! The tests are in `metadata-plane/tests/recovery.rs`, unless another file is named. In their
+//! names, the "holder" is the node that has the committed ops.
 //!
 //! - An amnesic replica neither votes nor leads, also after a restart:
 //!   `empty_node_and_stale_node_serve_nothing_until_the_holder_is_back`, and
@@ -240,8 +246,9 @@ impl Amnesia {
             return false;
         };
         let from = header.frame.replica();
-        // An older peer starts without querying its peers. While it knows of no commit, it has
-        // acknowledged a login at most, so it counts as blank and the first boot continues.
+        // An older peer starts without querying its peers. A client can send nothing else until its
+        // login has committed. So while the peer knows of no commit, it has acknowledged a login at
+        // most. It then counts as blank, and the first boot continues.
         let is_older = standing.extent.is_none();
         if is_older && self.may_be_first_boot() && standing.commit_max == Op::ZERO {
             standing.membership = Membership::Blank;

@@ -71,6 +71,7 @@ impl IoSequence {
 
     /// Submits the next step, unless one is in flight or a backoff is running.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
+        // The token is a unique number by which the completion is matched to the request.
         let request = self.steps.submit(self.queue, cx.now, || cx.token());
         cx.out.extend(request.map(Output::Disk));
     }
@@ -97,8 +98,8 @@ impl IoSequence {
         if let (Some(rename), Err(error)) = (renamed, &done.result)
             && error.kind == DiskErrorKind::NoSpace
         {
-            // A rename can need space, but a deletion must work on a full disk. So remove the
-            // folder in place.
+            // A rename can need space, but a deletion must work on a full disk. So drop the rename,
+            // and make the next step the removal of the folder in place.
             let in_place = RemovalReason::Deleted.remove_tree(rename.path().clone());
             self.steps.succeed();
             self.steps.precede(in_place);
@@ -115,6 +116,7 @@ impl IoSequence {
             && !(may_be_missing && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");
+            // `disk_pause` is the backoff before the retry.
             self.steps.fail(cx.now, cx.limits.disk_pause());
             return Progress::Running;
         }

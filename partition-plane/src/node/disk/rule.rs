@@ -5,6 +5,9 @@
 //! acknowledgements that a crash can lose span at most that bound, whatever the disk does. Under
 //! overload, the producer throttle keeps the node away from the bounds: it is a token bucket that
 //! grants producers a number of bytes in each tick (`DiskGrant`).
+//!
+//! The verdict is a `DiskPace`. The disk `KeepsUp` within the bounds, and is `Behind` beyond them.
+//! After a heartbeat timeout beyond them it is `Stalled`, and the node also refuses new requests.
 
 use biplane_vsr::Timers;
 use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
@@ -18,8 +21,8 @@ use crate::config::options::RecoveryOptions;
 /// during every flush.
 const WRITE_TICKS_MIN: u64 = ticks_from_millis(50);
 
-/// The least number of syncs in a group's sync round: its segment, `checkpoints` and
-/// `segments.end`.
+/// The least number of syncs in a group's sync round: its segment, the file `checkpoints`, which
+/// records its checkpoint, and `segments.end` of the segment manifest.
 const ROUND_SYNCS: u64 = 3;
 /// The number of groups that may wait for a sync round on any disk. The measured rate of a lightly
 /// loaded disk is too low, and must not slow down a node with few partitions.
@@ -63,7 +66,8 @@ pub struct DiskRule {
 }
 
 impl DiskRule {
-    /// Returns the rule for planes with these settings.
+    /// Returns the rule for planes with these settings. `options` are those with which a plane
+    /// starts.
     pub fn new(limits: &Limits, timers: &Timers, options: &RecoveryOptions) -> Self {
         Self::within(Bounds {
             flush_delay: limits.flush_delay_ticks,

@@ -2,6 +2,10 @@
 //!
 //! A partition detects duplicates only by their request numbers. Without these hashes, a client
 //! that reused a number for other messages would be told that they are stored.
+//!
+//! A *scope* is a pair of values within which a client's request numbers are unique. For an applied
+//! request, these are a number from `new_scope` and the user id. For a request that a view change
+//! has canceled, they are the group id and the session.
 
 use std::collections::VecDeque;
 
@@ -27,12 +31,13 @@ impl RequestKey {
     }
 }
 
-/// The content hashes (`ContentDigest`) of the latest requests. A hash is `None` if this node
-/// cannot know the content.
+/// The content hashes (`ContentDigest`) of the latest requests: their fingerprints without the
+/// login. A hash is `None` if the prepare carried none and this node has not computed it, for
+/// example because the messages are encrypted.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     latest: VecDeque<(RequestKey, Option<ContentDigest>)>,
-    /// The number of scopes that were handed out.
+    /// The number of calls of `new_scope` so far.
     scopes: u64,
     /// Whether each prepare carries the fingerprint of its request. Otherwise replicas compute the
     /// hash themselves.
@@ -42,9 +47,10 @@ pub(crate) struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// Returns a new scope for an unbroken run of applied ops, which differs from every group id.
-    /// Requests that a group applied before it was deleted or replaced by a state transfer must not
-    /// confirm a retry.
+    /// Returns a new number for the scopes of an unbroken run of applied ops. It counts down from
+    /// the top of the range, so it differs from every group id. A group takes a new one after it
+    /// was deleted or replaced by a state transfer, so that no request is taken for the retry of
+    /// one whose effect may be gone.
     pub(crate) fn new_scope(&mut self) -> u64 {
         self.scopes += 1;
         !self.scopes

@@ -1,5 +1,9 @@
 //! Unit test of the sync rounds. `partition(3)` builds an empty partition of three replicas, and
 //! `complete` answers its pending disk requests, here with an error.
+//!
+//! `Syncer` runs the rounds. `Checkpoints` maintains the file that says which op the segments are
+//! the result of. `Unsynced` describes data that is written and not synced; at `ROUND_BYTES` of it,
+//! a round is due at once.
 
 use biplane_journal::{DiskVerb, SuperblockFile};
 use biplane_wire::Op;
@@ -17,7 +21,7 @@ fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
         Recovered::empty(RecoveryOutcome::Absent),
         Checkpoints::default(),
     );
-    // The round needs a superblock, which is built from the recovery of an absent folder.
+    // The round needs a superblock. This one is that of a partition that has no folder yet.
     let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
     let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);
     let batch = BatchMeta {
@@ -32,6 +36,7 @@ fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
         bytes: ROUND_BYTES,
     };
     syncer.on_flush(written, &part, &cx);
+    // The arguments `false` say that the node is not stopping, and that files may be written.
     assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
     for done in complete(&mut cx, Some(DiskErrorKind::Io(None))) {
         assert!(syncer.complete(&done, false, &mut checkpoints, &mut part, &mut cx));
@@ -39,6 +44,9 @@ fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
     // The segment manifest still records no synced bytes.
     assert!(cx.out.is_empty() && part.manifest.synced.size == 0);
     assert_eq!(syncer.unsynced().since, Some(0));
+    // After a failed sync, the operating system may have dropped the bytes and still report the
+    // next sync as a success. So once the backoff is over, the next round reads them in order to
+    // write them again.
     cx.now += 2;
     assert!(syncer.start(&mut part, &superblock, &mut checkpoints, false, &mut cx));
     assert!(matches!(&cx.out[..], [Output::Disk(it)] if it.op.verb() == DiskVerb::Read));

@@ -5,6 +5,10 @@
 //! requests in the outputs, with success or with the given error. `check_partition` validates an
 //! offer against the local state, and returns the plan of the install. A consumer's offset file is
 //! named by its id.
+//!
+//! `Storage` has the state machines that write the partition's folder. The verb `Replace` rewrites
+//! a whole file atomically. `CHECKPOINTS_FILE` records the checkpoint of a partition that has no
+//! prepare log.
 
 use biplane_journal::{DiskErrorKind, DiskVerb, SuperblockFile};
 use biplane_state_transfer::{Offer, PartitionInstallFacts, StoredOffset};
@@ -42,6 +46,7 @@ impl Fixture {
             len: 400,
         };
         part.segments.apply(part.segments.plan(vec![batch]));
+        // This is the offset after the last committed message.
         part.state.committed_next = 1;
         part.state.log_storage = if persisted {
             LogStorage::PrepareLog
@@ -54,7 +59,8 @@ impl Fixture {
             next_offset: NEXT,
             consumers: vec![StoredOffset { id: 2, offset: 50 }],
             groups: Vec::new(),
-            // The peer has no records of client requests, and its log is empty.
+            // The peer has no records of client requests. `Known` gives the identity of its last
+            // applied op, which is zero because its log is empty.
             dedup: Vec::new(),
             checkpoint: Checkpoint::Known {
                 checksum: Checksum::ZERO,
@@ -64,6 +70,7 @@ impl Fixture {
         let offer = Offer {
             peer: ReplicaId(1),
             view: View(0),
+            // The op of the offered state, the peer's commit point, and this replica's.
             commit_op: Op::ZERO,
             commit_max: Op::ZERO,
             commit_max_local: Op::ZERO,

@@ -1,7 +1,10 @@
-//! Locates consumer group members whose node the metadata log does not show, because they have
-//! logged in again and written nothing since. The primary needs to know the node, to log a member
-//! out when it is gone. So each node lists such members in its node reports, by the epoch of their
-//! session.
+//! Locates consumer group members whose node the metadata log does not show. The primary needs to
+//! know the node, to log a member out when it is gone.
+//!
+//! A client writes only at the primary to which it is connected, so the cached reply to its last
+//! write names its node. Any node accepts logins, so a member that has logged in again and written
+//! nothing since is *unlocated*. Each node lists such members of its own in its node reports, by
+//! the epoch of their session.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +28,9 @@ impl UnlocatedMembers {
         self.here.push(epoch);
     }
 
-    /// Carries a member of another node over from `before`. Returns its node, if known, and the
-    /// tick at which it was last listed or first noticed.
+    /// Adds a member of another node, with what `before`, the previous version of this list, knows
+    /// about it. Returns its node, if known, and the tick at which it was last listed or first
+    /// noticed.
     pub(super) fn add_elsewhere(
         &mut self,
         epoch: u64,

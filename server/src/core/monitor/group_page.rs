@@ -1,5 +1,8 @@
 //! Lists the partition groups for operators, with their names, primaries and status. The list is
 //! filtered and paginated, because a node may have thousands of groups.
+//!
+//! A `StatusView` is a snapshot of a replica's status and counters; its name has nothing to do with
+//! the replica's view. A `GroupReport` describes one group on this node for operators.
 
 use std::fmt::Write as _;
 
@@ -53,7 +56,8 @@ pub(crate) struct NamedGroup {
     report: Option<GroupReport>,
 }
 
-/// Whether the group is in status Normal, runs no transfer, and has applied all committed ops.
+/// Whether the group is in status Normal, runs no state transfer, and has applied all committed
+/// ops.
 fn is_healthy(status: &StatusView) -> bool {
     status.status == Status::Normal
         && status.transfer_stage == TransferStage::Idle

@@ -1,12 +1,15 @@
-//! Measures one direction of a link: its throughput, and whether one long frame blocks all others.
-//! Heartbeats wait behind such a frame, so their absence must not start an election.
+//! Measures one direction of a link, the connection to a peer: its throughput, and whether one long
+//! frame blocks all others. Heartbeats wait behind such a frame, so their absence must not start an
+//! election.
 
+// `Moved` counts the bytes and the whole frames that one direction has carried so far.
 use super::{Moved, TICKS_PER_SECOND};
 
 /// The period over which the throughput is measured.
 const RATE_TICKS: u64 = TICKS_PER_SECOND;
 /// A frame is long once it has taken the heartbeat timeout divided by this. Shorter frames delay no
-/// heartbeat enough to matter, and must not hide a primary that is stuck.
+/// heartbeat enough to matter. If they excused missing heartbeats, a primary that is stuck would
+/// not be replaced as long as its link had other traffic.
 const LONG_PER_TIMEOUT: u64 = 4;
 /// The heartbeats that waited behind a long frame get the timeout divided by this to arrive.
 const GRACE_PER_TIMEOUT: u64 = 10;
