@@ -1,14 +1,16 @@
 //! The catalogue of topic options: which keys exist, and which values they accept.
 //!
-//! The primary turns the options of a new topic into two encoded blocks: the *explicit* options
-//! that the client set, and the *derived* ones, which are the defaults of all other keys. Both are
-//! replicated, so apply does not depend on a replica's own defaults.
+//! The primary turns the options of a new topic into two TLV blocks: the *explicit* options that
+//! the client set, and the *derived* ones, which are the defaults of all other keys. Both are
+//! replicated, so applying the op does not depend on a replica's own defaults.
 //!
 //! Streams and users accept no options (protocol specification, chapter 05, section 9).
 //!
-//! `PROMPT_RETENTION_KEY` is a hidden option that lets retention roll a topic's segments before
-//! they are full. `TopicFieldOptions` are the options that are also fields of a topic. In the
-//! descriptions for clients, "journal" means the committed batches that are not flushed yet.
+//! `PROMPT_RETENTION_KEY` is an option that clients neither send nor see. It lets a topic's
+//! segments roll before they are full, so that retention can remove them sooner.
+//! `TopicFieldOptions` are the options that are also fields of a topic. `check_value_widths` checks
+//! that each value has the length that its kind demands. In the descriptions for clients, "journal"
+//! means the committed batches that are not flushed yet.
 
 mod setting;
 mod stored;
@@ -49,8 +51,8 @@ pub(crate) fn check_empty(options: &Options<'_>) -> Result<(), ErrorCode> {
 }
 
 /// Checks the options of a new topic against the catalogue, and returns them parsed. `roll_bytes`
-/// is the least size at which the cluster can roll a segment early, so a size limit may be that
-/// small.
+/// is the least size at which the cluster can roll a segment before it is full. Retention deletes
+/// only whole segments, so the topic's size limit must reach either that or the segment size.
 ///
 /// # Errors
 ///
@@ -139,9 +141,10 @@ fn parse_known(key: &str, value: &TlvField<'_>) -> Result<Setting, ErrorCode> {
     }
 }
 
-/// Encodes the explicit and the derived block in canonical form. A value that asks for the default
-/// is dropped from the explicit block, and the derived block has the default of every key that is
-/// not explicit. Keys outside the catalogue are stored only if they were `sent`.
+/// Encodes the explicit and the derived block, with each value in the one encoding that is
+/// replicated (its *canonical form*). A value of 0 that asks for the default is dropped from the
+/// explicit block, and the derived block has the default of every key that is not explicit. Keys
+/// outside the catalogue are stored only if they were `sent`.
 pub(crate) fn canonical_blocks(
     settings: &BTreeMap<&'static str, Setting>,
     sent: &Options<'_>,

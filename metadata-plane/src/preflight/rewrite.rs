@@ -3,8 +3,8 @@
 //! id of their sender, which the state machine needs to apply them. `Caller` is that sender, as its
 //! connection knows it. A `Refusal` is an error code for the client, or its eviction.
 //!
-//! A body type whose name ends in `Prepared` is the replicated form of a request. `Text8` is a text
-//! with a length of one byte.
+//! A body type whose name ends in `Prepared` is the replicated form of a request. `Text8` is a
+//! string that is encoded with a one-byte length prefix.
 
 use biplane_wire::request::{
     ChangePassword, ConsumerGroupRequest, CreatePersonalAccessToken,
@@ -40,8 +40,9 @@ pub(super) fn user(body: &[u8], hash: &str) -> Result<Vec<u8>, Refusal> {
     Ok(user.encode())
 }
 
-/// Rewrites `ChangePassword`: clears the current password, and replaces the new one by its hash. An
-/// empty hash tells apply that the current password was wrong.
+/// Rewrites `ChangePassword`: clears the current password, and replaces the new one by its hash.
+/// `hash` is `None` if the current password was wrong. The body then has an empty hash, by which
+/// the state machine refuses the change.
 pub(super) fn password(body: &[u8], hash: Option<&str>) -> Result<Vec<u8>, Refusal> {
     let request = ChangePassword::decode(body).map_err(malformed)?;
     let new = hash.map_or(Ok(empty()), short)?;
@@ -74,7 +75,8 @@ pub(super) fn token(
     .encode())
 }
 
-/// Rewrites `DeletePersonalAccessToken`: adds the owner, and makes the deletion unconditional.
+/// Rewrites `DeletePersonalAccessToken`: adds the owner. `only_if_expired` is for the server's own
+/// removal of expired tokens, so a client's deletion does not set it.
 pub(super) fn token_deletion(caller: &Caller, body: &[u8]) -> Result<Vec<u8>, Refusal> {
     let user_id = caller.user_id.ok_or(ErrorCode::Unauthenticated)?;
     let DeletePersonalAccessToken { name } =
@@ -88,8 +90,8 @@ pub(super) fn token_deletion(caller: &Caller, body: &[u8]) -> Result<Vec<u8>, Re
     .encode())
 }
 
-/// Rewrites `JoinConsumerGroup`: adds the client id, and the partitions that members may still be
-/// processing.
+/// Rewrites `JoinConsumerGroup`: adds the client id, and the partitions from which members of the
+/// consumer group have messages in flight.
 pub(super) fn join(caller: &Caller, body: &[u8], in_flight: &[u32]) -> Result<Vec<u8>, Refusal> {
     let ConsumerGroupRequest {
         stream,

@@ -21,6 +21,7 @@ fn purge(stream: u32, topic: &mut Topic, changes: &mut Vec<TopologyChange>) {
         partition.purge_generation = partition.purge_generation.wrapping_add(1);
         // Offsets restart after a purge, so the old truncation offset would delete new messages.
         partition.deleted_up_to_offset = 0;
+        // A group id packs the three ids. It is `None` if one of them is too large.
         if let Some(group) = GroupId::partition(stream, id, partition.id) {
             changes.push(TopologyChange::PartitionPurged {
                 group,
@@ -76,8 +77,9 @@ impl MetadataState {
             created_revision: partition.created_revision,
             up_to_offset: partition.deleted_up_to_offset,
         });
-        // Raise the revision even if the offset is unchanged. It is replicated state, so every
-        // implementation must do the same.
+        // Raise the revision even if the offset is unchanged, as the protocol's other
+        // implementation, Apache Iggy, does. The revision is replicated state, so all replicas must
+        // count alike.
         self.streams.raise_revision();
         Ok(Applied::with_topology(change.into_iter().collect()))
     }

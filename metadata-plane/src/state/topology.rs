@@ -6,6 +6,7 @@
 
 use biplane_wire::{GroupId, View};
 
+// `Partition` and `Topic` are the metadata's records of a partition and a topic.
 use super::MetadataState;
 use super::streams::{Partition, Topic};
 use crate::options::TopicSettings;
@@ -24,7 +25,7 @@ pub struct PartitionSpec {
     /// The partition's incarnation. A folder or group with another value belongs to an earlier
     /// partition with the same ids.
     pub created_revision: u64,
-    /// First view of the group.
+    /// The view in which the group starts, as the metadata primary chose it at the creation.
     pub created_view: View,
     /// Timestamp of creation, microseconds.
     pub created_at: u64,
@@ -43,8 +44,8 @@ pub struct PartitionSpec {
 pub enum TopologyChange {
     /// A partition exists from now on.
     PartitionCreated(PartitionSpec),
-    /// A partition exists, and may be older than this node's boot. It may already have messages, on
-    /// this node too. The plane emits this in place of [`TopologyChange::PartitionCreated`] then.
+    /// Replaces [`TopologyChange::PartitionCreated`] if the creation may precede this node's boot.
+    /// The partition may then already have messages, also in files on this node.
     PartitionLearnt(PartitionSpec),
     /// A partition is gone, with its data and its consumer offsets.
     PartitionDeleted {

@@ -3,6 +3,10 @@
 //!
 //! The walk only says which bytes it needs, and the caller reads them. So recovery, which blocks on
 //! the disk, and the scrub, which does not, can share it.
+//!
+//! A `Segment` describes one file: `start` is its first offset, `next` the offset after its last
+//! message, and `size` its length in bytes. Its sparse index has an `IndexEntry` for some of its
+//! batches, with their offset, timestamp and byte position.
 
 use std::ops::Range;
 
@@ -23,7 +27,8 @@ pub(crate) struct Hole {
     pub(crate) segment: u64,
     pub(crate) bytes: Range<u64>,
     pub(crate) offsets: Range<u64>,
-    /// The base timestamps of the good batches before and after it.
+    /// The base timestamps of the good batches before and after it. The second is `u64::MAX` if it
+    /// is unknown.
     pub(crate) neighbour_timestamps: (u64, u64),
 }
 
@@ -39,7 +44,8 @@ impl Hole {
         })
     }
 
-    /// Whether the hole is too small to have contained messages with payloads.
+    /// Whether the hole has room for little more than the headers of its messages, so that it can
+    /// only have contained gap batches.
     pub(crate) fn is_too_small_for_payloads(&self) -> bool {
         gap::is_too_small_for_payloads(
             self.bytes.end - self.bytes.start,
@@ -76,8 +82,8 @@ pub(crate) struct Walk {
     fallback: Option<u64>,
     /// The length of the batch at `at`, if the last read did not contain all of it.
     needed: u64,
-    /// The running hash of all bytes so far, if they were all read and good. It becomes the
-    /// segment's digest.
+    /// The running hash (`SegmentPrefix`) of all bytes so far, if they were all read and good. It
+    /// becomes the segment's digest.
     pub(crate) digest: Option<Box<SegmentPrefix>>,
 }
 
@@ -203,7 +209,8 @@ impl Walk {
         } else if let Some(at) = self.fallback.take() {
             self.at = at;
         } else {
-            // A batch header begins with the partition id and the base offset.
+            // A batch header begins with the partition id and the base offset. Only the batch at
+            // byte 0 can have offset 0, so the search skips it, and with it all runs of zeros.
             let id = self.partition.to_le_bytes();
             let begins = |window: &[u8]| window[..8] == id && window[8..] != [0; 8];
             let found = rest[1..].windows(16).position(begins);
@@ -226,8 +233,8 @@ pub(crate) struct IndexCheck {
     entries: Vec<IndexEntry>,
     /// The number of leading entries that have matched a batch.
     matched: usize,
-    /// Whether some batch begins `INDEX_STRIDE` bytes or more after the entry before it, as in the
-    /// files of older builds.
+    /// Whether some batch begins at least `INDEX_STRIDE` bytes, the intended distance between
+    /// entries, after the entry before it. The files of older builds are that sparse.
     pub(crate) is_too_sparse: bool,
 }
 
@@ -300,6 +307,7 @@ mod tests {
 
     #[test]
     fn a_flipped_bit_costs_its_batch_alone_whatever_the_size_of_the_reads() {
+        // Three encoded batches of partition 3, with two messages each. `T` is a fixed timestamp.
         let batches = [0, 2, 4].map(|base| stamped(&[0, 1], T, 3, base, T + base));
         let (log, len) = (batches.concat(), batches[0].len() as u64);
         for (at, read_size) in (0..2 * len).flat_map(|at| [(at, 1), (at, 4096)]) {

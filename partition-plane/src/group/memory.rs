@@ -26,14 +26,15 @@ pub struct MemoryUse {
     pub unflushed: usize,
     /// Applied prepares whose flush is [deferred](crate::RecoveryOptions::hold_ticks).
     pub held: usize,
-    /// Flushed prepares that are cached for journal repair and for polls of recent messages.
+    /// Flushed prepares that are cached for journal repair and for polls of the newest messages.
     pub cached: usize,
     /// The last applied prepare once it is in the segments. An election needs it, so only a later
     /// op frees it.
     pub last: usize,
     /// Timestamp of the oldest cached prepare, in microseconds.
     pub cached_since: Option<u64>,
-    /// Applied prepares that are in memory only for the prepare log, and that log's record index.
+    /// Applied prepares that only the prepare log keeps in memory, and that log's list of its
+    /// records.
     pub logged: usize,
     /// The index of the active segment, and the bytes that polls have read ahead.
     pub for_polls: usize,
@@ -63,7 +64,7 @@ pub enum PollSource {
     /// In memory, so it is answered at once.
     Memory,
     /// On disk, or the reply comes later for another reason: the group does not run yet, or the
-    /// messages are decrypted in pieces.
+    /// reply is so large that it is decrypted in several steps, to avoid blocking the thread.
     Disk,
 }
 
@@ -161,7 +162,8 @@ impl Group {
     }
 
     /// Whether the primary may commit a no-op to free its last prepare. That prepare must be a
-    /// batch, because a no-op after a roll marker would cancel the roll.
+    /// batch: a roll marker acts only on a batch that directly follows it, so a no-op in between
+    /// would cancel the roll.
     fn may_commit_no_op(&self, cx: &Context) -> bool {
         let is_batch =
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;

@@ -4,8 +4,9 @@
 //! then detaches, or its files are quarantined. It gets a position again by a state transfer from
 //! the primary, or by winning an election.
 //!
-//! The *base* of a log is the state from which it begins. It need not be empty: an older primary
-//! restarts its log at op 0, and an election may declare the winner's files to be a new base.
+//! The *base* of a log is the state from which it begins. It need not be empty: a primary that is
+//! an older peer restarts its log at op 0 and keeps its messages, and an election may declare the
+//! winner's files to be a new base.
 //!
 //! These parts of a group appear here:
 //!
@@ -15,6 +16,10 @@
 //! - `committed_next` is the offset after the last committed message.
 //! - `no_effect_through` is the op up to which a purge or a state transfer has already produced the
 //!   state, so that applying those ops changes nothing.
+//!
+//! `Divergence` is the evidence that a replica has diverged. `restart_at_applied_op` makes the
+//! present files the checkpoint of the applied op, under their purge generation
+//! (`purge.applied()`).
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
@@ -50,9 +55,10 @@ impl Group {
         }
     }
 
-    /// Whether the replica may have purged messages, and so must ignore frames for now. Without a
-    /// position, an election ranks it by its number of messages. Only current metadata can confirm
-    /// that no purge has removed them.
+    /// Whether the replica may still have messages that a purge has deleted elsewhere, and so must
+    /// ignore frames for now. Without a position, an election ranks it by its number of messages,
+    /// so it could win and bring them back. Only a read index of the metadata can rule out such a
+    /// purge. A forced lead does not wait for it.
     pub(crate) fn may_have_purged_messages(&self, cx: &mut Context) -> bool {
         self.part.replica.commit_min() == Op::ZERO
             && self.part.state.has_memory_log()
@@ -100,9 +106,11 @@ impl Group {
         state.stored_messages.on_detached(reason.is_some());
         state.no_effect_through = Op::ZERO;
         state.drop_markers = Default::default();
-        // Forget what the old log has led to: a batch refused for its offsets, and a purge marker.
+        // Forget what the old log has led to: a batch that was refused because its offsets did not
+        // continue the local ones, and a purge marker.
         self.repair.forget_refusal(&mut self.part);
         self.purge.forget_marker();
+        // Flush all applied batches, regardless of the thresholds.
         self.storage.flusher.force();
         if cx.has_tail_log {
             // Keep a restart from replaying the lost ops from the tail log.
@@ -121,7 +129,8 @@ impl Group {
             return;
         };
         part.state.stored_messages.set_matches_log();
-        // The clean stop of an older release wrote all that it had applied, so nothing is lost.
+        // An older release leaves no checkpoint, and its clean stop wrote all that it had applied.
+        // If every replica has answered in the election (`was_complete`), nothing is lost.
         let is_upgrade = self.storage.checkpoints.is_absent()
             && elected.was_complete
             && cx.options.stopped_cleanly;
@@ -131,10 +140,11 @@ impl Group {
                 .restart_at_applied_op(self.purge.applied(), part);
         }
         if elected.may_have_lost && !is_upgrade {
+            // This cause means that no quorum still had its log in memory.
             part.report_loss(LossCause::QuorumRestarted, cx);
-            // Offset files that the crash left empty are part of that loss. No peer has a copy that
-            // fits the new base state, and no backup could fetch that state while it counts as
-            // damaged.
+            // Consumer offset files that the crash left empty are part of that loss. No peer has a
+            // copy that fits the new base state, and no backup could fetch that state while it
+            // counts as damaged. So they are rewritten from memory, and no longer count as lost.
             if elected.has_new_base {
                 for key in std::mem::take(&mut part.faults.lost_consumer_offsets) {
                     part.state.offsets.mark_dirty(key);
@@ -178,8 +188,9 @@ impl Group {
         true
     }
 
-    /// Treats the local state as the state at op 0, to follow an older primary. It acts only once
-    /// all applied ops are flushed, because they leave memory.
+    /// Treats the local state as the state at op 0, to follow a primary that is an older peer. To
+    /// *attach* is to stop being detached. It acts only once all applied ops are flushed, because
+    /// it drops them from memory.
     fn attach_at_op_zero(&mut self, cx: &mut Context) {
         if !self.part.is_flushed() || !self.are_files_idle() || self.is_dormant() {
             return;

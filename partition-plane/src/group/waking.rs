@@ -3,11 +3,11 @@
 //! # The problem
 //!
 //! A tick is 10 ms, and thousands of groups share one CPU, so a tick cannot visit them all.
-//! Instead, each call of a group ends in [`Group::next_wake`]. It takes the earliest deadline of
-//! the replica and of the group's other state machines, and the plane puts that into a timer wheel.
-//! A state machine that is busy asks for every tick. One that waits for a disk completion or a
-//! frame asks for none. The risk is a forgotten deadline: its work would stall until an unrelated
-//! input arrives.
+//! Instead, each *call* of a group, in which the plane gives it an input or a tick, ends in
+//! [`Group::next_wake`]. It takes the earliest deadline of the replica and of the group's other
+//! state machines, and the plane puts that into a timer wheel. A state machine that is busy asks
+//! for every tick. One that waits for a disk completion or a frame asks for none. The risk is a
+//! forgotten deadline: its work would stall until an unrelated input arrives.
 //!
 //! # Example
 //!
@@ -97,8 +97,9 @@ impl WakeState {
         }
     }
 
-    /// Returns `wake`, unless an earlier tick is scheduled. That tick then only schedules the next:
-    /// every heartbeat postpones a backup's deadline, and most deadlines need not be scheduled.
+    /// Returns `wake`, unless a tick at or before it is already scheduled. If that tick finds
+    /// nothing due, it schedules the next one. Every heartbeat postpones a backup's deadline, so
+    /// this saves most updates of the timer wheel.
     fn schedule(&mut self, wake: u64, now: u64) -> Option<u64> {
         if (now + 1..=wake).contains(&self.scheduled_at) {
             return None;
@@ -123,16 +124,16 @@ impl Group {
             purge,
             transfer,
             offers,
-            // The query that finds out what an older primary had at op 0.
+            // The query that asks a primary which is an older peer what state it had at op 0.
             older_primary: older,
             repair,
             // `segment_repair_wake` covers these two. A pending offer is a peer's offer that waits
             // for the digests of the local segments.
             segment_repair: _,
             pending_offer: _,
-            // These have no timers. They act only on an input, or in the `settle` after it. They
-            // detect divergence, update the registry, remove what was quarantined after a torn
-            // write, and track the lag for read barriers.
+            // These have no timers. They act only on an input, or in the `settle` after it. In this
+            // order, they detect divergence, update the registry, remove what was quarantined after
+            // a torn write, and track the lag for read barriers.
             fork_detector: _,
             membership: _,
             torn_folders: _,
@@ -162,8 +163,8 @@ impl Group {
             .min(self.segment_repair_wake())
     }
 
-    /// Whether the log needs every tick: a primary watches for late backups, and a backup measures
-    /// how long its missing ops and its lag last.
+    /// Whether the log needs every tick: a primary watches for overdue acknowledgements, and a
+    /// backup measures how long its missing ops and its lag last.
     fn is_log_busy(&self) -> bool {
         !self.part.has_applied_whole_log() && (!self.part.only_awaits_commit() || self.is_behind())
     }
@@ -201,8 +202,9 @@ impl Group {
 
     /// Advances the replica's timers to the present. Every call except a tick begins with this.
     ///
-    /// A primary with unflushed sends runs the last tick in full. That gives it the current link
-    /// delays, by which it routes prepares, and the time by which it detects late backups.
+    /// A primary with unflushed sends runs the last tick in full. That gives it the measured delays
+    /// of the links to its peers, by which it routes prepares, and the time from which it judges
+    /// whether an acknowledgement is overdue.
     pub(crate) fn advance_missed_ticks(&mut self, cx: &mut Context) {
         let needs_last_tick = self.wake_state.ticked_at < cx.now
             && self.part.replica.leads()
@@ -303,7 +305,8 @@ impl Group {
     /// again.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_ticks_to(cx.now - 1);
-        // For example, withhold acknowledgements by the disk rule.
+        // Pass on the node's state (`Conditions`), for example that the disk rule withholds
+        // acknowledgements.
         self.apply_node_conditions(cx);
         (self.wake_state.scheduled_at, self.wake_state.ticked_at) = (0, cx.now);
         // The reports of the primary's node count as its heartbeats.
@@ -362,15 +365,19 @@ impl Group {
     /// Returns to heartbeats per partition. The primary's node last sent a coalesced heartbeat
     /// `age` ticks ago.
     pub(crate) fn resume_heartbeats(&mut self, age: u32) {
+        // `jitter` differs between groups, so that they do not all send a heartbeat at once.
         let seed = self.part.jitter(u64::MAX);
         self.part.replica.resume_heartbeats(age, seed);
     }
 
+    /// Gives a tick to the state machines that write files: the superblock, the prepare log, the
+    /// consumer offsets, the checkpoint and the purge.
     fn tick_files(&mut self, cx: &mut Context) {
         self.storage.superblock.tick(cx);
         self.storage.log.tick(&mut self.part, cx);
         self.write_offsets(cx);
         if self.storage.superblock.has_files() {
+            // A purge, an install or a rewrite of a segment locks the files for its own use.
             if !self.are_files_locked() {
                 self.storage.write_checkpoint(&mut self.part, cx);
             }
@@ -388,18 +395,21 @@ impl Group {
         if self.transfer.is_active() {
             self.step_transfer(PullCommand::Tick, cx);
         }
+        // Remove staged files if the replica has caught up without them.
         self.transfer.expire_staged(&self.part, cx);
         if self.part.replica.transfer_stage() == vsr::TransferStage::Idle {
             self.older_primary.tick(&self.part, cx);
         }
-        // A backup that keeps refusing batches for their offsets needs a state transfer, or has
-        // diverged.
+        // A backup may keep refusing batches because their offsets do not continue its own.
+        // `escalate` then starts a state transfer if it lacks messages, or treats it as diverged if
+        // it has too many.
         let escalation = self
             .repair
             .check_refused_batches(&mut self.part, &self.transfer, cx);
         self.escalate(escalation, cx);
-        // If the primary's log is empty, a detached replica first asks whether it runs an older
-        // release. One whose install was interrupted (`is_partial`) need not ask.
+        // If the primary has committed nothing, it may be an older peer, and a detached replica
+        // first asks it what state it had at op 0. One whose install was interrupted (`is_partial`)
+        // need not ask.
         let replica = &self.part.replica;
         let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
         if self.part.needs_state_transfer() && replica.is_normal() && may_pull {

@@ -1,7 +1,8 @@
 //! Tracks which request numbers a client's latest login has used.
 //!
-//! The deduplication table records numbers per client id. A client with a fixed id may start again
-//! at 1 after a new login, so a used number alone does not prove that a request is a retry.
+//! A partition recognises retries by its *deduplication table*, which records the committed request
+//! numbers per client id. A client with a fixed id may start again at 1 after a new login, so a
+//! used number alone does not prove that a request is a retry.
 
 use crate::format::fingerprint::ContentDigest;
 
@@ -9,12 +10,13 @@ use crate::format::fingerprint::ContentDigest;
 /// neither stored nor transferred.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LoginWindow {
-    /// Numbers up to this one came by state transfer, so their content is unknown.
+    /// Numbers up to this one came by state transfer, which omits the hashes of their content.
     pub(crate) content_unknown_through: u64,
-    /// The number that identifies that login in a request's fingerprint. `None` if the latest write
-    /// did not carry it.
+    /// The id of that login, as a request's fingerprint carries it. `None` if the latest write did
+    /// not carry one.
     pub(crate) login: Option<u64>,
-    /// Whether the login has committed a number that an earlier login had already used or passed.
+    /// Whether the login has committed a number that the deduplication table already counted as
+    /// used.
     pub(crate) has_restarted_numbers: bool,
     highest: u64,
     /// Bit `k` stands for `highest - k`.
@@ -32,8 +34,8 @@ impl LoginWindow {
         }
     }
 
-    /// Records a commit. `was_used` says whether the deduplication table already covered the
-    /// number.
+    /// Records a commit. `was_used` says whether the deduplication table already counted the number
+    /// as used.
     pub(super) fn record(
         &mut self,
         number: u64,

@@ -1,8 +1,8 @@
 //! Limits on what the groups of a plane may do at the same time. A node has thousands of groups,
 //! and one event can make all of them want the same resource.
 //!
-//! - `budgets`: repair, state transfers, the splitting of segments to remove gap batches, and the
-//!   compaction of prepare logs.
+//! - `budgets`: repair, state transfers, and two kinds of file rewrite: splitting a segment into
+//!   several to remove its gap batches, and compacting a prepare log to drop its old records.
 //! - `election_limit`: elections.
 //! - `deferral_budget`: deferred flushes.
 

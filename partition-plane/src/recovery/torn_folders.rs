@@ -3,8 +3,8 @@
 //!
 //! A power cut just after the start of a new segment can tear the segment before it, and recovery
 //! then quarantines the later ones. The peers usually have the same messages, so that *torn folder*
-//! can be deleted once the replica has fetched its offsets again. Every other quarantine folder is
-//! left to the operator.
+//! can be deleted once the replica has fetched the messages at its offsets again. Every other
+//! quarantine folder is left to the operator.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,6 +26,7 @@ pub(crate) struct TornFolder {
     pub(crate) offsets: Vec<Range<u64>>,
 }
 
+/// Warns that the node will not delete this quarantine folder.
 pub(crate) fn log_kept(path: &DiskPath) {
     tracing::warn!(%path, "a quarantined folder stays until an operator deletes it");
 }
@@ -90,6 +91,7 @@ impl QuarantineScanner {
 
 /// Returns the names of the files that `fixups` put into `folder`.
 fn planned_names<'a>(folder: &DiskPath, fixups: &'a [DiskOp]) -> Vec<&'a str> {
+    // `target` is the path that an operation acts on; for a rename, the new path.
     let targets = fixups.iter().map(removal::target);
     let inside = targets.filter(|path| path.parent().as_ref() == Some(folder));
     inside.map(DiskPath::name).collect()
@@ -103,7 +105,8 @@ fn earlier_offsets(
 ) -> Option<Vec<Range<u64>>> {
     let entries = disk.list(folder).ok()?;
     let names: Vec<&str> = entries.iter().map(|entry| entry.name.as_str()).collect();
-    // An install quarantines diverged segments without their indexes. Those folders must stay.
+    // An install quarantines diverged segments without their indexes. The peers may lack those
+    // messages, so such a folder must stay.
     let has_index = names.iter().any(|name| name.ends_with(".index"));
     if !has_index || entries.iter().any(|entry| entry.is_dir) {
         return None;
@@ -149,8 +152,9 @@ fn torn_offsets(
                 let mut walk = Walk::new(key.partition, Segment::empty(start), len, u64::MAX);
                 scan::run_walk(disk, &path, &mut walk, |_, _| {}).ok()?;
                 let (whole, _) = walk.finish();
-                // One offset suffices for a torn batch: a replica with its first message has all of
-                // them.
+                // `whole` is the segment up to its last good batch, and `next` is the offset after
+                // that. One more offset suffices for a torn batch: batches are replicated whole, so
+                // a replica with its first message has all of them.
                 offsets.push(start..whole.next.saturating_add(u64::from(whole.size < len)));
             }
         }

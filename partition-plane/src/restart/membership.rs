@@ -1,6 +1,7 @@
 //! Keeps a replica's row in the partition registry (`partitions.known`) up to date. The row says
-//! whether the replica is amnesic and, on a single node, which offsets are reserved: the node
-//! assigns only offsets below a limit that is durable there.
+//! whether the replica is amnesic and, on a single node, which offsets are *reserved*: the node
+//! assigns only offsets below a limit that is durable there. It has no peer to refill it, so after
+//! a loss that limit tells it which offsets it may have used.
 //!
 //! An amnesic replica that has caught up becomes a member only once its new row is durable.
 
@@ -50,8 +51,9 @@ impl Membership {
         }
     }
 
-    /// Writes a new row if one is needed. The group calls this after every step. While a purge is
-    /// due, the offsets from before its marker stay reserved.
+    /// Writes a new row if one is needed. The group calls this after every step. While a committed
+    /// purge is not applied yet (`is_purging`), the messages before its marker still exist, so
+    /// their offsets stay reserved.
     pub(crate) fn update_row(
         &mut self,
         (is_refilled, is_purging): (bool, bool),
@@ -73,19 +75,22 @@ impl Membership {
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
                 // All replicas are empty, and too few are members to prove that nothing was
-                // committed. Report the loss now: as a member, the replica would hide it from the
-                // next election.
+                // committed. Report the possible loss now (`QuorumRestarted`: no quorum still has
+                // its log in memory). As a member, the replica would count as one that has lost
+                // nothing, and the next election would report no loss.
                 if part.state.has_memory_log() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
-                // In a cluster, this field counts how often the node has replaced a lost folder,
-                // which the new row must keep.
+                // A cluster reserves no offsets. There the field counts how often the node has
+                // created a new folder in place of the partition's missing one, and the new row
+                // must keep that count.
                 let row = cx.files.registry.row(part.id(), part.spec.created_revision);
                 wanted.reserved_until = row.map_or(0, RegistryRow::folder_replacements);
                 Stage::Refilled
             }
-            // A row is outdated once half of its reserved offsets are used, a purge has reset the
-            // offsets, or the machine has rebooted.
+            // A row is outdated once half of its reserved offsets are used, or a purge has reset
+            // the offsets. It is also outdated after a reboot, because it names the page cache that
+            // has the unsynced writes.
             Stage::Member(row, None)
                 if row.is_outdated(next_offset, &cx.options)
                     && (!is_purging || wanted.reserved_until > row.reserved_until) =>

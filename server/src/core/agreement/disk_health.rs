@@ -6,6 +6,10 @@
 //! *silent*, and its peers elect without it. That only helps if their disks work, so it first waits
 //! until a quorum of them has completed a synced *test write* to the file `disk.probe`, and reports
 //! `has_synced`.
+//!
+//! `DiskPace` says whether the write backlog is within its bounds (`KeepsUp`). `GroupCommit`
+//! batches the synced writes of all partitions into the redo file. `FileQueue` names the disk
+//! queues of the core's own files.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +31,9 @@ const TEST_WRITE_QUEUE: QueueId = FileQueue::DiskTestWrite.id();
 const TEST_WRITE_FILE: &str = "disk.probe";
 /// The pause before a failed test write is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(100);
-/// A slow test write counts only after its own duration has passed again, up to this limit. When
-/// all disks recover together, that gives the stalled node time to catch up.
+/// A test write that took time `t` counts as passed only `t` after its completion, or after this
+/// limit. When all disks hang and recover together, that gives the stalled node time to catch up
+/// before its peers' results make it silent.
 const GRACE_TICKS_MAX: u64 = ticks_from_secs(1);
 
 /// The progress of one monitored disk queue.
@@ -59,7 +64,8 @@ pub(super) struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Records a disk request, if replication waits for its queue or it is the test write.
+    /// Records a disk request, if replication waits for its queue (`is_urgent`) or it is the test
+    /// write.
     pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {
         if MetadataPlane::is_urgent(queue)
             || GroupCommit::is_urgent(queue)
@@ -110,7 +116,8 @@ impl DiskHealth {
                 "the disk hangs or fails; the node takes no part until it has caught up"
             );
         }
-        // A test write first counts when this node's disk keeps up with its own writes too.
+        // `has_synced` turns true only while this node's write backlog is within its bounds too. It
+        // then stays true for as long as the test write counts.
         own.has_synced =
             self.test_write(is_asked, now, out) && (pace == DiskPace::KeepsUp || own.has_synced);
         (own.is_stalled, own.is_silent) = (is_stalled, is_silent);
@@ -153,7 +160,7 @@ impl DiskHealth {
             own.is_stalled || !own.is_silent,
             "only a stalled node falls silent"
         );
-        // The assertion calls the test write a probe.
+        // In the assertion's text, "probe" means the test write.
         let test_writes = self.queues.get(&TEST_WRITE_QUEUE);
         assert_eq!(
             test_writes.map_or(0, |queue| queue.outstanding),

@@ -24,7 +24,8 @@ pub(crate) struct MemberRow {
     user: Option<String>,
     /// The address of the client's latest connection to this node, if it has one.
     address: Option<String>,
-    /// The replica that the client is connected to, if the log shows it. `None` for protocol 0.12.
+    /// The node that the client is connected to, if its cached replies show it. `None` for protocol
+    /// 0.12, where a session can have several connections.
     replica: Option<u8>,
     stream: String,
     topic: String,
@@ -82,15 +83,17 @@ pub(in crate::core) fn members(metadata: &MetadataPlane, sessions: &Sessions) ->
     state.members().flat_map(of_client).collect()
 }
 
-/// Logs a client out on an operator's request. The answer repeats `number`.
+/// Logs a client out on an operator's request. `number` identifies that request, and the answer
+/// (`Output::Evicted`) repeats it.
 pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evictee: Evictee) {
     let client = match find_evictee(step, operator, evictee) {
         Ok(client) => client,
         Err(code) => return step.out.push(Output::Evicted(number, Err(code))),
     };
+    // A client may have memberships but no session. Epoch 1 is then a placeholder.
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
     notify_evicted_client(step, client);
-    // Record that the answer to this token belongs to the operator's request.
+    // `pending` maps each token to a `Wait`, which says what its answer is for.
     let token = step.pending.add(Wait::Eviction(number));
     // This request number marks a logout that the server submits on a client's behalf.
     let request = DISCONNECT_REQUEST;
@@ -118,7 +121,8 @@ fn find_evictee(
     let client = match evictee {
         Evictee::Client(client) => Some(client).filter(is_known),
         Evictee::Connection(shown) => {
-            // Users see the low 32 bits of a connection's number as its id.
+            // Users see the low 32 bits of a connection's number as its id. `with_sockets` leaves
+            // out HTTP clients.
             let mut sockets = step.sessions.with_sockets();
             let found = sockets.find(|(id, _)| shown_id(*id) == shown);
             found.and_then(|(_, session)| Some(session.bound?.client))
@@ -138,10 +142,11 @@ pub(super) fn notify_evicted_client(step: &mut Step<'_>, client: ClientId) -> Op
     )
 }
 
+/// Answers the operator's request `number` with the result of its logout.
 pub(super) fn on_evicted(step: &mut Step<'_>, number: u64, outcome: LogoutOutcome) {
     let result = match outcome {
         LogoutOutcome::LoggedOut { .. } => Ok(()),
-        // The metadata plane keeps retrying, so the logout may still commit.
+        // The logout has not committed so far. The metadata plane keeps retrying, so it still may.
         LogoutOutcome::Transient(_) => Err(ErrorCode::TransientNotCommitted),
     };
     step.out.push(Output::Evicted(number, result));

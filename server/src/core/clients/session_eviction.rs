@@ -1,10 +1,11 @@
 //! Chooses which sessions to evict when the client table is full. A *slot* here is the room for one
 //! session in that table.
 //!
-//! The table itself would evict the session with the oldest last commit, which is typically an
-//! application that has run for months. So the metadata primary refuses a login that finds the
-//! table full, and frees slots by logging out sessions of its own choice: first those whose client
-//! is gone, and then those of the user with the most sessions.
+//! The table itself would evict the session with the oldest last commit. That is typically an
+//! application that has run for months, since its sends and polls commit no metadata ops. So the
+//! metadata primary refuses a login that finds the table full, and frees slots by logging out
+//! sessions of its own choice: first those whose client is gone, and then those of the user with
+//! the most sessions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::ClientId;
 
+// `Connected` says whether a client has a connection to this node.
 use super::assignment_history::Connected;
 use super::members;
 use super::step::Step;
@@ -22,7 +24,7 @@ use crate::core::monitor::OperatorWarning;
 const GONE_TICKS: u64 = ticks_from_secs(1);
 /// Sessions whose clients are gone are evicted in bulk, up to one in this many sessions at once.
 const BULK_EVICTION_DIVISOR: usize = 16;
-/// How long the warning stays after an eviction.
+/// How long the warning to the operator stays after an eviction.
 const WARNING_TICKS: u64 = ticks_from_secs(60);
 
 /// A session that may be evicted. The field order is the sort key, and the lowest goes first.
@@ -37,7 +39,7 @@ struct Candidate {
     epoch: u64,
 }
 
-/// The evictions from a full session table, kept for the warning and the metric.
+/// The evictions from a full client table, kept for the warning and the metric.
 #[derive(Debug, Default)]
 pub(in crate::core) struct SessionEviction {
     /// The number of logins refused by the metadata plane that were already handled here.
@@ -110,7 +112,9 @@ fn candidates(step: &Step<'_>) -> (Vec<Candidate>, usize) {
     let mut candidates: Vec<Candidate> = staying()
         .map(|session| {
             let is_connected_here = step.sessions.connected(session.client) == Connected::Here;
-            // This tick is known only for a 0.12 session that will expire without a sign of life.
+            // The primary records this tick only for 0.12 sessions, which it ends once it has not
+            // heard from them for too long. Any other client may be connected to another node, so
+            // it counts as alive.
             let last_heard_at = step.sessions.last_heard_at(session.client);
             Candidate {
                 may_be_alive: is_connected_here

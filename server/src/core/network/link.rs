@@ -6,11 +6,17 @@
 //! the link must first prove to be faster.
 //!
 //! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
-//! carries. An idle link is measured by a *probe*, which here is a burst of padding frames.
-//! `LinkLoad` has the link's counters and queue waits in one tick. A `Flow` measures one direction:
-//! its throughput from the bytes and frames `Moved`, and whether one long frame *occupies* it. A
-//! `Peak` is the longest recent wait. In `Waits`, `live` is that of prepares, and `catch_up` that
-//! of repair and state transfer frames. "Backlog" means the queued prepares.
+//! carries. An idle link is measured by a *probe*, which here is a burst of padding frames. A
+//! *wait* is the time that a frame spends in the link's send queue. "Backlog" means the queued
+//! prepares.
+//!
+//! - `LinkLoad` has the link's counters and waits in one tick. `Moved` counts the bytes and frames
+//!   of one direction.
+//! - A `Flow` measures one direction: its throughput, and whether one long frame *occupies* it, so
+//!   that heartbeats are stuck behind that frame.
+//! - A `Peak` is the longest wait, kept for a few times its own length before it decays.
+//! - In `Waits`, `live` is the wait of prepares, and `catch_up` that of repair and state transfer
+//!   frames.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
@@ -31,7 +37,7 @@ const SLOW_TICKS: u32 = ticks_from_secs(2) as u32;
 pub(super) enum RingPath {
     /// The lowest rate of the saturated links on the path, and the sum of their waits in ticks.
     Open { limit: Option<u64>, waited: u64 },
-    /// This node no longer receives the reports of a node on the path.
+    /// This node no longer receives the node reports of a node on the path.
     Broken,
 }
 
@@ -62,8 +68,8 @@ pub(super) struct Link {
     pub(super) probe: BandwidthProbe,
     /// How long the oldest queued prepare has waited.
     backlog_ticks: u32,
-    /// The recent peaks of the time in the queue: of prepares, of repair and state transfer frames,
-    /// and of control frames such as heartbeats.
+    /// The peak waits of prepares, of repair and state transfer frames, and of control frames such
+    /// as heartbeats.
     prepare_wait: Peak,
     catch_up_wait: Peak,
     control_wait: Peak,
@@ -90,14 +96,15 @@ impl Link {
         self.saturation.record(load, excess_micros);
         match self.saturation.limit() {
             Some(limit) => self.probe.on_saturated(limit, now),
-            // An unsaturated shortcut carries all prepares, so its measured rate stays valid.
+            // A measured rate expires. An unsaturated shortcut carries all prepares with capacity
+            // to spare, so `confirm` extends the validity of its rate.
             None if self.is_shortcut => self.probe.confirm(now),
             None => {}
         }
     }
 
-    /// Returns what this node reports about the link. `live`, `catch_up` and `crowded` are the
-    /// three peaks, and `limit` is the link's rate if it is saturated.
+    /// Returns the link's entry in this node's report. `live`, `catch_up` and `crowded` (for
+    /// control frames) are the three peaks, and `limit` is the link's rate if it is saturated.
     pub(super) fn outbound(&self, now: u64) -> OutboundLink {
         OutboundLink {
             waits: Waits {
@@ -138,6 +145,8 @@ impl Link {
     }
 
     pub(super) fn check_invariants(&self, heartbeat_timeout: u64, now: u64) {
+        // Missing heartbeats start no election while the link is occupied, so that state must
+        // expire.
         let later = now + heartbeat_timeout;
         assert!(
             !self.sent.is_occupied(later) && !self.received.is_occupied(later),

@@ -1,10 +1,14 @@
 //! Decides whether the inputs of a shard run inline, wait in its queue, or go to another thread
 //! together with the shard. A hop to another thread pays only for enough work, so each input has a
-//! weight, and a shard is lent once its queue is heavy enough.
+//! *weight*, an estimate of its work, and a shard is lent once its queue is heavy enough.
 //!
 //! *Inline* means on the node's loop. A *batch* here is the inputs that the driver passes to the
 //! core in one turn of that loop. A *slot* has a shard's queue, and the shard itself unless it is
 //! lent. To *drain* a queue is to run or lend its inputs.
+//!
+//! A `ShardJob` carries a lent shard and its inputs to the other thread, and `ShardDone` brings the
+//! shard back with its outputs. `Input::Plane` and `Input::Request` (from a client) both wrap an
+//! input for the shard's partition plane.
 
 use std::collections::VecDeque;
 
@@ -48,8 +52,8 @@ pub(super) struct Queue {
     inputs: VecDeque<Input>,
     weight: usize,
     frame_bytes: usize,
-    /// The number of inputs that open or close groups. They run inline, so that readiness never
-    /// misses one.
+    /// The number of inputs that open or close groups. They run inline, so that no such change is
+    /// hidden in a lent shard when the core checks whether its partitions are ready.
     topology_changes: usize,
 }
 
@@ -106,7 +110,7 @@ pub(super) struct Lending {
     weight_min: usize,
     /// Bytes of frames that may wait in all queues.
     frame_bytes_max: usize,
-    /// More inputs may follow in this batch, so light ones wait for them.
+    /// More inputs may follow in this batch, so a queue below `weight_min` waits for them.
     is_batching: bool,
     /// The core wants to read all shards, so none is lent.
     is_paused: bool,
@@ -147,8 +151,8 @@ impl Shards {
             .all(|slot| slot.queue.topology_changes == 0)
     }
 
-    /// Makes light inputs wait for each other again. Call it after everything that the end of a
-    /// batch causes.
+    /// Makes queues that are too light to lend wait for more inputs again. Call it after everything
+    /// that the end of a batch causes.
     #[inline]
     pub(in crate::core) fn start_batching(&mut self) {
         self.lending.is_batching = true;
@@ -238,8 +242,9 @@ impl Shards {
     }
 
     /// Returns how many inputs at the front of a queue can run on another thread, and their weight.
-    /// A poll can if the memory budget has capacity for the largest reply, since only the shard
-    /// knows whether it needs less.
+    /// A poll can only if memory for the largest possible reply can be reserved now. On the other
+    /// thread it cannot consult the memory budget (`polls`), and only the shard knows whether it
+    /// needs less.
     fn lendable_prefix(&mut self, index: usize) -> (usize, usize) {
         let polls = &mut self.polls;
         let inputs = self.slots[index].queue.inputs.iter();
@@ -252,6 +257,7 @@ impl Shards {
     }
 
     fn lend(&mut self, index: usize, count: usize, out: &mut Vec<Output>) {
+        // Give the shard the time and the other shards' memory use.
         self.update_time_and_memory(index);
         let slot = &mut self.slots[index];
         if let Some(shard) = slot.lend() {

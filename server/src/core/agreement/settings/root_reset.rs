@@ -16,7 +16,7 @@ pub(super) struct RootReset {
     /// The pending reset, with the hash that it replaces and the new one.
     command: Option<RootPasswordReset>,
     /// Whether the command's file exists. `SmallFile` tracks the durable value, and builds the disk
-    /// request that changes it.
+    /// request that changes it. `FileQueue` names the disk queue for that request.
     file: SmallFile<bool>,
 }
 
@@ -50,8 +50,10 @@ impl RootReset {
             // Encoding the value as `None` removes the file.
             return self.file.store(&false, |_| None, now);
         };
-        // The command has read the whole log, so its old hash may come from an op that is not
-        // applied yet. Comparing earlier would mistake that for a later change.
+        // Wait until the replica has its data and a quorum (`unready` is `None`), and has applied
+        // its whole log. The command took its old hash from the whole log, so perhaps from an op
+        // that is not applied yet. An earlier comparison would find another hash, and conclude that
+        // the password has changed since the command.
         if metadata.unready().is_some() || metadata.commit_min() < metadata.replica().op_head() {
             return None;
         }
