@@ -6,7 +6,9 @@
 //! the memory and the disk have the old state; afterwards, both have the new one.
 //!
 //! The `frontier` of a metadata artifact is the last op whose effects it contains. The stage
-//! `AwaitingTarget` is the wait for an offer.
+//! `AwaitingTarget` is the wait for an offer. `PullView` and `ProviderView` are what the puller and
+//! the provider are told about the replica, such as its view and commit point. `machine` is the
+//! replicated state machine: the metadata and the client table.
 
 use biplane_state_transfer::{
     ArtifactSource, ArtifactSpec, Gate, MetadataGate, MetadataInstall, MetadataInstallFacts, Offer,
@@ -68,6 +70,7 @@ impl MetadataPlane {
         }
     }
 
+    /// Starts or cancels a transfer, as the consensus core has decided.
     pub(super) fn on_transfer_notice(&mut self, notice: TransferNotice, out: &mut Vec<Output>) {
         match notice {
             TransferNotice::Begin { from } => self.start_transfer(from, out),
@@ -87,6 +90,7 @@ impl MetadataPlane {
     pub(super) fn tick_transfer(&mut self, out: &mut Vec<Output>) {
         let view = PullView::of(&self.replica.status());
         let mut outputs = Vec::new();
+        // The budget can limit how fast transfers pull. For metadata it is unlimited.
         self.pull_budget.begin_tick();
         self.transfer_puller
             .tick(&view, &mut self.pull_budget, &mut outputs);
@@ -149,6 +153,8 @@ impl MetadataPlane {
                 PullOutput::Send { to, message } => out.push(Output::Send { to, message }),
                 PullOutput::Stage(stage) => self.replica.set_transfer_stage(stage),
                 PullOutput::Fetched(offer) => self.on_fetched(&offer, out),
+                // The attempt is over, with or without success. `trouble` describes a failure for
+                // operators.
                 PullOutput::Ended {
                     repair_from,
                     outcome,
@@ -159,6 +165,7 @@ impl MetadataPlane {
                     // Repair fetches the ops after the transferred state, starting at once.
                     self.repair_requester.prompt(repair_from);
                 }
+                // These concern only the downloaded bytes, which the spool keeps in memory.
                 PullOutput::Complete { .. }
                 | PullOutput::Spool { .. }
                 | PullOutput::Discard { .. } => {}
@@ -262,7 +269,8 @@ impl MetadataPlane {
         if install.progress == InstallStep::Waiting && !self.storage.is_checkpointing() {
             install.progress = InstallStep::Writing;
             let saved = install.saved.clone();
-            // The log's own record at the op of a peer's snapshot may never have committed.
+            // The log's own record at the op of a peer's snapshot may never have committed, so it
+            // is `Unverified`.
             self.with_disk(out, |storage, disk| {
                 storage.begin_checkpoint(saved, SnapshotOpRecord::Unverified, disk)
             });
@@ -281,20 +289,23 @@ impl MetadataPlane {
         self.machine.state = std::mem::take(&mut install.snapshot.state);
         self.machine.client_table = std::mem::replace(&mut install.table, ClientTable::new(2));
         self.machine.client_table_op = install.client_table_op;
-        // The permissions for deleted streams and topics must be found anew.
+        // Stale grants are permission entries for deleted streams and topics. They must be found
+        // anew.
         self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
         // Users and access tokens may have changed: update the record of when each appeared here,
         // and the counter that makes the host check its sessions again.
         self.credential_ages.on_snapshot_loaded(self.ticks);
         self.user_updates += 1;
         let streams = self.machine.state.streams();
-        // The unique numbers and first views of new partitions must stay above those in use.
+        // A new partition gets a number that is never reused, and a view in which its group starts.
+        // Both must take account of the partitions in the new state.
         self.machine.partition_numbers.note_state(streams);
         let commit_op = install.commit_op;
         let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
         // The core drops its log up to the snapshot's op.
         self.replica
             .install_floor(op, None, commit_op, machine, outputs);
+        // `evicted_through` is the highest op that has been removed from the log.
         self.evicted_through = self.evicted_through.max(op);
         self.emit_topology_change(TopologyChange::Replaced, out);
     }
@@ -320,8 +331,8 @@ impl MetadataPlane {
     }
 
     /// Handles a peer's request for the state, or a peer query, which uses the same frame. Every
-    /// request is answered, because a peer that gets no answer acknowledges nothing for a long
-    /// time.
+    /// request is answered, if only by a refusal, because a recovering peer acknowledges nothing
+    /// while it waits for the answer.
     pub(super) fn on_transfer_request(
         &mut self,
         frame: &Typed<RequestStateTransferHeader>,
@@ -356,6 +367,7 @@ impl MetadataPlane {
         {
             match self.offer_spec() {
                 Some(spec) => self.transfer_provider.offer(ticket, spec, &mut outputs),
+                // `false` says that the refusal is not transient.
                 None => self.transfer_provider.refuse(&ticket, false, &mut outputs),
             }
         }

@@ -10,14 +10,15 @@ use biplane_wire::{
 use super::consumer_offsets::ConsumerKey;
 use super::offset_request;
 
-/// The client id of these requests, including the stores that a poll with auto-commit submits.
+/// The client id of all these requests, and not only of auto-commits.
 pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
 /// The token of these requests, which shows that no client waits for the reply. Hosts do not use
 /// this value.
 pub(crate) const SERVER_REQUEST_TOKEN: u64 = u64::MAX;
 
 /// Builds a request that stores `offset` under `key`, which names a consumer or a consumer group.
-/// Without an offset, it deletes the key.
+/// Without an offset, it deletes the key. `number` is the request number. A marker is encoded as a
+/// delete for a consumer group that cannot exist, with its argument in `number`.
 pub(crate) fn frame(
     group: GroupId,
     number: u64,
@@ -31,6 +32,7 @@ pub(crate) fn frame(
     header.frame.set_size(size);
     header.set_client(ClientId(AUTO_COMMIT_CLIENT));
     header.set_request(RequestNumber(number));
+    // There is no session, but the header of a write is invalid with session 0.
     header.set_session(1);
     header.set_operation(match offset {
         Some(_) => Operation::StoreConsumerOffset,

@@ -1,4 +1,5 @@
-//! Builds every disk op that destroys messages, so that each such op is logged with a reason.
+//! Builds every disk request (`DiskOp`, here also "op") that destroys messages, so that each one is
+//! logged with a reason.
 //!
 //! Code that removes, truncates, overwrites or quarantines messages must call a method of
 //! [`RemovalReason`]. The table in `docs/protocol/removal.md` lists the evidence that each reason
@@ -40,14 +41,14 @@ pub(crate) enum RemovalReason {
     Torn,
     /// They were quarantined after a torn write, and have since been fetched and synced again.
     Refetched,
-    /// They are not synced, and no checkpoint names their ops.
+    /// They are not synced, and no checkpoint says which ops of the partition's log wrote them.
     BeyondCheckpoint,
     /// They were read, and do not verify.
     Damaged,
     /// An operator has accepted their loss.
     DamageAccepted,
-    /// A segment is being split. They are gap batches, or have a verified and synced copy in the
-    /// next segment.
+    /// A segment is being split around a gap run, to free the run's space. The truncated bytes are
+    /// gap batches, or have a verified and synced copy in a later segment.
     Shed,
     /// No messages are affected: only the preallocated space after the end of a sealed segment.
     Unused,
@@ -125,8 +126,8 @@ pub(crate) fn rename_temporary(from: DiskPath, to: DiskPath) -> DiskOp {
     without_reason(DiskOp::Rename { from, to })
 }
 
-/// Checks that `op` cannot destroy messages. Only a debug build panics: in a release build the same
-/// bug would stop every replica, at every start.
+/// Checks that `op` cannot destroy messages. Only a debug build panics: the bug would recur on
+/// every replica and at every start, so a panic would keep a whole cluster down.
 fn without_reason(op: DiskOp) -> DiskOp {
     debug_assert!(!needs_reason(&op), "{} needs a reason", op.path());
     guarded(op)
@@ -156,8 +157,8 @@ fn guarded(op: DiskOp) -> DiskOp {
         "refused to take messages without a reason; this is a bug, please report it"
     );
     match op {
-        // Later steps rely on the new name, and may truncate the other copy. So the substitute for
-        // a rename must fail.
+        // Later steps assume that the renamed file exists, and may truncate the file from which its
+        // messages were copied. So the substitute for a rename must fail.
         DiskOp::Rename { .. } => DiskOp::Read {
             path: DiskPath::new(NEVER_WRITTEN).expect("letters and a dash"),
             offset: 0,

@@ -12,7 +12,8 @@
 //!   refuses new requests.
 //! - `cx.refused_writes` has the tokens of the latest refusals, so that later sends of the same
 //!   client are refused too and stay in order.
-//! - The status `NOT_ACCEPTED` tells a client that this attempt did nothing.
+//! - The status `NOT_ACCEPTED` (`TransientNotAccepted`) tells a client that this attempt did
+//!   nothing.
 
 use biplane_wire::FrameBuffer;
 
@@ -51,7 +52,7 @@ impl Group {
         terms: Terms,
         cx: &mut Context,
     ) {
-        // While a peer waits for an offer, no new ops are made. Queue the request unconverted,
+        // While a peer waits for an offer, no new ops are made. Queue the request unchanged,
         // because it is submitted again later.
         if let Some(queued) = self.offers.waiting_for_flush() {
             return queued.requests.push((token, request, terms));
@@ -81,8 +82,8 @@ impl Group {
                     self.refuse_write(&write, cx);
                     continue;
                 }
-                // The host may have measured the group's memory since the write arrived, so report
-                // these bytes to it again.
+                // The host may have measured the group's memory since the write arrived, without
+                // the queued bytes. `record_loaded` reports them to it again.
                 cx.record_loaded(self.part.id(), write.request.size());
                 self.decide(write, cx);
                 self.advance_log(cx);
@@ -96,7 +97,8 @@ impl Group {
         is_selected: impl Fn(u64) -> bool,
         cx: &mut Context,
     ) {
-        // A write that is queued for an offer must not move to the write queue afterwards.
+        // A write that is queued for an offer is submitted again later. With no time left to wait,
+        // it cannot move to the write queue then.
         if let Some(queued) = self.offers.waiting_for_flush() {
             for (.., terms) in queued
                 .requests
@@ -170,11 +172,14 @@ impl Group {
         // makes its client try another node.
         let is_stalled =
             cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
-        // Until a peer has confirmed the clock, a slow clock could stamp messages as already
-        // expired. Nothing can commit before a peer is heard anyway.
+        // Until the node has compared its clock with a peer's, a slow clock could give messages a
+        // timestamp by which they have already expired. Nothing can commit before a peer is heard
+        // anyway.
         let lacks_time =
             cx.clock.awaits_peer_clock() && rule::expiry(&self.part.spec.options).is_some();
-        // `follows` names an earlier write that must be accepted before this one.
+        // `accepts_requests` is true on a primary that has all its messages and no pending purge
+        // that leaves the next offset open. `follows` names an earlier write that must be admitted
+        // before this one.
         let accepts = self.accepts_requests()
             && !lacks_time
             && !cx.is_cut_off
@@ -206,6 +211,7 @@ impl Group {
         let request = (write.token, write.request);
         match self.clients.submit(request, inputs, &mut self.part, cx) {
             Submitted::Answered => false,
+            // The replica has seen the request, or the answer waits for a file to be written.
             Submitted::Proposed => true,
             // The send may repeat a stored batch, which is read like a poll to compare the two.
             Submitted::PossibleDuplicate(possible_duplicate) => {

@@ -1,6 +1,6 @@
 //! The health of the node, in both directions. The plane reports unready groups, data loss and its
-//! write backlog to the host. And it passes changes in the host's view of the peers on to the
-//! groups, because idle groups are not visited and would not notice them.
+//! write backlog to the host. And it passes changes in what the host knows of the peers on to the
+//! groups, because an idle group, which has no work to do, gets no ticks and would not notice them.
 //!
 //! The plane has a `Coordinator` if its host leaves the node-wide rules, such as the disk rule and
 //! barriers, to the plane. Otherwise the host *coordinates*: it applies those rules itself.
@@ -22,8 +22,8 @@ impl PartitionPlane {
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let of_node = self.coordinator.as_ref().and_then(Coordinator::unready);
         let all = of_node.map(|reason| self.groups().map(move |id| (id, reason)));
-        // These groups have unusable files, are opening or closing, or wait for their recovery.
-        // `active` has the running groups that are not idle.
+        // These groups have unusable files, are opening or closing, or wait for their folders to be
+        // read. `active` has the running groups that are not idle.
         let groups = [
             &self.refused_groups,
             &self.opening_or_closing,
@@ -73,7 +73,8 @@ impl PartitionPlane {
         }
     }
 
-    /// Sets the disconnected peers that may have a link to another node.
+    /// Sets the disconnected peers that may have a link to another node. They may still take part
+    /// in commits, so an election that could lose ops waits longer for them.
     pub(super) fn change_linked_elsewhere(&mut self, peers: ReplicaSet) {
         if std::mem::replace(&mut self.cx.peers.linked_elsewhere, peers) != peers {
             for group in self.groups().collect::<Vec<_>>() {

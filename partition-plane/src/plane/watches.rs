@@ -1,7 +1,8 @@
 //! Watches support long polls: the host registers a poll, and the plane reports whenever the range
 //! of offsets that it would find changes (chapter 12 section 13).
 //!
-//! A watch is checked only when its group is called for another reason, so it causes no ticks.
+//! A watch is checked again only after its group has handled an input or a tick, so it never keeps
+//! an idle group ticking.
 //!
 //! A `PollQuery` says what a poll asks for, and a `Prospect` is the range of offsets that it would
 //! find now.

@@ -1,9 +1,10 @@
 //! Writes committed consumer offsets to their files, one file for each consumer or consumer group
 //! (chapter 06 section 10.5).
 //!
-//! `segments.table` lists those files, so that a restart notices a missing one. The table is
-//! updated only by the next sync round. Until then, a deleted file stays under another name as a
-//! tombstone.
+//! The *segment table* (`segments.table`, part of the segment manifest) lists those files, so that
+//! a restart treats a missing one as damage. The table is updated only by the next sync round,
+//! which the `Syncer` runs. Until then, a deleted file stays under another name as a *tombstone*,
+//! which tells a restart that it was deleted and not lost.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +85,7 @@ impl OffsetWriter {
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),
             None if part.manifest.keeps_tombstones => {
-                // A `RemovalReason` names why files may be removed, for the log.
+                // A `RemovalReason` names why files may be removed, for the diagnostic log.
                 RemovalReason::Deleted.move_away(part.paths.offset(key), part.paths.tombstone(key))
             }
             None => removal::discard(part.paths.offset(key)),
@@ -161,17 +162,17 @@ impl OffsetWriter {
         }
     }
 
-    /// Makes the segment table list the offset files exactly, and schedules the sync round after
-    /// which each tombstone can be removed.
+    /// Starts to keep tombstones once that is possible, so that every listed file can be required
+    /// to exist. Schedules the sync round after which each tombstone can be removed.
     pub(super) fn update_table(
         &mut self,
         syncer: &mut Syncer,
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        // A partition whose log is in memory has a checkpoint, and needs no tombstones, because a
-        // restart writes a missing file again. `lists_required_files` says that the feature level
-        // lets the table list which files must exist.
+        // A partition whose log is in memory needs no tombstones: a restart writes its offset files
+        // again from its checkpoint. `lists_required_files` says that the feature level lets the
+        // table list which files must exist.
         if !part.manifest.keeps_tombstones
             && cx.lists_required_files
             && !part.state.has_memory_log()

@@ -20,7 +20,8 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::shared_files::tail_log::Intake;
 
-/// A partition that applies more than this within a flush delay is worth a flush of its own.
+/// A partition that applies more bytes than this within a flush delay bypasses the tail log: it has
+/// enough data to justify writing its own segment.
 const QUIET_BYTES_MAX: usize = 16 << 10;
 
 /// Measures how many bytes a group applies.
@@ -77,7 +78,8 @@ struct Cover {
 pub(crate) struct TailRecords {
     /// The last record of the current deferral.
     newest: Option<Recorded>,
-    /// The record of that deferral whose sync `biplane backup` last asked for.
+    /// The record of that deferral that `sync_through` last waited for. `biplane backup` asks for
+    /// such syncs.
     awaited: Option<Recorded>,
     covers: VecDeque<Cover>,
 }
@@ -139,6 +141,7 @@ impl TailRecords {
         } else {
             syncer.schedule_round(part, cx)
         };
+        // This entry includes all earlier records, so it replaces those that complete no sooner.
         self.covers.retain(|earlier| earlier.round < round);
         self.covers.push_back(Cover { serial, round });
     }

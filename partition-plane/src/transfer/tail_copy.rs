@@ -1,6 +1,6 @@
 //! Appends the staged tail of a segment to the local file during an install. If the peer's segment
-//! is only longer than the local one, a state transfer pulls just the missing tail into a staging
-//! file.
+//! is only longer than the local one, a state transfer pulls just the missing end, the *tail*, into
+//! a staging file. This has nothing to do with the tail log.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply};
 
@@ -68,7 +68,8 @@ impl TailCopy {
         bytes.resize(len as usize, 0);
         let position = self.kept + self.copied;
         self.copied += len;
-        // Each write is synced, because only that write is repeated if the sync fails.
+        // Each write is synced. A failed sync may lose all unsynced bytes, and only the request
+        // that failed is repeated.
         Some(paths::write(
             self.to.clone(),
             position,

@@ -12,6 +12,9 @@
 //! `RESTORED_MARK` is the marker of a folder that was restored from one. `levels` keeps the level
 //! record, and `formats` deletes the files that are outdated because an older release has run since
 //! this one.
+//!
+//! `Folder` gives blocking access to the data folder, and its `view()` is read-only access.
+//! `checked_json` is JSON with a checksum.
 
 mod folder;
 pub(crate) mod formats;
@@ -68,9 +71,11 @@ impl Core {
         if nodes > 1 && is_new {
             levels::record_new_folder(folder, nodes)?;
         }
-        // Save the writes that a plain replay of damaged redo files would lose.
+        // If redo files are damaged, keep the writes that are still readable. The result lists the
+        // files whose loss must be reported.
         let lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
-        // An `Order` is an operator command that `biplane recover` has left in the folder.
+        // An `Order` is an operator command that `biplane recover` has left in the folder. It
+        // *covers* the groups to which it applies.
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
             reconcile_counters(folder, is_new || force_lead.covers_metadata())?;
@@ -123,6 +128,7 @@ fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), 
     if stored.must_rejoin && !starts_anew {
         rejoin(folder)?;
     }
+    // Only an empty recovery mark counts: it says that the whole disk may have been lost.
     let is_marked = folder.view().len(&folder::path(RECOVERY_MARK))? == Some(0);
     if !(starts_anew || is_marked) || stored.own.is_none() && !stored.must_rejoin {
         return Ok(());
@@ -232,8 +238,8 @@ pub(crate) fn remove_folder_owner(
 /// # Errors
 /// The disk fails.
 pub fn rejoin(folder: &mut dyn Folder) -> Result<(), FileError> {
-    // The marker is written first. Without it, a start that finds no partition registry would trust
-    // the old partitions.
+    // With the recovery mark, an existing partition that the registry does not list is amnesic. So
+    // the mark is written first: a start that found neither would trust the old partitions.
     folder::write(folder, RECOVERY_MARK, "")?;
     folder::remove(folder, &[REGISTRY_FILE, CLEAN_STOP])
 }

@@ -1,7 +1,9 @@
-//! Finds and deletes stored offsets whose consumer group no longer exists. Such an offset would pin
-//! messages against retention for ever.
+//! Finds and deletes stored offsets whose consumer group no longer exists. Retention keeps the
+//! messages that a consumer with a stored offset has yet to read, so such an offset would block it
+//! for ever.
 //!
-//! A partition misses the deletion of a consumer group while it has no primary, or a full queue.
+//! A partition misses the deletion of a consumer group while it has no primary, or while its
+//! request queue is full.
 
 use biplane_partition_plane::{ConsumerKey, Input};
 use biplane_vsr::constants::ticks_from_secs;
@@ -57,6 +59,7 @@ impl OrphanOffsets {
 fn deletes(planes: Planes<'_>, group: GroupId) -> Option<impl Iterator<Item = Input>> {
     let plane = planes.partitions.of(group);
     let (topic, _) = planes.metadata.state().streams().partition(group)?;
+    // Ids count up from 0, so fewer consumer groups than assigned ids means that one was deleted.
     let has_lost_groups = topic.next_group_id > topic.groups().len() as u64;
     if !has_lost_groups || !plane.replica(group)?.is_primary() {
         return None;

@@ -27,7 +27,8 @@ impl RetentionPolicy {
         self.clock_micros = Some(micros);
     }
 
-    /// Whether a group rolls segments before they are full, which needs a marker in the log.
+    /// Whether a group rolls segments before they are full. All replicas must roll at the same op,
+    /// so that needs a roll marker, which they understand if they understand drop markers.
     pub(in crate::node) fn rolls_early(&self, group: GroupId) -> bool {
         self.uses_drop_markers && self.early_rolling.contains(&group)
     }

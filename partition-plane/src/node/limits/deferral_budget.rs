@@ -1,8 +1,9 @@
 //! Limits how many groups of a plane [defer their flush](crate::RecoveryOptions::hold_ticks), and
 //! schedules when each one flushes.
 //!
-//! A stop has to write and sync the files of all these groups in time, and the disk must have space
-//! for them. Groups flush in *cohorts* that are due at the same tick, so that they share syncs.
+//! A node that stops has to write and sync the files of all these groups in time, and the disk must
+//! have space for them. Groups flush in *cohorts* that are due at the same tick, so that they share
+//! syncs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +14,11 @@ use crate::config::options::RecoveryOptions;
 /// The number of cohorts that the maximum number of deferring groups fills.
 const FULL_COHORTS: usize = 16;
 /// The number of cohorts that are due within the longest deferral. A group joins the latest one
-/// with capacity, so no deferral is scheduled for less than half of that time.
+/// with capacity, and at most half of them can be full. So no deferral is scheduled for less than
+/// half of that time.
 const COHORTS: u64 = 2 * FULL_COHORTS as u64;
-/// The bytes that a group may defer on average. That makes 64 MiB for a node, which a stop has to
-/// write.
+/// The bytes that a group may defer on average. With the default limit of 4,096 groups, that makes
+/// 64 MiB, which a node has to write when it stops.
 pub(crate) const MEAN_DEFERRED_BYTES_MAX: usize = 16 << 10;
 /// The additional disk space of a flush: a new block each for the segment, the index and a consumer
 /// offset.
@@ -41,8 +43,9 @@ pub(crate) struct DeferralBudget {
 }
 
 impl DeferralBudget {
-    /// Returns the share of one of a node's `planes` (shards). `holders_max` in the options is the
-    /// node's limit on deferring groups, and `hold_ticks` is the longest deferral.
+    /// Returns the budget of one of a node's `planes` (shards). `RecoveryOptions` also configures
+    /// deferrals: `holders_max` is the node's limit on deferring groups, and `hold_ticks` is the
+    /// longest deferral.
     pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
         Self {

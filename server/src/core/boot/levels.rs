@@ -3,7 +3,7 @@
 //! stale.
 //!
 //! The *progress counters* are numbers that rise while a node runs. Peers remember them, to detect
-//! a node that starts from an old copy.
+//! a node that starts from an old copy. A `DiskView` is read-only access to the data folder.
 
 use std::io;
 
@@ -34,11 +34,12 @@ pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
 
 /// Drops the level record and the peers' progress counters if release 0.2.0 has run since this
 /// build. That release does not update them, and nodes may have joined, or changed builds or disks.
-/// Nothing is lost, because it has its own file for level 1. A higher level is kept, as it never
-/// falls.
+/// The level is not lost, because level 1 is also stored in `roster.jumps`, the file that 0.2.0
+/// uses. A record of a higher level is kept, as the level never falls.
 pub(super) fn drop_stale_records(folder: &mut dyn Folder) -> Result<(), FileError> {
-    // This file in the runtime folder is missing if a build without feature levels has run since
-    // this one.
+    // The runtime folder has the files that describe the running process. At its start, a release
+    // removes those that it does not know. So this empty file is missing if a build without feature
+    // levels has run since this one.
     let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
     if folder::read(folder, &marker)?.is_some() {
         return Ok(());

@@ -2,7 +2,7 @@
 //! own log at which the purge takes effect.
 //!
 //! The metadata group commits the purge, and a partition's primary may learn of it later. A send
-//! that the primary accepts before then precedes the marker and is purged. With an early reply, a
+//! that the primary admits before then precedes the marker and is purged. With an early reply, a
 //! client could lose messages that it sent after the purge had succeeded.
 //!
 //! `queue_until_metadata` keeps a request and dispatches it again later, and `ask_shard` does so
@@ -73,7 +73,8 @@ pub(super) fn await_markers(step: &mut Step<'_>, mut request: Request) {
                 .expect("only such a request comes here");
             step.pass_on(&info, *reply, true);
         }
-        // The client will retry. The client table answers the retry, which then waits here again.
+        // The client will retry. The client table has the cached reply for that retry, which is
+        // then withheld here again.
         Some(_) if request.is_past_deadline(step.tick) => step.reject(
             &info,
             info.header.operation(),

@@ -1,6 +1,10 @@
 //! `Step`, the context that every request handler gets, with its methods to reply to, refuse,
 //! suspend or forward a request. Handlers only read the planes, and queue `Work` to change them, so
 //! no part of the core calls another.
+//!
+//! The *dispatcher* chooses the handler for a request. A *suspended* request is kept until what it
+//! waits for has happened, and is then dispatched again. The operation `NonReplicated` marks a
+//! request that becomes no op, such as a read.
 
 use std::collections::VecDeque;
 
@@ -35,7 +39,7 @@ const LEVEL_DISCOVERY_MICROS: u64 = 5_000_000;
 /// An input that waits for its plane.
 pub(in crate::core) enum Work {
     Metadata(metadata::Input),
-    /// A metadata write with conditions, and its token.
+    /// A metadata write with preconditions on the object that it names, and its token.
     SubmitIf(biplane_metadata_plane::Expected, u64, FrameBuffer),
     /// The retry of a metadata write after the same client's later write has committed, and its
     /// token. It is known not to be in the log up to this op, so it counts as new despite its lower
@@ -46,7 +50,8 @@ pub(in crate::core) enum Work {
     ReadIndex,
     /// Reassigns the partitions of a consumer group evenly.
     Rebalance(GroupAddress),
-    /// Commits a metadata op only to advance the log's timestamp.
+    /// Commits a metadata op only to advance the log's timestamp, from which the view numbers that
+    /// 0.12 clients are told are derived.
     RenewTimestamp,
     Shard(shard::Input),
 }
@@ -68,7 +73,7 @@ pub(super) type Served = Result<(), Refusal>;
 pub(super) enum Refusal {
     /// A status of client protocol 0.11 or 0.12.
     Status(u32),
-    /// An eviction that names the connection.
+    /// An eviction frame whose client id stands for the connection, and not for a session.
     Evict(EvictionReason),
 }
 
@@ -116,8 +121,9 @@ pub(super) fn require_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode
     }
 }
 
-/// Fails with `TransientNotAccepted` until it is known which partitions exist. That is open while
-/// the log found at boot has a deletion that is not known to be committed.
+/// Fails with `TransientNotAccepted` until it is known which partitions exist (the topology is
+/// *settled*). That is unknown while the log found at boot has a deletion that is not known to be
+/// committed.
 pub(super) fn require_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     if metadata.is_topology_settled() {
         Ok(())
@@ -126,7 +132,8 @@ pub(super) fn require_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode
     }
 }
 
-/// Builds the header for a plane, with the connection's identity in place of what the client wrote.
+/// Builds the header for a plane, with the client id, epoch and user of the connection's login in
+/// place of what the client wrote. The request context is cleared.
 pub(super) fn header_for_plane(
     info: &RequestInfo,
     bound: Bound,
@@ -138,6 +145,7 @@ pub(super) fn header_for_plane(
     if info.protocol == Protocol::V12 && !group.is_metadata() {
         header.set_request_checksum(Checksum::ZERO);
     }
+    // Here `promote` only copies the header and adds the group to which the request goes.
     let mut header_for_plane = RoutedRequestHeader::promote(&header, group);
     header_for_plane.set_client(bound.client);
     header_for_plane.set_session(bound.epoch);
@@ -247,7 +255,8 @@ impl Step<'_> {
         self.reply(info, frame);
     }
 
-    /// Replies with a status. It names the request's client for reads, else the connection.
+    /// Replies with a status. Its client id is the request's for a read, and otherwise the one that
+    /// stands for the connection.
     pub(super) fn refuse(&mut self, info: &RequestInfo, code: ErrorCode) {
         self.refuse_with(info, code.as_u32());
     }
@@ -315,7 +324,8 @@ impl Step<'_> {
         self.out.push(Output::Job(token, job));
     }
 
-    /// Dispatches the request again with the shard's answer.
+    /// Asks a shard about the state of its partitions, and dispatches the request again with the
+    /// answer.
     pub(super) fn ask_shard(&mut self, request: Request, question: Question) {
         let token = self.pending.add(Wait::Suspended(request));
         self.send_to_shard(shard::Input::Ask(token, question));
@@ -338,6 +348,8 @@ impl Step<'_> {
             return passed.ok_or(ErrorCode::TransientNotAccepted);
         }
         let info = request.info;
+        // Only a primary needs no barrier: it serves all 0.12 reads, and all reads of a single
+        // node.
         let is_for_primary =
             info.protocol == Protocol::V12 || self.policy.identity.replica_count() == 1;
         let plane = self.shards.plane_of(group);

@@ -1,12 +1,12 @@
-//! Lets the planes (shards) of a node share one row file: a file with one small row for each
-//! partition.
+//! Lets the partition planes of a node, one for each shard, share one row file: a file with one
+//! small row for each partition.
 //!
 //! One plane writes the file for all. The host relays the other planes' changes to it, and relays
 //! the durable changes back.
 //!
 //! A `SharedFile` is one plane's copy of the rows, and a `Change` sets or removes one row. A change
-//! is in `requested` during the step that made it, and then in `waiting` until it is written or
-//! relayed.
+//! is in `requested` during the call of the plane that made it, and then in `waiting` until it is
+//! written or relayed.
 
 use biplane_wire::GroupId;
 
@@ -20,7 +20,9 @@ pub(super) enum Role<R> {
     Alone,
     /// The plane writes the changes of all planes.
     Writer {
-        /// Whether it must still wait until all planes have read their folders.
+        /// Whether it must still wait until all planes have read their partitions' folders at the
+        /// start. The first write replaces a damaged file, so it must include every group whose row
+        /// the damage may have destroyed.
         is_paused: bool,
         /// The changes that are durable, and not yet relayed to the other planes.
         written: Vec<Change<R>>,
@@ -93,7 +95,7 @@ impl<R: Row> SharedFile<R> {
         self.relayed().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Accepts the changes of a follower.
+    /// Queues the changes of a follower for writing.
     pub(crate) fn accept_relayed(&mut self, changes: Vec<Change<R>>) {
         self.requested.extend(changes);
     }

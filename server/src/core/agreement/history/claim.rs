@@ -4,8 +4,9 @@
 //! upgrade from an older release, or after damage. The decision then rests on weaker evidence: the
 //! origin, the identity in the level record, and which builds have taken part.
 //!
-//! Two facts of the level record matter. It *is complete* if only builds that keep it have taken
-//! part. `is_founding` means that its identity may still be replaced, as at a first boot.
+//! Two facts of the level record matter. It *is complete* if every build that has run in the
+//! cluster maintains a level record. `is_founding` means that its identity may still be replaced,
+//! as at a first boot. To *adopt* a history is to store it as the node's own.
 //!
 //! A `History` is a history id and an origin, either of which may be unknown. `Relation::Same` says
 //! that a peer counts as part of this node's history. `any_report` is a peer's last node report,
@@ -70,8 +71,9 @@ impl HistoryClaim {
             _ if self.has_had_older || other.accepts_any_id => true,
             (Some(_), _) => self.history.compare(proposed) == Kinship::Same,
             (None, Some(_)) => true,
-            // 0.3.0 reports even a confirmed id as a mere identity, and would spread it to its
-            // peers. So two different identities count as two histories.
+            // Release 0.3.0 keeps no history id: it reports even a confirmed one only as the
+            // identity in its level record, which linked nodes merge. So two different identities
+            // count as two histories.
             (None, None) => self.accepts_any_id || own.compare(proposed) != Kinship::Other,
         }
     }

@@ -11,8 +11,10 @@
 //!
 //! At a first boot, an empty node counts only the peers that agree in all three.
 //!
-//! The *key* is the one that encrypts messages. Root's *first* password is the one from a node's
-//! configuration, which is not replicated. The option `--fresh` empties the data folder first.
+//! The *key* is the one that encrypts messages, and a node is *outvoted* if a majority shares
+//! another key. Root's *first* password is the one from a node's configuration, which is not
+//! replicated. To *adopt* a root user is to store a peer's as this node's own. The option `--fresh`
+//! empties the data folder first.
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
@@ -72,6 +74,8 @@ impl SettingsComparison {
                 if is_first_boot {
                     report.settings.key != settings.key
                 } else {
+                    // Keys can be rotated, so later they differ only if either node lacks one that
+                    // the other uses.
                     keys.differs(settings, report)
                 }
             })
@@ -110,7 +114,8 @@ impl SettingsComparison {
         if own.is_empty {
             let differing = other_key.union(comparison.other_root);
             comparison.trusted = same.minus(differing).minus(undecided);
-            // Any peer with data prevents a first boot.
+            // A peer with data, also a foreign one, prevents a first boot. An older peer sends no
+            // reports, so the replica is left to judge by its answers.
             let is_first = with_data.is_empty() && !peers.iter().any(Peer::is_foreign);
             comparison.may_conclude = is_first || peers.iter().any(|it| it.is_older());
             comparison.is_misconfigured = !differing.union(other_node_count).is_empty();
@@ -122,6 +127,8 @@ impl SettingsComparison {
             };
             let majority = Quorums::new(settings.nodes).view_change;
             let is_majority = |report: &Report| shares_key(report) >= majority.into();
+            // `has_missed_change`: the peer shows that this cluster has used a key that this node
+            // lacks.
             comparison.cluster_uses_other_key = reports(other_key)
                 .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
             comparison.is_misconfigured =

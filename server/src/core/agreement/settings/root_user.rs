@@ -1,9 +1,10 @@
 //! Compares root users between nodes, and lets an empty node adopt that of its cluster.
 //!
-//! The first root user is not replicated: every node begins its metadata state with its own. Hashes
-//! of one password differ by their salt, so a node compares two hashes by checking both against the
-//! password that it was started with. An empty node stores the root user of a peer with data before
-//! it applies any op, so that its state equals its peers'.
+//! The *first* root user, with the name and password from a node's configuration, is not
+//! replicated: every node begins its metadata state with its own. Hashes of one password differ by
+//! their salt, so a node compares two hashes by checking both against the password that it was
+//! started with. An empty node stores the root user of a peer with data before it applies any op,
+//! so that its state equals its peers'.
 //!
 //! To *adopt* a root user here is to store it as this node's own. `Settings` is the part of a node
 //! report that has the node's first root user.
@@ -52,7 +53,8 @@ pub(super) struct RootCredentials {
     /// The running and finished checks, by hash.
     checks: BTreeMap<String, Check>,
     last_token: u64,
-    /// The root user that this process has written to [`ROOT_FILE`].
+    /// The root user that this process has written to [`ROOT_FILE`]. A `SmallFile` writes a value
+    /// without blocking, and repeats a failed write.
     file: SmallFile<Option<RootUser>>,
 }
 
@@ -96,6 +98,7 @@ impl RootCredentials {
     pub(super) fn on_job_done(&mut self, token: u64, result: &JobResult) {
         self.checks.retain(|_, check| match result {
             _ if *check != Check::Running(token) => true,
+            // The result has the hash only if the password matches it.
             JobResult::Verified(hash) => {
                 *check = Check::Matches(hash.is_some());
                 true
@@ -115,6 +118,7 @@ impl RootCredentials {
             return Some(own.root_name != other.root_name);
         }
         let matches = [own, other].map(|it| self.matches_password(&it.root_hash, out));
+        // If this node's password matches neither hash, a difference cannot be shown.
         Some(matches[0]? != matches[1]?)
     }
 
