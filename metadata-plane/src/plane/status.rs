@@ -4,7 +4,7 @@
 //! `machine` is the replicated state machine: the metadata and the client table. A *slot* is a
 //! session's place in that table. Requests wait in `waiters` for their op to commit, in
 //! `queued_requests` to be admitted, and in `forwarding` for the answer of a primary on another
-//! node.
+//! node. `core_outputs` are the consensus core's outputs that the plane has not processed yet.
 
 use std::ops::RangeInclusive;
 
@@ -32,7 +32,7 @@ pub struct Status {
     pub sessions: usize,
     /// The number of client requests, logins and logouts that wait for their answer.
     pub waiting: usize,
-    /// The plane has stopped.
+    /// The plane has stopped after a fatal error.
     pub halted: bool,
 }
 
@@ -127,8 +127,9 @@ impl MetadataPlane {
         !self.queued_requests.is_empty() || self.is_in_flight(renames)
     }
 
-    /// Whether a name, a partition number and an offset may mean another message by the time that
-    /// a request submitted now is applied.
+    /// Whether a topic's name, a partition number and an offset may together identify another
+    /// message by the time that a request submitted now is applied. That is so if names may change,
+    /// or if an op in flight purges or deletes partitions, whose offsets then start at 0 again.
     pub fn are_offsets_changing(&self) -> bool {
         use Operation::{DeletePartitions, PurgeStream, PurgeTopic};
         let restarts_offsets =
@@ -136,9 +137,9 @@ impl MetadataPlane {
         self.are_names_changing() || self.is_in_flight(restarts_offsets)
     }
 
-    /// The highest view that a partition is known to have reached. A snapshot lacks the views of
-    /// deleted partitions, so the host stores this value, and passes it back after a restart as an
-    /// [`Input::PartitionView`](crate::io::Input::PartitionView).
+    /// The highest view that a partition is known to have reached: the view floor. A snapshot lacks
+    /// the views of deleted partitions, so the host stores this value, and passes it back after a
+    /// restart as an [`Input::PartitionView`](crate::io::Input::PartitionView).
     pub fn highest_partition_view(&self) -> View {
         self.machine.partition_numbers.views.reached()
     }
@@ -204,6 +205,7 @@ impl MetadataPlane {
     /// root password that was never changed, and the slots and older replies of a table that came
     /// by state transfer.
     pub fn encode_state(&self) -> Vec<u8> {
+        // The image is the table in snapshot form: each session with its slot and newest reply.
         let table = sessions::image(&self.machine.client_table);
         encode_snapshot(0, self.commit_min(), &self.machine.state, &table)
     }

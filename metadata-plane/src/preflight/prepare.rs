@@ -1,6 +1,7 @@
 //! The primary's step of preflight: turns a submitted body into the replicated one. It adds the
 //! numbers and first view of new partitions, and the defaults of topic options, so that all
-//! replicas use the same values. It checks every other body once more.
+//! replicas use the same values. It checks every other body once more, after the node that received
+//! it from the client.
 
 use std::borrow::Cow;
 
@@ -25,7 +26,7 @@ use crate::state::streams::Streams;
 pub struct GroupNumbers {
     highest: u64,
     /// Chooses the view in which new groups start. It tracks the view floor, and whether a
-    /// partition was ever deleted, so that its id may be reused.
+    /// partition was ever deleted, since a new one may then reuse its id.
     pub views: CreatedViews,
 }
 
@@ -103,7 +104,8 @@ pub fn prepare_body<'a>(
             let request = CreateTopic::decode(body).map_err(|_| invalid)?;
             let settings = check_create(&request.options, request.partitions, SEGMENT_BYTES_MIN)
                 .map_err(|_| invalid)?;
-            // The client's own options, and the defaults of all other keys.
+            // Two TLV blocks, in the one encoding that the log stores (*canonical*): the client's
+            // own options (`explicit`), and the defaults of all other keys (`derived`).
             let (explicit, derived) = canonical_blocks(&settings, &request.options);
             let entries = numbers.assign(request.partitions);
             let body = CreateTopicWithAssignments {
@@ -143,12 +145,13 @@ pub fn prepare_body<'a>(
     }
 }
 
-/// Parses a block of options that this server has encoded itself.
+/// Parses a TLV block of options that this server has encoded itself.
 fn block(bytes: &[u8]) -> Options<'_> {
     Options::parse(bytes).expect("canonical options form a block")
 }
 
-/// Returns the body unchanged if apply can decode it, and its options and counts are valid.
+/// Returns the body unchanged if replicas can decode it when they apply the op, and its options and
+/// counts are valid.
 fn decodable(
     operation: Operation,
     body: &[u8],
@@ -160,8 +163,8 @@ fn decodable(
         MetadataBody::UpdateStream(body) => body.options.is_empty(),
         MetadataBody::CreateUser(body) => body.options.is_empty(),
         MetadataBody::UpdateUser(body) => body.options.is_empty(),
-        // The client's node has compared the size limit with the segment size. Skip that check,
-        // because the state here may differ.
+        // The client's node has checked the topic's size limit against its segment size. A segment
+        // size of 0 skips that check, because the state here may differ.
         MetadataBody::UpdateTopic(body) => check_update(&body.options, 0).is_ok(),
         MetadataBody::DeletePartitions(body) => check_partition_count(body).is_ok(),
         _ => true,

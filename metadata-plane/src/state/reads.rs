@@ -5,7 +5,9 @@
 //! and message counts, through [`Statistics`] (protocol specification, chapter 05, sections 8.2 and
 //! 11).
 //!
-//! A *header* here is the record of a stream, topic, user or consumer group without its children.
+//! A *header* here is the record of a stream, topic, user or consumer group without its children. A
+//! *group* is a consumer group, except in `GroupId`, which identifies a partition. `Text32`,
+//! `Bytes32` and `Counted` encode a string, bytes and a list with a 32-bit length in front.
 //!
 //! To *look up* a stream or topic is to read it with GetStream or GetTopic. `Rules` evaluates one
 //! user's permissions. The permission to send or to poll is enough to look up a topic.
@@ -293,7 +295,8 @@ impl MetadataState {
         })
     }
 
-    /// Answers DescribeOptions (13) with the options of a scope: 1 topic, 2 stream, 3 user.
+    /// Answers DescribeOptions (13) with the options of a *scope*, which is a kind of resource: 1
+    /// topic, 2 stream, 3 user.
     ///
     /// # Errors
     ///

@@ -68,8 +68,8 @@ pub(crate) enum RecoveryOutcome {
     Absent,
     /// The files are good, or will be after the fixups.
     Usable,
-    /// The folder belongs to another partition with the same ids. It is removed or quarantined, and
-    /// then counts as absent.
+    /// The folder belongs to another incarnation of the partition, or to one of another history. It
+    /// is removed or quarantined, and then counts as absent.
     Stale,
     /// The data is damaged. The plane quarantines it under this number, and the replica joins
     /// empty.
@@ -88,9 +88,10 @@ pub struct Recovered {
     pub(crate) superblock: LoadedSuperblock,
     /// The folder's `owner` file, which names its partition's creation and the cluster's history.
     pub(crate) owner: Option<OwnerRecord>,
-    /// What to do with the folder if its partition is deleted before it opens.
+    /// Whether to remove or to quarantine the folder if its partition is deleted before it opens.
     pub(crate) disposal: Disposal,
-    /// What to do with a folder that names no partition, if it turns out to belong to another one.
+    /// The same for a folder whose files name no partition, if the registry shows later that it is
+    /// not this partition's. *Foreign* here means only that.
     pub(crate) disposal_if_foreign: Option<Disposal>,
     /// The view state from a shared file, if it is later than the superblock's.
     pub(crate) views: Option<Views>,
@@ -146,7 +147,8 @@ pub struct Recovered {
     pub(crate) faults: Faults,
     /// Whether `segments.table` lists other offset files than the folder has.
     pub(crate) has_outdated_offset_list: bool,
-    /// The deleted consumer offsets whose file remains under another name, as a tombstone.
+    /// The deleted consumer offsets whose file remains under another name, as a tombstone, until
+    /// `segments.table` no longer lists it.
     pub(crate) tombstones: Vec<ConsumerKey>,
     /// Whether the files have all writes of the last process, synced or not, because the operating
     /// system's page cache has survived.
@@ -157,8 +159,8 @@ pub struct Recovered {
     pub(crate) redundant_files: Vec<&'static str>,
     /// Damaged files that the fixups replace.
     pub(crate) damaged_files: Vec<String>,
-    /// Whether the fixups drop index entries of the synced segment that are wrong, and not merely
-    /// unwritten.
+    /// Whether the fixups drop index entries that are wrong, and not merely unwritten, of the
+    /// segment in which the synced data ends (`manifest.synced`).
     pub(super) has_wrong_index_entries: bool,
     /// Whether the superblock or the prepare log is discarded, which makes the replica amnesic. The
     /// segments stay.
@@ -251,15 +253,16 @@ impl Recovered {
         entries.any(|entry| matches!(entry, vsr::LogEntry::Damaged(op) if op > self.applied_op()))
     }
 
-    /// Returns the prepares above the applied op, from the prepare log or from the last clean stop.
+    /// Returns the prepares above the applied op: those in the prepare log, and those that the last
+    /// graceful stop wrote from memory into the checkpoint.
     pub(crate) fn unapplied(&self, applied: Op) -> impl Iterator<Item = &Message> {
         let saved = self.checkpoint.iter().flat_map(|it| &it.prepares);
         self.log.prepares_above(applied).chain(saved)
     }
 
     /// Returns those of the partition's tail log `records` that continue the checkpoint. If there
-    /// are any, the replica has run since the checkpoint, so what a clean stop saved in it is
-    /// outdated.
+    /// are any, the replica has run since the checkpoint. What a graceful stop wrote into it is
+    /// then outdated: the unapplied prepares, and the claim that the replica is still a member.
     pub(crate) fn records_to_replay(&mut self, records: &[Record]) -> Vec<Record> {
         let Some(checkpoint) = &mut self.checkpoint else {
             return Vec::new();
@@ -272,8 +275,8 @@ impl Recovered {
         chain
     }
 
-    /// Returns the consumer offsets. It prefers those of the checkpoint, because the offset files
-    /// may be ahead of it or behind it.
+    /// Returns the consumer offsets. It prefers those of the checkpoint, if the `checkpoints` file
+    /// has one, because the offset files may be ahead of it or behind it.
     pub(crate) fn committed_offsets(&self) -> Vec<(ConsumerKey, u64)> {
         match self
             .checkpoint
@@ -284,7 +287,9 @@ impl Recovered {
             None => {
                 let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
                 let mut offsets = self.offsets.clone();
-                // A partition that has never had a message cannot have an offset that was read.
+                // A partition that has never had a message cannot have a last-read offset.
+                // `clamp_to_end` returns `None` for those, and keeps the other kinds, such as
+                // external offsets.
                 offsets
                     .retain(|(key, offset)| has_messages || key.clamp_to_end(*offset, 0).is_some());
                 offsets

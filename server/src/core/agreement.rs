@@ -46,12 +46,13 @@
 //! 2. Node 0 reads that node 2 is empty, which is harmless, and tells its planes that node 2 is
 //!    connected. Node 2 reads that node 0 has history H. One node is no quorum and may have the
 //!    wrong volume, so node 2 keeps it blocked.
-//! 3. Node 1 reports H too. Node 2 adopts H, connects both peers, and merges their feature level.
-//!    It writes the history id, and the cluster's root user if its own differs.
+//! 3. Node 1 reports H too. Node 2 takes H as its own, connects both peers, and merges their level
+//!    records. It writes the history id, and the cluster's root user if its own differs.
 //! 4. Only when those writes are durable may node 2's metadata replica act on its peers' answers.
 //!    It fetches the metadata, and the partitions open. Node 2 now reports that it is fit to lead.
-//! 5. An operator drains node 1. It raises `round`, a counter in its report that its peers echo at
-//!    once. Node 2 is the next fit node in the ring, so node 1 hands all groups over to it.
+//! 5. An operator drains node 1. To find live successors, it raises `round`, a counter in its
+//!    report that its peers echo at once. Node 2 is the next fit node in the ring, so node 1 hands
+//!    all groups over to it.
 //!
 //! # Invariants, and the tests that guard them
 //!
@@ -251,7 +252,8 @@ impl Agreement {
         self.history.is_restored()
     }
 
-    /// Returns the peers with newer folders, for which the first elections of an old copy wait.
+    /// Returns the peers whose data folders are newer than this node's, which may be an old copy.
+    /// The first election of each group after this start waits for them.
     pub(super) fn peers_with_newer_folders(&self, now: u64) -> ReplicaSet {
         self.history.old_copy_check().peers_with_newer_folders(now)
     }
@@ -287,13 +289,14 @@ impl Agreement {
         self.settings.keys().used()
     }
 
-    /// Returns the role of each encryption key, for `biplane status`.
+    /// Returns each encryption key with its use, such as encrypting or only decrypting, for
+    /// `biplane status`.
     pub(super) fn key_report(&self) -> Vec<KeyReport> {
         self.settings.keys().report(self.peers.settings())
     }
 
-    /// Returns why this node is not ready, if the cause is a foreign peer, a setting or an old
-    /// copy.
+    /// Returns why this node fails its readiness check, if the cause is a foreign peer, a setting
+    /// or an old copy.
     pub(super) fn unready_reason(&self) -> Option<OperatorWarning> {
         let differing = self.settings.reason(&self.peers);
         (self.history.reason(&self.peers).or(differing)).or(self.history.old_copy_check().reason())
@@ -345,7 +348,8 @@ impl Agreement {
         self.history.on_disk_request(&request.op);
     }
 
-    /// Updates the feature level and the history id, which share one stored record.
+    /// Updates the feature level and the history id, which share the level record. A `Moment` is a
+    /// time in both ticks and wall-clock microseconds.
     pub(super) fn update_features(
         &mut self,
         metadata: &MetadataPlane,
@@ -370,11 +374,12 @@ impl Agreement {
         disk_pace: DiskPace,
         metadata: &MetadataPlane,
     ) -> Conditions {
-        // The deliberate bug `UnlinkedIsAbsent` ignores that a disconnected peer may have other
-        // links.
+        // A peer without a link to this node may still acknowledge ops over its other links. The
+        // deliberate bug `UnlinkedIsAbsent` ignores that.
         let is_absent = |peer: &Peer| !peer.is_connected() && !mutated!(UnlinkedIsAbsent);
         let absent = self.peers.matching(is_absent);
         let connected = self.peers.iter().filter(|peer| peer.is_connected());
+        // `ByHost`: the core, and not each plane, applies the rules that span the whole node.
         let coordination = Coordination::ByHost {
             clock: self.clock.majority(),
             disk_pace,
@@ -391,9 +396,11 @@ impl Agreement {
         let mut conditions = Conditions::new(own_micros, coordination);
         self.features
             .fill_conditions(&self.peers, self.condition, &mut conditions);
-        // No partition that was created after this revision has run here before this start.
+        // No partition that was created after this revision has run here before this start, so
+        // damage that the start found in the shared files cannot affect it.
         conditions.past_revision = metadata.past_revision();
-        // A closed plane refuses the writes that wait.
+        // Under a freeze the planes are *closed*: they also refuse the writes that already wait for
+        // capacity.
         conditions.is_closed = self.freezing.admission().is_frozen();
         self.leadership.fill_conditions(&mut conditions);
         self.heartbeats.fill_conditions(&mut conditions);

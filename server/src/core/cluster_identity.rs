@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 /// asks for the identity.
 pub(crate) const KEYWORD: &str = "biplane-cluster";
 
-/// A history id, with the view whose primary proposed it. Of two, the greater wins.
+/// A history id (`number`), with the metadata view whose primary proposed it. A node that sees two
+/// proposals keeps the greater: that of the later view, or else the one with the higher number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ClusterIdentity {
     view: u32,
@@ -32,7 +33,8 @@ impl ClusterIdentity {
     }
 
     /// Returns the identity for `number`, a history id that a majority has confirmed. Older builds
-    /// only compare views, so its view is chosen to make them prefer it to `known`.
+    /// know nothing of confirmation and keep the greater identity, so its view is chosen to make
+    /// them prefer it to `known`, the identity that this node had so far.
     pub(super) fn of_confirmed(number: u64, known: Option<Self>) -> Self {
         let outranking = |known: Self| known.view.saturating_add((known.number != number).into());
         Self {

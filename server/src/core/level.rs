@@ -1,6 +1,6 @@
 //! The cluster's feature level, and the record of it that each node stores and sends in its node
 //! reports. The level rises only when every node's build supports it, so the record also tracks
-//! each node's build and which nodes have ever joined.
+//! each node's build and which nodes have ever *joined*, which means that they have had data.
 //!
 //! Records merge to the same result in any order, so they need no log and no quorum.
 //!
@@ -63,9 +63,9 @@ pub(super) struct LevelRecord {
     builds: BTreeMap<u8, ObservedBuild>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) identity: Option<ClusterIdentity>,
-    /// This folder may be taking part in a first boot: it was created by a build that confirms
-    /// cluster identities, and has not stored a confirmed one, so its identity may still be
-    /// replaced. The flag is not merged, and release 0.3.0 drops it.
+    /// This folder may be taking part in a first boot: it was created by a build that has a
+    /// majority confirm the cluster's identity, and has not stored a confirmed one, so its identity
+    /// may still be replaced. The flag is not merged, and release 0.3.0 drops it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_founding: bool,
 }
@@ -81,7 +81,8 @@ impl LevelRecord {
         }
     }
 
-    /// Stands in for the record of a build that keeps none.
+    /// Stands in for the record of a build that keeps none. Of such builds, one that logs offset
+    /// jumps counts as the first level, and any other as level 0.
     pub(super) fn of_older_build(supports_offset_jumps: bool) -> Self {
         Self {
             level: if supports_offset_jumps {
@@ -116,6 +117,8 @@ impl LevelRecord {
             (Some(own), Some(theirs)) => own.retain(|node| theirs.contains(node)),
             (own, _) => *own = None,
         }
+        // The later observation wins. In a tie the lower level does, so that the cluster's level
+        // cannot rise too early.
         let rank = |observed: &ObservedBuild| (observed.serial, Reverse(observed.level));
         for (node, theirs) in other.builds.range(..nodes) {
             let own = self.builds.entry(*node).or_insert(*theirs);

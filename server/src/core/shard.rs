@@ -52,13 +52,13 @@ pub(super) enum Input {
     /// The client of the writes with these tokens is gone.
     CancelWrites(GroupId, Vec<u64>),
     Ask(u64, Question),
-    /// Starts a read barrier. Its end is an answer with this token. `Recency` says which
-    /// acknowledged writes the read must see.
+    /// Starts a read barrier. `Recency` says which acknowledged writes the read must see. A
+    /// `BarrierEnd` with this token answers it when the replica has caught up, or time is up.
     ReadBarrier(u64, GroupId, Recency),
     /// Begins the watch with this token, or ends it. A watch reports when a poll would find
     /// messages.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
-    /// A query of `biplane backup`, with its number.
+    /// A query of `biplane backup`, with its number. It is a survey, or a read of batches.
     Export(u64, Box<ExportTask>),
     Tick(Box<Conditions>),
     /// A completion for the group commit, which batches the synced writes of all partitions of the
@@ -89,12 +89,12 @@ pub(super) enum Input {
     SharedRevision(ReplicaId, Option<u64>),
     /// A quorum has lost its links to this peer.
     PeerGone(ReplicaId),
-    /// Begins a graceful stop, and says which node should take over.
+    /// Begins a graceful stop. `Lead` says which node should take over as primary.
     BeginStop(Lead),
     /// Writes and syncs all committed data without the usual delays.
     SyncAll,
-    /// Changes of the files that all partitions share. The first shard writes them, and any other
-    /// shard learns that they were written.
+    /// Changes (`Rows`) of the files that all partitions share. The first shard writes them, and
+    /// any other shard learns that they were written.
     SharedFileRows(Rows),
     /// Lets the first shard write the shared files, since all shards have read their folders.
     AllowSharedFileWrites,
@@ -123,11 +123,13 @@ pub(super) enum Output {
     /// The shard has added its groups to this survey of `biplane backup`.
     Surveyed(u64, Box<ExportTask>),
     SharedFileRows(Rows),
+    /// The shard itself, to be lent to another thread.
     Job(ShardJob),
     Recover(Recovery),
     /// A replica reports a possible loss of data, for the operator.
     Lost(Loss),
-    /// Retention waits for a read index round.
+    /// Retention waits for a round of the metadata's read index, which proves that the topic
+    /// options by which it deletes are current.
     WantsReadIndex,
 }
 
@@ -137,7 +139,8 @@ pub(super) enum Question {
     Primary(GroupId),
     /// The view and primary of a partition. The answer repeats the incarnation.
     Route((GroupId, u64)),
-    /// Where this many sealed segments end. The answer repeats the revision of the topology.
+    /// The offset at which this many of the oldest sealed segments end, for a request to delete
+    /// them. The answer repeats the revision of the topology.
     SealedEnd((GroupId, u64), u32),
     /// Whether each of these partitions has committed the op of its last purge.
     PurgeCommitted(Vec<GroupId>),
@@ -164,7 +167,8 @@ pub(super) enum Answer {
 pub struct Recovery {
     shard: usize,
     job: Box<RecoveryJob>,
-    /// Writes that are still in the redo files alone.
+    /// Writes that are still in the redo files alone. The job reads the folders as if they had
+    /// these writes.
     overlay: Overlay,
 }
 
@@ -269,6 +273,7 @@ impl Shard {
         }
         self.plane.set_wall_clock(self.wall_micros);
         if let Some(prepare_budget) = &mut self.prepare_budget {
+            // Frees the memory of the groups that the budget has chosen to shrink.
             prepare_budget.release(&mut self.plane, &mut self.plane_out);
         }
         let is_prepare_with_three_replicas = self.is_prepare_with_three_replicas(&input);
@@ -349,6 +354,8 @@ impl Shard {
             Input::SharedFileRows(rows) => self.plane.note_rows_written(rows, &mut self.plane_out),
             Input::AllowSharedFileWrites => self.plane.release_rows(&mut self.plane_out),
         }
+        // This backup's acknowledgement completes the quorum, so no client waits for the prepare
+        // that it forwards. That is buffered until any other input releases it.
         if is_prepare_with_three_replicas {
             self.forwards.buffer(&mut self.plane_out)
         } else {

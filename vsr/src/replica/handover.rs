@@ -2,16 +2,18 @@
 //!
 //! A handover is an ordinary view change that the primary starts, so no backup waits for a timeout.
 //! The primary refuses new requests, lets its pipeline drain, and broadcasts the commit point,
-//! which backups would ignore during the view change. Then it starts a change to the next view of
-//! the chosen successor, or else of any connected peer.
+//! which backups would ignore during the view change. Then it starts a change to the next view
+//! whose primary is the chosen successor, or else any connected peer.
 //!
 //! A primary that is cut off must not do that. It could not receive the outcome, and would force
 //! the others into one view change after another. It only stops its heartbeats, and the others
 //! elect a primary without it.
 //!
-//! Here the pipeline *drains* when its ops commit. `controls` is the state that the caller sets,
-//! and `reachable` are the connected peers. `finish_call` sends the frames that have become
-//! possible.
+//! Here the pipeline *drains* when its ops commit. A replica has its *turn* when the view number
+//! names it as primary, and it `leads` once it acts as that primary. `controls` is the state that
+//! the caller sets. `reachable` are the connected peers, and `connected` also includes this
+//! replica. `timers.commit` in the configuration is the heartbeat interval. `finish_call` sends the
+//! frames that have become possible.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -83,8 +85,9 @@ impl Replica {
         }
     }
 
-    /// Prepares for a stop of the node. A primary hands over, a backup waits briefly to learn that
-    /// the ops in its log are committed, and neither takes its next turn as primary.
+    /// Prepares for a stop of the node. A primary hands over. A backup waits briefly to learn that
+    /// the ops in its log are committed, so that it can still apply them. Neither takes its next
+    /// turn as primary.
     pub fn retire<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
         self.retire_to(None, plane, out);
     }
@@ -200,6 +203,7 @@ impl Replica {
         let has_changed =
             std::mem::replace(&mut self.controls.is_cut_off, is_cut_off) != is_cut_off;
         match self.role.primary_mut().filter(|_| has_changed) {
+            // Prepares in flight get an unknown outcome, and queued requests are rejected.
             Some(primary) if is_cut_off => primary.release_clients(out),
             Some(_) => self.broadcast_commit_within(1),
             None => {}

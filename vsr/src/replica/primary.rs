@@ -10,6 +10,7 @@
 //! - `controls` has the caller's settings and commands.
 //! - `finish_call` ends every call: it requests the superblock write, and sends the messages that
 //!   are now allowed.
+//! - A handler returns `Handled`, whose error (`Ignored`) says why the frame had no effect.
 //!
 //! The mutations here take timestamps from the clock alone (`TimestampUnordered`), count
 //! acknowledgements of an older view (`StaleAcknowledgement`), and turn off retransmissions or
@@ -34,9 +35,9 @@ use crate::status::Ignored;
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// Submits a client request. `request` has a routed request header whose client, user,
-    /// operation, request number, request checksum and release are final, and the body to
-    /// replicate. `token` comes back with the outcome of the request.
+    /// Submits a client request. `request` has the body to replicate, and a `RoutedRequestHeader`:
+    /// a client's request header with the group added. Its client, user, operation, request number,
+    /// request checksum and release are final. `token` comes back with the outcome of the request.
     pub fn admit<P: Plane>(
         &mut self,
         request: FrameBuffer,
@@ -169,8 +170,8 @@ impl Replica {
         promoted
     }
 
-    /// Builds the next prepare and adds it to the log and the pipeline. It is forwarded and
-    /// acknowledged once durability allows that.
+    /// Builds the next prepare and adds it to the log and the pipeline. It is acknowledged once it
+    /// is as durable as the plane demands, and forwarded either then or at once, as configured.
     pub(super) fn prepare_request<P: Plane>(
         &mut self,
         mut request: FrameBuffer,
@@ -190,6 +191,7 @@ impl Replica {
             self.timers.start(TimerName::RetransmitPrepares);
         }
         self.end_idle_heartbeats();
+        // The entry belongs to this view's log by construction. `true` says to forward it.
         self.add_to_log(message, Trust::Verified, true, cx);
         op
     }
@@ -300,7 +302,8 @@ impl Replica {
     /// before each tick that it does not skip, and skips no tick while a primary has uncommitted
     /// ops.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
-        // `awaited` are the peers with newer data, which the first election waits for.
+        // `awaited` are the peers whose data folders are newer than this node's, which may be an
+        // old copy. The first election after a start waits for them.
         self.views.set_peers_with_newer_data(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
         if self.timers.is_running(TimerName::RetransmitPrepares) {
@@ -322,6 +325,7 @@ impl Replica {
         }
         // This is the time in which the nearest backups would acknowledge a small prepare.
         if let Some(expected) = delays.nearest_quorum {
+            // That time is allowed once, and once more for each backup that is already bypassed.
             let rounds = 1 + u64::from(self.peers.bypass.bypassed(SizeClass::Small).len());
             let waited = self.timers.elapsed(TimerName::RetransmitPrepares);
             if waited.is_some_and(|ticks| ticks > rounds * u64::from(expected)) {
@@ -339,7 +343,8 @@ impl Replica {
         let Some(acknowledged) = self.in_flight(op).map(|oldest| oldest.acknowledged) else {
             return;
         };
-        // Without its own acknowledgement the primary waits for its disk, not for a backup.
+        // Without its own acknowledgement the primary waits for its disk, not for a backup. So
+        // `is_stalled` here means that a backup holds up a small prepare.
         let is_stalled = acknowledged.contains(self.config.replica) && is_small(self, op);
         if is_stalled
             && self.may_retransmit()

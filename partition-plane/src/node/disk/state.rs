@@ -15,7 +15,8 @@ use super::write_backlog::{DiskPace, PlaneBacklog};
 pub(crate) struct DiskState {
     /// Whether the disk is too full for messages, so that sends are refused.
     pub(crate) is_full: bool,
-    /// Whether only the host's reserve is left, which is too small for all deferred messages.
+    /// Whether only the reserve is left, which is too small to flush the messages of all deferred
+    /// ops.
     pub(crate) has_only_reserve: bool,
     /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
     /// refused.
@@ -23,11 +24,13 @@ pub(crate) struct DiskState {
     /// Whether the disk keeps up with the write backlog of all planes of the node, is behind, or
     /// has stalled.
     pub(crate) pace: DiskPace,
+    /// This plane's part of the node's write backlog.
     pub(crate) backlog: PlaneBacklog,
     /// The host's allowance for this tick: the `bytes` that producers may add to the backlog, and
-    /// the backlog from which groups sync without a pause (`sync_from`).
+    /// the size of the backlog from which groups sync at once (`sync_from`).
     grant: DiskGrant,
-    /// The total bytes that had entered the backlog when the current grant arrived.
+    /// The total bytes that had entered the backlog (`accepted_bytes`) when the current grant
+    /// arrived.
     accepted_before: u64,
     preallocating: BTreeSet<GroupId>,
 }
@@ -52,8 +55,9 @@ impl DiskState {
             || accepted >= self.accepted_before.saturating_add(self.grant.bytes)
     }
 
-    /// Whether the backlog is so large that groups sync without a pause. The node has `planes`
-    /// partition planes, one for each shard, and each gets an equal part of the threshold.
+    /// Whether the backlog is so large that groups sync after each flush, without waiting for the
+    /// sync delay. The node has `planes` partition planes, one for each shard, and each gets an
+    /// equal part of the threshold.
     pub(crate) fn has_large_backlog(&self, planes: usize) -> bool {
         self.backlog.totals().backlog() >= self.grant.sync_from / planes as u64
     }

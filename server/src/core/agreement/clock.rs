@@ -33,8 +33,9 @@ impl Clock {
     }
 
     /// Records that a message may get a timestamp of this time, for the warning that timestamps lie
-    /// in the future (`log_ahead`). If the own clock and the majority disagree, `stamp` returns the
-    /// later time.
+    /// in the future (`log_ahead`). `stamp` returns that timestamp. If clocks disagree and too few
+    /// are known to overrule one, it takes the later time, because a late timestamp only keeps a
+    /// message longer, and an early one deletes it.
     pub(super) fn record_stamp(&mut self, micros: u64) {
         self.stamped = self.stamped.max(self.majority.stamp(micros));
     }
@@ -47,9 +48,11 @@ impl Clock {
         let clocks = peers
             .iter()
             .filter_map(|peer| peer.known_clock_and_links().clock(now));
-        // An older peer deletes messages by its own clock, which this node does not know.
+        // An older peer deletes messages by its own clock, which it never reports. For expiry, each
+        // such peer counts as the earliest known clock.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
-        // `awaiting_peers`: until the peers' clocks are known, topics with an expiry refuse sends.
+        // `awaiting_peers`: until a peer's clock is known, topics with an expiry refuse sends,
+        // because a slow clock would give the messages timestamps that have already expired.
         self.majority =
             MajorityClock::of(peers.settings().nodes, own, clocks, older).awaiting_peers();
         let before = std::mem::replace(&mut self.own, own);
@@ -74,6 +77,7 @@ impl Clock {
             (clock.abs_diff(time) > TOLERANCE_MICROS)
                 .then(|| OperatorWarning::new("clock_skew", message, advice))
         };
+        // Only a peer whose last report is recent has a condition.
         let present = peers.iter().filter(|it| it.condition().is_some());
         let of_peers = present.filter_map(|peer| {
             // A slow link makes a correct clock look late, so allow for the longest round trip.

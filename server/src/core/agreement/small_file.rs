@@ -1,8 +1,9 @@
 //! Keeps a small file equal to a value in memory, without blocking.
 //!
 //! Several subjects of the agreement may act on a value only once it is durable. Each calls `store`
-//! with the wanted value in every update, and reads back what the disk has confirmed. One write is
-//! in flight at a time, and a failed one is repeated until it succeeds.
+//! with the wanted value whenever it runs, and reads back what the disk has confirmed. One write is
+//! in flight at a time. It replaces the file atomically, and a failed one is repeated until it
+//! succeeds.
 
 mod queues;
 
@@ -18,9 +19,10 @@ const RETRY_TICKS: u64 = ticks_from_secs(1);
 #[derive(Debug)]
 pub(super) struct SmallFile<T> {
     path: DiskPath,
+    /// The disk queue of this file alone, which therefore identifies its completions.
     queue: FileQueue,
     stored: T,
-    /// The value whose write is in flight, and the pause after a failed one.
+    /// The value whose write is in flight, and when a failed write may be repeated.
     attempts: Attempts<T>,
     pause: Pause,
 }

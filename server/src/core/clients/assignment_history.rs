@@ -7,8 +7,8 @@
 //! `Next` starts after the group's stored offset.
 //!
 //! A `GroupAddress` is the ids of a stream, a topic and a consumer group. A `Delivery` records what
-//! one member was served from one partition, and a *batch* is the messages of one reply. The
-//! assertions call a member's history its *share*.
+//! one member was served from one partition. A *batch* here is the messages of one reply, and a
+//! `ServedRange` is their offsets. The assertions call a member's history its *share*.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ struct MemberHistory {
     /// The creation time of the topic, and the group's generation, which rises with every change of
     /// its assignment.
     version: (u64, u64),
-    /// The partitions that the member may poll.
+    /// The partitions that the member may poll: those that it owns, except any under revocation.
     pollable: BTreeSet<u32>,
     /// The tick at which the member lost each of these partitions.
     lost: BTreeMap<u32, u64>,
@@ -48,7 +48,7 @@ pub(super) struct PollHistory {
     pub(super) rereads_messages: bool,
 }
 
-/// Where a member has the connection on which it joined.
+/// Whether the connection on which a member joined is at this node or at another one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Connected {
     Here,
@@ -142,8 +142,9 @@ impl AssignmentHistory {
         }
     }
 
-    /// Records a poll that would have returned the member's in-flight messages again, had the node
-    /// not answered it with no messages because of a coming rebalance.
+    /// Records a poll that would have returned the member's in-flight messages again, had the
+    /// partition not been paused. A partition that a rebalance is about to move is paused: polls
+    /// with strategy `Next` find no messages there.
     pub(super) fn record_reread(&mut self, cursor: Cursor, member: ClientId) {
         if let Some((membership, _)) = self.membership_mut(cursor, member) {
             membership.polling.rereads_messages = true;
@@ -173,9 +174,10 @@ impl AssignmentHistory {
         }
     }
 
-    /// Whether a poll must make its member resync, to learn of a new partition. It is true only
-    /// once, because each resync restarts the client's round robin. A member that never syncs picks
-    /// its partitions itself, and would only lose a poll.
+    /// Whether the reply to a poll must tell its member to sync again, to learn of a new partition.
+    /// It is true only once, because each sync restarts the client's round robin over its
+    /// partitions. A member that never syncs picks its partitions itself, and would only lose a
+    /// poll. A member that is connected elsewhere may have synced there, so it is always told.
     pub(super) fn take_must_resync(
         &mut self,
         cursor: Cursor,

@@ -28,9 +28,9 @@ use super::session::{Bound, Protocol, Request, RequestInfo};
 use super::step::{Refusal, Served, Step, header_for_plane};
 use crate::core::agreement::Feature;
 
-/// The value of a request context's `owner_generation` by which the HTTP listener marks a seek,
-/// which is an operator's move of a consumer group. A member puts its session's epoch there, and no
-/// session has this one.
+/// The value of a request context's `owner_generation` by which the HTTP listener marks a *seek*,
+/// in which an operator sets a consumer group's offsets. A member puts its session's epoch there,
+/// and no session has this one.
 pub(crate) const AS_MANAGER: u64 = u64::MAX;
 /// The offset that a seek stores for a group that is to read offset 0 next.
 pub(crate) const BEFORE_START: u64 = u64::MAX;
@@ -56,7 +56,8 @@ fn key_of(target: Target, meaning: Meaning) -> Result<ConsumerKey, ErrorCode> {
     }
 }
 
-/// Splits a body into the prefix that all offset requests share, and the rest.
+/// Splits a body into the prefix that all offset requests share, and the rest. The prefix names the
+/// consumer, stream, topic and partition, and is all that a `GetConsumerOffset` has.
 fn read_named(body: &[u8]) -> Result<(GetConsumerOffset<'_>, &[u8]), DecodeError> {
     let mut cursor = Cursor::new(body);
     let named = GetConsumerOffset::read(&mut cursor, "offset request")?;
@@ -91,7 +92,9 @@ pub(super) fn write_offset(
     let is_store = request.info.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
     let offset = offset.copied().map(u64::from_le_bytes);
-    // The mode says what the store may change: a member's stale store may be limited or discarded.
+    // The mode says what the store may change. A former owner of the partition must not undo its
+    // successor's progress, so its store may be kept from lowering the offset, or be discarded.
+    // `None` refuses the request.
     let mode = match member.zip(offset) {
         Some((member, offset)) => groups.store_mode(step, target, member, offset),
         None => (target.ownership != Ownership::None).then_some(StoreMode::Overwrite),
@@ -124,20 +127,22 @@ pub(super) fn write_offset(
     };
     let frame = frame.into_unique();
     let token = sends::submit_partition(step, request.info, target.group, frame, |preconditions| {
+        // The number of ticks for which the write may wait if the partition's queue is full.
         preconditions.wait_ticks = request.info.wait_ticks();
         preconditions.store = mode.unwrap_or_default();
     });
     if let Some((token, offset)) = token.zip(offset)
         && mode != Some(StoreMode::Discard)
     {
-        // The store may finish the member's messages in flight.
+        // Once this store succeeds, the messages up to its offset are no longer in flight.
         groups.record_store(token, (target.group, key), offset);
     }
     Ok(())
 }
 
 /// Checks that all nodes understand the offset. Any meaning but `LastRead` is stored under a
-/// reserved id, which needs the feature `ReservedOffsets`.
+/// consumer group id from a range that is set aside for that meaning, which needs the feature
+/// `ReservedOffsets`.
 fn may_store(step: &Step<'_>, meaning: Meaning) -> Result<(), ErrorCode> {
     match meaning {
         Meaning::LastRead => Ok(()),
@@ -162,6 +167,8 @@ pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -
     let key = key_of(target, meaning)?;
     // `Arrival` makes the read see every write that was acknowledged before it arrived.
     if step.pass_read_barrier(request, group, Recency::Arrival)? {
+        // The partition checks these before it answers, and may take `PARTITION_OPEN_TICKS` to
+        // open. `Wait::Partition` records which request the answer belongs to.
         let preconditions =
             resolve::preconditions(step, &info, group, info.context(), PARTITION_OPEN_TICKS)
                 .map_err(Refusal::Status)?;
@@ -178,8 +185,8 @@ pub(super) fn on_offset(step: &mut Step<'_>, info: &RequestInfo, answer: &Offset
     }
 }
 
-/// Allows a seek by a manager of the topic while the group has no members. A member keeps its
-/// position in memory, and would overwrite the seek with its next store.
+/// Allows a seek by a user who may manage the topic, while the group has no members. A member keeps
+/// its offset in memory, and would overwrite the seek with its next store.
 fn may_seek(
     metadata: &MetadataPlane,
     named: &GetConsumerOffset<'_>,

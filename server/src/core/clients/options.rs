@@ -2,7 +2,8 @@
 //! and updates into 0.11 requests, which is what the metadata log stores (spec chapter 11 section
 //! 8, chapter 12 section 15).
 //!
-//! An option that promises more than Biplane provides is refused. Errors are status codes.
+//! An option that promises more than Biplane provides is refused. Errors are status codes. The
+//! *scope* of an option is the kind of resource that has it: a stream, a topic or a user.
 
 use std::collections::BTreeSet;
 
@@ -173,6 +174,8 @@ pub(super) struct Update {
     pub(super) keeps_name: bool,
 }
 
+/// Validates and translates an `UpdateResource` request: a patch that sets some options of a
+/// resource, and resets others to their defaults.
 pub(super) fn update(state: &MetadataState, body: &[u8]) -> Result<Update, u32> {
     let patch = UpdateResource::decode(body).or(Err(MALFORMED))?;
     let (scope, name_key, bad_name) = match patch.resource {
@@ -209,6 +212,7 @@ pub(super) fn update(state: &MetadataState, body: &[u8]) -> Result<Update, u32> 
         Resource::Topic(stream, topic) => {
             require(new_name.is_some() || !options.is_empty(), MALFORMED)?;
             let found = state.streams().topic(&stream, &topic);
+            // A 0.11 update always has a name. The dash stands in for that of a missing topic.
             let name = name_or(found.map_or("-", |(_, topic)| &topic.name))?;
             (
                 Operation::UpdateTopic,
@@ -262,6 +266,7 @@ fn stored_options(patch: &UpdateResource<'_>) -> Result<Vec<u8>, u32> {
     let mut stored = TlvBuilder::new();
     for it in describe_topic_options() {
         if let Some(value) = patch.options.get(it.key) {
+            // A `Setting` is a topic option with its parsed value. Zero asks for the default.
             let setting = Setting::parse(it.key, &value).flatten().ok_or(BAD_VALUE)?;
             if !setting.asks_for_default() {
                 // The canonical form of a value is its TLV kind and its bytes.

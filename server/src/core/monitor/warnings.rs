@@ -1,4 +1,5 @@
-//! Warnings about problems that an operator should fix, although the node may be ready. This file
+//! Warnings about problems that an operator should fix, although the node may pass its readiness
+//! check. The core looks for such problems periodically, and each pass is a *check*. This file
 //! filters out brief ones, and limits how often the others are logged.
 
 use biplane_vsr::constants::ticks_from_secs;

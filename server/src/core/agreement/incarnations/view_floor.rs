@@ -1,8 +1,8 @@
 //! Stores the highest view that any partition has reached, so that it survives restarts.
 //!
-//! A partition that reuses an id starts far above this view, which distinguishes its frames from
-//! those of its predecessor. Node reports carry the view too, so a node that has lost the file
-//! learns it again.
+//! A partition that reuses the id of a deleted one starts far above this view, which distinguishes
+//! its frames from those of the deleted one. Node reports carry the view too, so a node that has
+//! lost the file learns it again.
 
 use biplane_journal::{DiskCompletion, DiskPath, DiskRequest, DiskView, read_file};
 use biplane_wire::{View, xxh3};
@@ -12,8 +12,8 @@ use crate::core::agreement::small_file::{FileQueue, SmallFile};
 const FILE: &str = "partitions.view";
 /// The size of the file: the view (4 bytes) and its XXH3 checksum (8 bytes), both little-endian.
 const FILE_BYTES: u64 = 12;
-/// The number of views by which the file may lag, so that most elections cost no write. New
-/// partitions start 64 views above the floor.
+/// The number of views by which the file may lag, so that most elections cost no write. The lag is
+/// harmless, because new partitions start 64 views above the floor.
 const SLACK: u32 = 8;
 
 #[derive(Debug)]

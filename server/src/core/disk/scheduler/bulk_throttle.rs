@@ -1,9 +1,9 @@
-//! Limits how many bulk requests (uncached reads and state transfers) run at once while the writes
-//! and syncs of current traffic are late. The limit drops to one, and doubles step by step once
-//! nothing is late.
+//! Limits how many *bulk* requests run at once while any other disk request, such as a write or a
+//! sync, is late. There are two kinds of bulk requests: reads that miss the page cache, and the I/O
+//! of state transfers. The limit drops to one, and doubles step by step once nothing is late.
 //!
-//! A sync passes through the disk's queue several times, each time behind all reads that are in it.
-//! One read at a time still keeps the disk busy, so readers get all the capacity that writers
+//! A sync passes through the device's queue several times, each time behind all reads that are in
+//! it. One read at a time still keeps the disk busy, so readers get all the capacity that writers
 //! leave.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
