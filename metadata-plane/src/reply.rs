@@ -5,7 +5,10 @@
 //! specification, chapter 01, section 14 and chapter 05, section 3.4).
 //!
 //! The body of most replies begins with a *result section*, which says whether the operation
-//! succeeded or gives its error code.
+//! succeeded or gives its error code. `is_result_framed` says whether a reply has one.
+//!
+//! A `RoutedRequestHeader` is a client's request header to which the server has added the group.
+//! `release` is a header field that this server only copies.
 
 use biplane_wire::response::RawPersonalAccessToken;
 use biplane_wire::{
@@ -15,7 +18,8 @@ use biplane_wire::{
 
 use crate::state::Applied;
 
-/// Builds the reply to a committed prepare.
+/// Builds the reply to a committed prepare. `applied` is the result of applying it: an error code,
+/// or the payload of the reply.
 pub fn committed(prepare: &PrepareHeader, applied: &Applied) -> Message {
     let mut header = ReplyHeader::new(Command::Reply);
     header.frame.set_cluster(prepare.frame.cluster());
@@ -71,7 +75,7 @@ pub fn code_of(reply: &Message) -> u32 {
     }
 }
 
-/// Adds the new access token to the reply to its successful creation. "Token" means that here.
+/// Adds the text of a new access token to the reply that confirms its creation.
 ///
 /// Only the node that generated the token knows it. The log has only its hash, and the cached reply
 /// lacks it. The reply's other fields are unchanged.
@@ -80,6 +84,7 @@ pub fn code_of(reply: &Message) -> u32 {
 ///
 /// If the token is longer than 255 bytes. Servers generate tokens of 68 bytes.
 pub fn splice_token(reply: &Message, token: &str) -> Message {
+    // `Text8` is a string with a one-byte length.
     let token = Text8::new(token).expect("a minted token is a short text");
     let payload = RawPersonalAccessToken { token }.encode();
     Message::from_parts(*reply.header::<ReplyHeader>(), &result::success(&payload))

@@ -12,6 +12,9 @@
 //!                       repair, state-transfer         polls ◄──┴──────────┘
 //! ```
 //!
+//! `Role` reports a change of a group's view or role, and `Fenced` a partition whose files are
+//! unusable, so that it was quarantined or refuses requests.
+//!
 //! A group combines one consensus core with the meaning of its operations. A batch gets its offsets
 //! when the primary stamps it, becomes visible when it commits, and is written to a segment file
 //! later. Consumer offsets are replicated through the same log.
@@ -37,12 +40,14 @@
 //!    [`PartitionPlane::step`], failures included. A frame may be dropped, a completion never.
 //! 4. Give it the frames of authenticated peers, in the order of their link, and [`Input::Peer`]
 //!    when a link comes or goes. At the start it assumes that all peers are connected.
-//! 5. Every 10 ms call [`PartitionPlane::recover`], and [`PartitionPlane::tick`] with the
-//!    [`Conditions`], which name the revision that this node has reached.
+//! 5. Every 10 ms call [`PartitionPlane::recover`], which reads the folders of the logs that wait
+//!    to be opened, and [`PartitionPlane::tick`] with the [`Conditions`], which name the revision
+//!    that this node has reached.
 //! 6. Submit a [`send_request`] at the primary, which [`PartitionPlane::route`] names, and read a
 //!    poll with [`PollReply::messages`]. The next section says which [`status`] to retry.
-//! 7. Show operators [`PartitionPlane::take_losses`] and [`PartitionPlane::unready`]. Poll no log
-//!    that is unready: its messages may be stale.
+//! 7. Show operators [`PartitionPlane::take_losses`], the acknowledged messages that may be lost,
+//!    and [`PartitionPlane::unready`], the logs that lack their data or a primary. Poll no log that
+//!    is unready: its messages may be stale.
 //! 8. Stop at [`Output::Halt`]. The process may also end at any other time. The log's
 //!    [`DurabilityPolicy`] says what can be lost then. The README has the steps of a clean stop.
 //!
@@ -183,6 +188,7 @@ mod format {
     pub(crate) mod marker;
     pub mod offset_request;
     pub(crate) mod own_request;
+    // The file that names the partition to which a folder belongs.
     pub(crate) mod owner;
     pub(crate) mod paths;
     pub(crate) mod payload_api;
@@ -223,8 +229,10 @@ mod log {
     pub mod dedup;
     mod gaps;
     pub(crate) mod lease;
+    // Which request numbers a client's latest login has used.
     pub(crate) mod login_window;
     mod manifest;
+    // Whether the stored messages match the group's log.
     pub(crate) mod message_status;
     pub(crate) mod partition;
     pub(crate) mod receipts;
@@ -238,9 +246,12 @@ mod log {
 mod storage;
 /// Requests and polls that wait for an answer.
 mod clients {
+    // Caches where a poll stopped in a segment, for the reader's next poll.
     mod bookmarks;
+    // Delays replies until their data is written.
     mod confirmations;
     pub(crate) mod decryption;
+    // Requests to store a consumer offset.
     pub(crate) mod offset_stores;
     mod poll_job;
     pub(crate) mod polls;
@@ -259,8 +270,10 @@ mod transfer {
     mod local_segments;
     pub(crate) mod offers;
     pub(crate) mod pull;
+    // One segment that is being pulled.
     mod pulled;
     mod spool;
+    // Appends the fetched end of a segment to the local file.
     mod tail_copy;
 }
 /// Reconciling a replica with its peers after a restart or a loss.
@@ -275,12 +288,25 @@ mod segment_repair;
 mod group;
 mod plane;
 
-// Some released names are terse. `Kinship` is how a peer's cluster history relates to this node's,
-// `Prospect` the offset range that a poll would find, `Recency` which writes a read must see,
-// `Kept` a kind of memory, `Lead` the node that should lead, `Rows` changes of the shared files,
-// and `Hold` a consumer offset that blocks retention. `DiskPace` says whether the disk keeps up,
-// and `DiskGrant` how many bytes may be acknowledged ahead of it in a tick. `MajorityClock` is the
-// time that most nodes agree on, and `REMEMBERED_MAX` limits the stored fingerprints.
+// Some released names are terse:
+//
+// - `Kinship`: how a peer's cluster history relates to this node's.
+// - `Strategy`: where a poll starts. `Prospect`: the offset range that it would find.
+// - `PollSource`: where a poll would find its first message.
+// - `Recency`: which writes a read must see. `BarrierEnd`: a read barrier has ended.
+// - `Kept`: a kind of memory. `QueueUse`: counts of a group's unanswered writes.
+// - `SealedEnd`: the offset up to which a request to delete sealed segments reaches.
+// - `MajorityClock`: the time that most nodes agree on.
+// - `PeerRecord`: what this node knows of a peer, such as its topology revision.
+// - `DiskPace`: whether the disk keeps up. `QueueClass`: the purpose of a disk queue.
+// - `DiskGrant`: how many bytes may be acknowledged ahead of the disk in a tick.
+// - `REMEMBERED_MAX`: the limit of the stored fingerprints.
+// - `StoreMode`: whether a request overwrites a consumer offset, only raises or checks it, or is
+//   ignored. `Hold`: a consumer offset that blocks retention.
+// - `Coordination`: whether the plane or the host applies the rules that span a whole node.
+// - `Lead`: the node that should lead. `Rows`: changes of the shared files.
+// - `FolderOwner`: the partition to which a folder belongs.
+// - `offline`: access to partitions without a running node, for backup and restore.
 pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::Log;

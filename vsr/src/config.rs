@@ -33,10 +33,10 @@ pub struct Config {
     pub group: GroupId,
     /// When prepares are forwarded.
     pub forward: Forward,
-    /// Whether this replica halts (metadata), or only drops the prepare (partition), when the
-    /// primary sends a prepare whose parent is not its own previous one.
+    /// Whether this replica halts (metadata), or only drops the prepare (partition), at a *fork*:
+    /// the primary sends a prepare that does not chain to the previous prepare of the same view.
     pub halt_on_fork: bool,
-    /// Whether a client may have at most one request in the pipeline and the queue together
+    /// Whether a client may have at most one request in the pipeline and the request queue together
     /// (metadata).
     pub single_in_flight: bool,
     /// The sizes of queues and windows.
@@ -75,8 +75,8 @@ impl Config {
 /// The limits that each node chooses for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum number of prepares in flight, 1..=127. Keep it equal on all nodes: a node with a
-    /// lower limit may be unable to become primary.
+    /// The maximum number of prepares in flight, 1..=127. Keep it equal on all nodes: a node cannot
+    /// become primary if the merged log has more uncommitted ops than its own limit.
     pub prepare_queue: u16,
     /// The maximum number of admitted requests that wait for a free slot in the pipeline.
     pub request_queue: u16,
@@ -86,7 +86,8 @@ pub struct Limits {
     /// can make this replica allocate.
     pub repair_window: u32,
     /// The maximum number of prepares that a backup buffers above a hole in its log. The metadata
-    /// plane buffers none: each client has one request in flight there, so a hole closes by itself.
+    /// plane buffers none: each client has one request in flight there, so few prepares arrive
+    /// during a repair, and a backup catches up without a buffer.
     pub early_prepares: u16,
     /// The maximum size of those buffered prepares, in bytes.
     pub early_bytes: usize,
@@ -317,14 +318,14 @@ pub struct Boot {
     /// The durable log view; zero if there is no superblock.
     pub log_view: View,
     /// Whether the log of `log_view` was in memory and is gone. The replica's `DoViewChange` then
-    /// claims no log view, so that the merge does not trust it about where that log ends.
+    /// claims no log view, so that the primary-elect does not trust it about where that log ends.
     pub log_lost: bool,
     /// The highest op that is applied to the local state.
     pub commit_min: Op,
     /// The identity of the prepare of `commit_min`, if it is known.
     pub commit_min_checksum: Option<Checksum>,
     /// The highest op known to be committed: at least the one that the superblock recorded with the
-    /// log view. The commit fields of the recovered prepares may raise it.
+    /// log view. The commit points in the headers of the recovered prepares may raise it.
     pub commit_max: Op,
     /// The journal, ascending by op. Missing ops are allowed, and become holes.
     pub log: Vec<LogEntry>,

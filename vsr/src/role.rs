@@ -8,6 +8,7 @@
 pub(crate) mod amnesia;
 pub(crate) mod backup;
 pub(crate) mod census;
+// Buffers the prepares that reach a backup before their predecessor.
 mod early_prepares;
 pub(crate) mod election;
 pub(crate) mod pipeline;

@@ -3,8 +3,8 @@
 //!
 //! For each client it stores the epoch of the session, the highest committed request number and the
 //! last replies. The table depends only on the committed log, so it is the same on every replica.
-//! Requests in flight are known only to the primary and are not in it. The slot of a session is
-//! part of that state, because it breaks ties when a session must be evicted.
+//! Requests in flight are known only to the primary and are not in it. A session's *slot*, its
+//! index in the table, is replicated too, because it breaks ties when a session must be evicted.
 //!
 //! ```text
 //!   register, request, logout     ──► commit_*   ──► slots and fences ──► encode / snapshot
@@ -21,6 +21,8 @@ use std::ops::RangeInclusive;
 use biplane_wire::{Checksum, ClientId, Message, ReplyHeader, RequestNumber};
 use thiserror::Error;
 
+// `SlotSnapshot` is one session as a snapshot stores it. `Cached` says where the reply to a
+// committed request was cached, and `Registered` is the result of a committed `Register`.
 pub use codec::{SlotSnapshot, TableDecodeError};
 pub use commit::{Cached, Registered};
 pub use fences::Fence;

@@ -11,8 +11,10 @@
 //! the superblock is written.
 //!
 //! `Wal` is the prepare log. Its *slots* are the number of ops that it can hold, and its `floor` is
-//! the first op that it keeps. "The mark" is the recovery mark, and "the folder" is `metadata/`. A
-//! token is the number by which a disk completion is matched to its request.
+//! the first op that it keeps. "The mark" is the recovery mark, and "the folder" is `metadata/`,
+//! which is *ready* once it exists, with the mark if one is needed. A *step* of the mark is one of
+//! the disk requests that create the folder, or write or remove the mark. A token is the number by
+//! which a disk completion is matched to its request.
 
 use std::sync::Arc;
 
@@ -141,6 +143,7 @@ pub(super) struct LoadedFiles {
     pub(super) superblock: LoadedSuperblock,
     /// Whether `superblock` differs from what is on disk, and so must be written again.
     pub(super) is_superblock_outdated: bool,
+    /// The contents of the log file.
     pub(super) log: Recovered,
     pub(super) log_config: WalConfig,
     pub(super) saved: Option<SavedSnapshot>,
@@ -361,7 +364,8 @@ impl Storage {
         self.recovery_mark.record_first_boot_peers(peers);
     }
 
-    /// Ends a recovery that has reached this topology revision.
+    /// Removes the mark, because the recovery has ended. It first stores `revision`, the topology
+    /// revision up to which this node may have run partitions before its loss.
     pub(super) fn clear_recovery_mark(&mut self, revision: u64, disk: &mut Vec<DiskRequest>) {
         self.recovery_mark.clear(revision);
         self.submit_mark_step(disk);
@@ -452,11 +456,13 @@ impl Storage {
         self.superblock.tick(disk);
         self.wal.tick(&mut self.log_outputs);
         self.collect(disk);
+        // `no_room` returns the error of a request that waits for free disk space.
         self.log_full_ticks = match self.wal.no_room() {
             Some(_) => self.log_full_ticks.saturating_add(1),
             None => 0,
         };
-        // A full disk does not count as stuck, because ending the process would not free any space.
+        // The plane halts if the superblock stays stuck for too long. A full disk does not count as
+        // stuck, because ending the process would not free any space.
         let is_up_to_date = self.superblock.durable() == Some(&self.record);
         self.superblock_stuck_ticks = if is_up_to_date || self.lacks_space {
             0
@@ -498,9 +504,9 @@ impl Storage {
 
     /// Converts the log's outputs into disk requests and events.
     fn collect(&mut self, disk: &mut Vec<DiskRequest>) {
-        // The log waits for the mark and the first superblock. A lost log must not be recreated
-        // before the mark records the loss. And a boot relies on a witness without a superblock
-        // proving that the superblock was lost.
+        // The log's writes wait for the mark and the first superblock. A lost log must not be
+        // recreated before the mark records the loss. And a boot that finds a witness but no
+        // superblock concludes that the superblock was lost, so the witness must not come first.
         if !self.recovery_mark.is_folder_ready() || self.superblock.durable().is_none() {
             return;
         }
@@ -511,6 +517,7 @@ impl Storage {
                     self.notify_core(Input::Appended { op, checksum })
                 }
                 WalOutput::Truncated { from } => self.notify_core(Input::Truncated { from }),
+                // `checkpoint` is the first op that the log has kept.
                 WalOutput::Drained { checkpoint } => self.on_drained(checkpoint, disk),
             }
         }

@@ -5,6 +5,10 @@
 //! server itself, of the offset of a consumer group that cannot exist. The marker's argument is the
 //! request number. A replica that does not know markers, Apache Iggy included, deletes a missing
 //! offset, which changes nothing (spec chapter 06 section 10.3).
+//!
+//! A `ConsumerKey` names the consumer or consumer group of an offset, and an `OffsetRequest` is the
+//! body of a request to store or delete one. A `RoutedRequestHeader` is a request header to which
+//! the server has added the partition's group.
 
 use biplane_wire::{
     ClientId, FrameBuffer, GroupId, Message, Operation, PrepareHeader, RequestNumber,
@@ -31,8 +35,8 @@ pub(crate) enum Marker {
     Purge { generation: u64 },
     /// Uses up an op number, and has no other effect.
     NoOp,
-    /// Removes the segments that lie wholly below the offset, unless a consumer offset retains
-    /// them.
+    /// Removes the segments that lie wholly below the offset, unless a consumer offset shows that
+    /// their messages are still unread.
     Drop { below: u64 },
     /// If the very next op is a batch, that batch begins a new segment. To know this, a replica
     /// needs only the header of its applied op, which checkpoints and state transfers carry.
@@ -100,8 +104,8 @@ impl Marker {
     }
 }
 
-/// Whether this is a delete of an offset under the client id that the server uses for all its own
-/// requests.
+/// Whether this is a delete of an offset under `AUTO_COMMIT_CLIENT`, the client id that the server
+/// uses for all its own requests.
 fn is_delete_by_server(operation: Operation, client: ClientId) -> bool {
     operation == Operation::DeleteConsumerOffset && client.0 == AUTO_COMMIT_CLIENT
 }

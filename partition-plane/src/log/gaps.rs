@@ -36,7 +36,8 @@ impl Partition {
     /// Returns where a poll starts, given that it may see the offsets up to `last`. The query's
     /// `Strategy` is how the client names the start, such as by offset or as the last N messages.
     pub(crate) fn poll_start(&self, query: &PollQuery, last: Option<u64>) -> Start {
-        // The `visible` consumer offset includes an auto-commit that has not committed yet.
+        // The `visible` consumer offset is the one that polls see. It includes an auto-commit that
+        // has not committed yet.
         let stored = self.state.offsets.visible(query.key);
         let start = poll::resolve(query.strategy, query.count, last, stored);
         let (Strategy::Last, Start::Offset(mut first), Some(last)) = (query.strategy, start, last)
@@ -74,8 +75,8 @@ impl Partition {
     }
 
     /// Returns the offset of the last committed message. If there is none, it returns the last
-    /// offset that was used or skipped, because a state transfer does not say where a gap before
-    /// all messages began.
+    /// offset that was used or skipped. It cannot leave out the skipped ones then, because a state
+    /// transfer does not say where a gap began that precedes all messages.
     pub(crate) fn last_committed(&self) -> Option<u64> {
         let mut unwritten = self.unwritten_ops().rev();
         let batch = unwritten.find(|entry| entry.count() > 0);

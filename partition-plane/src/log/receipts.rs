@@ -7,7 +7,9 @@
 //! transfer, and only a graceful stop [saves](saved) them.
 //!
 //! Producers have ids, epochs and sequence numbers as in Kafka; that epoch is not the session's.
-//! The deduplication table (`Dedup`) keeps a window of each client's recent request numbers.
+//! The deduplication table (`Dedup`) keeps a window of each client's latest request numbers. Its
+//! `Verdict` says whether a number is unused, in flight, or a `Duplicate`: committed, or too old to
+//! tell. A `RoutedRequestHeader` is a request header to which the server has added the group.
 
 mod saved;
 
@@ -61,6 +63,7 @@ struct Receipt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Content {
     count: u32,
+    /// The id of its first message.
     first_id: [u8; 16],
 }
 
@@ -278,7 +281,8 @@ impl Receipts {
         match row.recent.last() {
             _ if producer.epoch < known.epoch => Err(PRODUCER_FENCED),
             _ if producer.epoch > known.epoch && producer.sequence == 0 => {
-                // Its client may have logged in as another user between two attempts.
+                // Rows are kept per user, and the client may have logged in as another user between
+                // two attempts. So the row of any user may show that this batch is already stored.
                 let mut rows = self
                     .producers
                     .range((producer.id, 0)..=(producer.id, u32::MAX));
@@ -293,6 +297,7 @@ impl Receipts {
                 }
             }
             None => Err(PRODUCER_UNKNOWN),
+            // `after` gives the epoch and sequence number that the next batch must have.
             Some(last) if known.after(last.content.count) == producer => Ok(None),
             Some(_) if producer.epoch > known.epoch => Err(PRODUCER_OUT_OF_ORDER),
             Some(_) => row

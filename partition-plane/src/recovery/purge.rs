@@ -12,6 +12,10 @@
 //! while its `lost_files` may have cost data. A generation is *unverified* if it is above the one
 //! in metadata and no checksum confirms it. A `RemovalReason` says why messages may be removed, and
 //! builds the disk ops that do so.
+//!
+//! `Floor` is the content of `purge.floor`, and the *proof* of a generation is a write of that
+//! file. The *committed* generation is the one in metadata. `Unreadable` is the error that the
+//! partition's files cannot be used.
 
 use biplane_wire::{Op, PrepareHeader};
 
@@ -110,9 +114,9 @@ impl Folder<'_> {
     /// installed the folder, or `purge.floor` is lost, or the partition was never purged.
     fn accept_unproven(&self, stored: u64, is_damaged: bool, found: &mut Recovered) {
         let committed = self.spec.purge_generation;
-        // A restore writes the committed generation, and no purge has reached the folder since.
-        // Such a folder has no `owner` file yet, and its superblock was written once, with a
-        // frontier.
+        // The restore tool writes the committed generation, and no purge has reached the folder
+        // since. Such a folder still lacks the `owner` file, which names its partition, and its
+        // superblock was written once, with a frontier.
         let is_just_restored = found.owner.is_none()
             && found.superblock.sequence == 1
             && (found.superblock.record).is_some_and(|record| record.offset_frontier > 0);
@@ -126,7 +130,7 @@ impl Folder<'_> {
         }
     }
 
-    /// Determines how far the purge of the applied generation has come.
+    /// Determines how far the purge that began `found.purge_generation` has come.
     fn progress(
         &self,
         checkpoint: Option<&Checkpoint>,

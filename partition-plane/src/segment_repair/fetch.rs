@@ -199,6 +199,7 @@ impl Fetch {
     ) -> Fetched {
         match frame {
             ReplicaFrame::StateTransferTarget(it) if it.header().nonce() == self.nonce => {
+                // This frame has the peer's manifest or, if it is not `available`, a refusal.
                 match (
                     it.header().available(),
                     self.artifact.is_some() || self.serves_offsets,
@@ -304,13 +305,15 @@ impl Fetch {
     }
 
     fn offsets(&self) -> Fetched {
+        // For the consumer offsets, `frontier` is the op that they are the result of.
         let op = Op(self.artifact.map_or(0, |(_, entry)| entry.frontier));
         let decoded = ConsumerOffsets::decode(&self.bytes);
         decoded.map_or(Fetched::Pending, |it| Fetched::Offsets(op, Box::new(it)))
     }
 
     fn batches(&mut self, hole: &Hole, part: &Partition) -> Fetched {
-        // A request `insists` once several rounds have found no copy of the messages.
+        // A request `insists` once repeated attempts have found no peer with the messages. It then
+        // accepts a peer's gap batches in their place.
         let accepts_gaps = self.request.insists;
         match verify_for_hole(hole, (self.position, &self.bytes), accepts_gaps, part) {
             Ok(filled) => {
@@ -342,7 +345,8 @@ pub(super) fn verify_for_hole(
     accepts_gaps: bool,
     part: &Partition,
 ) -> Result<Hole, BatchError> {
-    // The timestamps of the good batches before and after the hole.
+    // The timestamps of the good batches before and after the hole. A batch must lie between them,
+    // unless they are out of order themselves.
     let (earliest, latest) = hole.neighbour_timestamps;
     let mut filled: Option<Hole> = None;
     loop {

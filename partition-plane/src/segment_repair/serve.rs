@@ -69,8 +69,8 @@ fn decode_if_allowed(
     part: &Partition,
 ) -> Option<RangeRequest> {
     // `lineage` and `generation_tag` name the incarnation and purge generation, of the peer and of
-    // this replica. A peer `insists` once no up-to-date replica had the data. A segment whose size
-    // is only an estimate is not served.
+    // this replica. A peer `insists` once no up-to-date replica had the data. A segment is not
+    // served if its end is lost and was not recorded, so that its size is only an estimate.
     RangeRequest::decode(nonce).filter(|request| {
         request.lineage == conditions.generation_tag
             && !(conditions.is_locked || conditions.has_obsolete_messages)
@@ -111,13 +111,15 @@ pub(super) fn send_manifest(
     send_target(requester, &entries, part, cx);
 }
 
-/// Encodes the consumer offsets as an artifact, without a purge generation or a prepare.
+/// Encodes the consumer offsets as an artifact, without a purge generation or the prepare at their
+/// op (which `Checkpoint` means here).
 fn offsets(part: &Partition) -> Vec<u8> {
     let offsets = offers::consumer_offsets(part, 0, Checkpoint::Unknown);
     offsets.encode().unwrap_or_default()
 }
 
-/// Sends a manifest with these entries or, if there are none, a refusal.
+/// Sends a `StateTransferTarget` frame: a manifest with these entries or, if there are none, a
+/// refusal.
 fn send_target(
     (to, nonce): Requester,
     entries: &[ManifestEntry],
@@ -132,6 +134,7 @@ fn send_target(
     header.set_group(part.id());
     header.set_commit_max(part.replica.commit_max());
     if entries.is_empty() {
+        // `true` marks the refusal as transient.
         header.set_refusal(true);
         return cx.send(&part.spec, to, Message::sealed(header, &[]));
     }
@@ -313,8 +316,8 @@ impl Server {
             return true;
         }
         // The peer's position is not the start of a valid batch here. A gap batch need not begin
-        // where the peer's batches do, so this does not prove damage. It only has the segment
-        // verified.
+        // where the peer's batches do, so this does not prove damage. `on_peer_miss` therefore only
+        // schedules a verification of the segment.
         if good == 0
             && part
                 .segments

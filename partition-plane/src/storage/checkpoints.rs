@@ -4,10 +4,11 @@
 //! resumes from it. Each change appends an entry to the `checkpoints` file. A *full* entry has the
 //! whole state, and any other only its changes. The entry for a flush is queued ahead of its
 //! messages, so a killed process loses no complete flush.
+//!
 //! Appends are not synced, and no reply waits for them. A sync round makes them durable before it
 //! records the end of the segments. It also replaces a file that is too long, or *broken* because a
-//! write has failed. `Condition` here is the state of the file.
-//! records the end of the segments. It also replaces a file that is long or whose write has failed.
+//! write has failed. The new file begins with a full entry, its *base*. `Condition` here is the
+//! state of the file.
 
 mod file;
 
@@ -52,7 +53,8 @@ pub(crate) struct Checkpoints {
     /// op that has it.
     record_views: Vec<(Op, OpViews)>,
     file: File,
-    /// Whether the state has a new position, which makes an interrupted install final.
+    /// Whether `restart_at_applied_op` has given the state a new position. Once that is durable,
+    /// the file that marks an interrupted install is removed.
     ends_install: bool,
     /// Whether the node is stopping and has yet to save the log above the checkpoint.
     needs_stop_entry: bool,
@@ -79,8 +81,9 @@ impl Checkpoints {
         self.file.is(Condition::Absent)
     }
 
-    /// Returns the next tick that the checkpoint needs. It needs none while it waits for an
-    /// unwritten batch, because the completion of that flush advances it.
+    /// Returns the next tick that the checkpoint needs: `while_busy` asks for every tick, or for
+    /// none. It needs none while it waits for an unwritten batch, because the completion of that
+    /// flush advances it.
     pub(super) fn wake(&self, part: &Partition, expects_flush: bool) -> u64 {
         let is_behind = |state: &Checkpoint| {
             state.op < part.replica.commit_min()
@@ -216,6 +219,7 @@ impl Checkpoints {
             && newest.op > state.op
         {
             state.set_prepare(newest.message.header());
+            // A drop marker may remove its segments only after this entry, so the entry has it.
             state.dropped_below = applied_drop_marker(newest, part);
             state.next_offset = part.segments.next_offset();
             (state.prepares, state.is_member) = (Vec::new(), false);
@@ -393,6 +397,7 @@ impl Checkpoints {
     pub(super) fn may_grow(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.backlog.groups() >= BUSY_GROUPS
             && !self.is_broken()
+            // `jitter` differs between groups, so that they do not all replace their files at once.
             && (1..BUSY_GROWTH_BYTES + part.jitter(BUSY_GROWTH_BYTES)).contains(&self.excess())
     }
 
@@ -496,6 +501,7 @@ fn applied_drop_marker(entry: &Resident, part: &Partition) -> Option<u64> {
         return None;
     };
     // `no_effect_through` is the op of the last purge or install, which cancels the ops up to it.
+    // `drop_markers.applied` stays lower than `below` if a consumer has not read that far.
     (entry.op > part.state.no_effect_through && below <= part.state.drop_markers.applied)
         .then_some(below)
 }

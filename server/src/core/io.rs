@@ -2,9 +2,11 @@
 //! partition recovery and password hashing all cross this interface, to the server's driver or to
 //! the simulator.
 //!
-//! *Partition recovery* is the reading of a partition's folder before it opens. A *batch of inputs*
-//! is what the driver passes to the core in one turn of its loop. The *epoch* of a time is the Unix
-//! epoch.
+//! *Partition recovery* is the reading of a partition's folder before it opens: a `Recovery` is
+//! that work, and `Recovered` is what it found. A *batch of inputs* is what the driver passes to
+//! the core in one turn of its loop. The *epoch* of a time is the Unix epoch. *Readiness* says
+//! whether the node has all its data and a quorum. `Typed<H>` is a frame whose header has been
+//! decoded as `H`.
 
 mod export;
 
@@ -62,10 +64,11 @@ pub enum Input {
     Client(ConnectionId, ClientInput),
     /// Asks which user a credential belongs to; [`Output::Identified`] repeats the number.
     Identify(u64, Credential),
-    /// Like [`Input::Identify`], for a send whose credential has a session on this node. The
-    /// metadata primary answers without a read index.
+    /// Like [`Input::Identify`], for a send whose credential has a session on this node. A metadata
+    /// primary that is up to date answers it without a read index.
     Recognize(u64, Credential),
-    /// Ends a session for this operator; [`Output::Evicted`] repeats the number.
+    /// Ends a client's session on the request of the operator with this account;
+    /// [`Output::Evicted`] repeats the number.
     Evict(u64, Account, Evictee),
     /// A query of `biplane backup`; [`Output::Exported`] repeats the number.
     Export(u64, Box<Export>),
@@ -78,7 +81,7 @@ pub enum Input {
     /// The free disk space for messages, in bytes. Sends are refused once they and the unwritten
     /// messages in memory exceed it.
     DiskRoom(u64),
-    /// An operator command about which node should lead, or whether the cluster serves.
+    /// An operator command about which node should lead, or whether the cluster is frozen.
     Steer(Steering),
     /// The traffic and the queueing delays of the link to this peer. The driver sends it before
     /// each tick.
@@ -173,16 +176,17 @@ pub enum Output {
     Lost(Loss),
     /// The node cannot go on.
     Halt(Halt),
-    /// The handover is over: the driver closes all connections.
+    /// A step of the graceful stop, after the node has handed over its groups: the driver closes
+    /// all connections.
     Disconnect,
     /// The graceful stop is complete.
     Stopped {
         /// Everything was written and synced, so the next start may trust all files.
         is_clean: bool,
     },
-    /// The [`Scheduler`](super::network::Scheduler) of every link must drop the queued frames of
-    /// these deleted partitions. A driver that keeps the order of all [`Output::SendPartition`] has
-    /// nothing to do.
+    /// The [`Scheduler`](super::network::Scheduler) of every link, which has its send queues, must
+    /// drop the queued frames of the deleted partitions that `Ended` names. A driver that keeps the
+    /// order of all [`Output::SendPartition`] has nothing to do.
     #[doc(hidden)]
     Withdraw(Ended),
 }
@@ -283,8 +287,8 @@ pub struct Issued {
     pub(crate) created_at: Option<u64>,
     /// Seconds since the epoch.
     pub(crate) issued_at: u64,
-    /// A fingerprint of the password or access token, if the login was checked against metadata
-    /// that may have been stale.
+    /// A digest of the stored hash of the password or access token, if the login was checked
+    /// against metadata that may have been stale.
     pub(crate) proof: Option<u64>,
     /// The access token that it was made from.
     pub(crate) source: Option<TokenMark>,
@@ -322,8 +326,8 @@ pub struct Identified {
     pub expires: Option<u64>,
     /// Whether the metadata that the credential was checked against is current.
     pub freshness: Freshness,
-    /// A fingerprint of the password or access token, if the login was checked against metadata
-    /// that may be stale. A later check compares it with current metadata.
+    /// A digest of the stored hash of the password or access token, if the login was checked
+    /// against metadata that may be stale. A later check compares it with current metadata.
     pub proof: Option<u64>,
     /// The access token that the credential is, or was made from.
     pub(crate) token: Option<TokenMark>,
@@ -356,7 +360,7 @@ impl Evictee {
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ClientFrame {
-    /// A frame that is one message.
+    /// A frame whose header and body are in one buffer.
     Message(Message),
     /// A header in front of a body that stays where it was stored.
     Parts {

@@ -8,7 +8,8 @@
 //!
 //! A primary is *long idle* once it has sent several heartbeats at `commit_idle`, the heartbeat
 //! interval of an idle group. `timers.heartbeat` is the backups' timeout. `has_seen_later_view`
-//! says that the replica has ignored a frame of a higher view than its own.
+//! says that the replica has ignored a frame of a higher view than its own. It then probes for that
+//! view when its heartbeat timer or timeout expires, so neither is postponed.
 
 use super::Replica;
 use crate::timeout::TimerName;
@@ -34,8 +35,8 @@ impl Replica {
     }
 
     /// Returns to ordinary heartbeats. A backup counts the last report of the primary's node, `age`
-    /// ticks ago, as a heartbeat. A primary sends one at a tick of the idle interval that `seed`
-    /// chooses.
+    /// ticks ago, as a heartbeat. A primary sends one within the idle interval, at a tick that
+    /// `seed` chooses, so that not all groups send at once.
     pub fn resume_heartbeats(&mut self, age: u32, seed: u64) {
         let timers = &self.config.timers;
         if self.leads() {

@@ -4,9 +4,11 @@
 //! A crash loses such a log, so these replicas need extra checks before they acknowledge an op or
 //! adopt a `StartView`. The state for that is `InMemory`, which a replica with a durable log lacks.
 //!
-//! `Applied` is the last applied op with its identity and header. An `Adoption` has the headers of
-//! a `StartView`. `head_at_view_start` is the head with which the log view began, and is `None`
-//! until the replica has entered a view since its boot.
+//! `Plane` is the trait of the application that the replica serves, so "the plane" is one partition
+//! here. `Applied` is the last applied op with its identity and header, and `commit.install` sets
+//! it without applying any op. An `Adoption` has the headers of a `StartView`. `head_at_view_start`
+//! is the head with which the log view began, and is `None` until the replica has entered a view
+//! since its boot.
 
 use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
@@ -136,7 +138,8 @@ impl Replica {
     }
 
     /// Sets the disconnected peers that may be connected to another replica, and so take part in
-    /// commits. An election that may lose ops waits for them for its full time.
+    /// commits. An election that may lose ops first waits for absent peers, less the time for which
+    /// this replica has already worked without them. For these peers, no time is deducted.
     pub fn set_linked_elsewhere(&mut self, peers: ReplicaSet) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.set_linked_elsewhere(peers, self.timers.now());
@@ -156,13 +159,14 @@ impl Replica {
             if was_primary {
                 self.enter_view_change(self.view().next(), &mut cx);
             }
+            // Send the messages and request the superblock write that the change calls for.
             self.finish_call(&mut cx);
         }
     }
 
     /// Ends the detachment. Call it when the plane's state is the result of op 0 of the group's
-    /// log, or just before [`Replica::install_floor`] reports that transferred state is the result
-    /// of a later op.
+    /// log, or just before [`Replica::install_floor`], which reports that transferred state is the
+    /// result of a later op.
     pub fn attach(&mut self) {
         if let Some(in_memory) = &mut self.in_memory {
             in_memory.attach();
@@ -231,6 +235,7 @@ impl Replica {
     }
 
     /// Whether a `StartView` may be older than acknowledgements that this replica has forgotten.
+    /// One that echoes the replica's incarnation answers a probe of this boot, and so is not.
     pub(super) fn may_predate_crash(&self, header: &StartViewHeader) -> bool {
         let in_memory = self.in_memory.as_ref();
         self.views.head_at_view_start().is_none()
@@ -267,6 +272,7 @@ impl Replica {
     /// Lowers the commit point to `op`, because a later view may lack the ops above it.
     pub(super) fn lower_commit_max(&mut self, op: Op) {
         self.commit.reset(op);
+        // The commit point that is due to be written to the superblock must drop too.
         self.acknowledged.persist_commit_at_most(op);
     }
 

@@ -2,9 +2,10 @@
 //! the HTTP API.
 //!
 //! A check waits for a read index, so a changed password or a new user takes effect on every node
-//! at once. A node that cannot get a read index refuses a binary login. Over HTTP an operator must
-//! still be able to ask such a node what is wrong. So the result says how fresh the metadata was,
-//! and carries a [proof](Identified::proof) that a later check can compare with current metadata.
+//! at once. A node that cannot get a read index refuses a login over the binary client protocol.
+//! Over HTTP an operator must still be able to ask such a node what is wrong. So the result says
+//! how fresh the metadata was, and carries a [proof](Identified::proof): a digest of the
+//! credential's stored hash, which a later check can compare with current metadata.
 //!
 //! An `Account` is a user's id and creation time, and `Identified` is the result of a successful
 //! check. An `Issued` token comes from this cluster's HTTP API, and a `Mapped` one from an external
@@ -90,6 +91,7 @@ pub(super) fn check_credential(
         (_, Credential::Mapped(token)) => verifier.mapped_user(&token),
         (_, Credential::Password { username, password }) => {
             let job = verifier.verification_job(&username, &password);
+            // `Wait` records what to continue with when the job is done.
             let wait = Wait::Identify(number, username, freshness);
             return step.out.push(Output::Job(step.pending.add(wait), job));
         }
@@ -227,9 +229,10 @@ impl<'a> Verifier<'a> {
             .proof
             .is_none_or(|proof| hashes.any(|it| self.proof_of(it) == proof));
         let is_own = |client: ClientId| client.0 as u64 == token.session_tag;
-        // An access token that is gone may have expired or may have been deleted. An ended
-        // connection stays ended, but a refused bearer could try again after the expiry, so a
-        // missing token counts as revoked here.
+        // An access token that is gone may have expired or may have been deleted. If the node does
+        // not know which, `is_token_revoked` assumes a deletion only until the expiry. That is
+        // enough for a connection, which stays ended. But a refused HTTP client could try again
+        // after the expiry, so a missing token counts as revoked here even then.
         let may_be_revoked = |fingerprint: TokenMark| {
             fingerprint
                 .expiry

@@ -20,7 +20,8 @@ pub(super) struct ReplyPosition {
     pub(super) commit: Op,
 }
 
-/// Builds a reply header that echoes the request. The caller sets status and size.
+/// Builds a reply header that echoes the request. The caller sets status and size. `release` is a
+/// header field that this server only copies.
 fn reply_header_for(
     request: &RequestHeader,
     client: ClientId,
@@ -67,7 +68,8 @@ pub(super) fn success(
 }
 
 /// Builds a refusal that has its code at the start of the body, for operations whose replies carry
-/// their result there. `operation` may be the one that the request was rewritten to.
+/// their result there. `operation` may differ from the request's, if the node logs that request as
+/// another operation.
 pub(super) fn rejection(
     request: &RequestHeader,
     operation: Operation,
@@ -81,7 +83,8 @@ pub(super) fn rejection(
     ClientFrame::Message(Message::from_parts(reply, &body))
 }
 
-/// Builds a success reply without copying its body, whose parts have `len` bytes in all.
+/// Builds a success reply without copying its body. The body's parts, which mostly share their
+/// bytes with the log or a disk read, have `len` bytes in all.
 pub(super) fn parts(
     request: &RequestHeader,
     position: ReplyPosition,

@@ -1,5 +1,5 @@
-//! A read-only view of both planes, on which the monitor builds its reports. Also formats groups
-//! and statuses for logs and reports.
+//! A read-only view of both planes for the *monitor*, the part of the core that shows its state to
+//! operators in status reports and log lines. Also formats groups and statuses for those.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_vsr::Status;
@@ -11,6 +11,7 @@ use crate::core::shards::{Partitions, Shards};
 #[derive(Clone, Copy)]
 pub(crate) struct Planes<'a> {
     pub(crate) metadata: &'a MetadataPlane,
+    /// The partition planes of all shards, seen as one.
     pub(crate) partitions: Partitions<'a>,
 }
 
@@ -49,6 +50,7 @@ pub(crate) fn metadata_leader(metadata: &MetadataPlane) -> Option<ReplicaId> {
 
 /// Formats a group as `metadata`, or as `stream/topic/partition` by number.
 pub(crate) fn group_number(group: GroupId) -> String {
+    // `unpack` splits the id of a partition's group, and returns `None` for the metadata group.
     match group.unpack() {
         Some(key) => format!("{}/{}/{}", key.stream, key.topic, key.partition),
         None => group.to_string(),

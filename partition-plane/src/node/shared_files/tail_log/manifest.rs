@@ -6,7 +6,8 @@
 //! after its entries are durably gone.
 //!
 //! `Lengths` maps each file's name to its synced length. `MAINTENANCE` is the disk queue for the
-//! tail log's background work.
+//! tail log's background work. `TailContext` is the part of the plane's `Context` that the tail log
+//! borrows for one call, and `discard` removes a file that contains no messages.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 
@@ -86,8 +87,9 @@ impl Manifest {
         } else if must_shrink {
             self.replace(wanted, cx);
         } else if self.is_unsynced && cx.now >= self.sync_at {
-            // Written entries survive a killed process, so only a power cut needs this sync. Two
-            // syncs in each sync delay cost less than one device write a second.
+            // Written entries survive a killed process, so only a power cut needs this sync. It
+            // runs at most twice in each sync delay, which costs less than one device write a
+            // second.
             self.sync_at = cx.now + cx.options.sync_delay_ticks / 2;
             self.is_unsynced = false;
             let path = manifest::path();
