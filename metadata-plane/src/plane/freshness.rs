@@ -1,5 +1,6 @@
 //! The read index: proves that the local state includes every op that was acknowledged before a
-//! request arrived. Reads and logins on any replica wait for it.
+//! request arrived. Reads and logins on any replica wait for it. In this file, "acknowledged" means
+//! that a client got the reply, and not that a replica sent `PrepareOk`.
 //!
 //! The replica queries its peers after the request arrived. Once a quorum that includes the primary
 //! has answered in the replica's view, no later view existed when the request arrived. Every
@@ -11,7 +12,8 @@
 //! still in flight.
 //!
 //! `liveness` tracks the links to the peers. The plane is `halted` after a fatal error, and
-//! `is_recovering` while it fetches data that it may have lost.
+//! `is_recovering` while it fetches data that it may have lost. A replica `leads` if it acts as the
+//! primary of its view.
 
 use std::collections::VecDeque;
 
@@ -121,6 +123,7 @@ impl MetadataPlane {
     /// `Current`.
     pub fn doubt(&self) -> Freshness {
         let mut unapplied = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
+        // Logins and logouts do not count as changes. An op that the log lacks may be one.
         let is_change = |op| {
             self.replica.log().get(Op(op)).is_none_or(|prepare| {
                 let operation = prepare.header::<PrepareHeader>().operation();
@@ -145,7 +148,8 @@ impl MetadataPlane {
         let Some(answer) = round.query.read(self.replica.config(), header) else {
             return false;
         };
-        // At a first boot the primary waits for enough members, and this answer may show one.
+        // At a first boot the primary waits until enough peers are members, and this answer may
+        // show that its sender has become one.
         self.first_boot_members
             .on_answer(header.frame.replica(), &answer);
         let is_member = answer.membership == Membership::Member;

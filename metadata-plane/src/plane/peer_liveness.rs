@@ -3,11 +3,13 @@
 //! An idle primary gets no acknowledgements, and backups never hear from each other. So every node
 //! sends its peers a query several times per heartbeat timeout.
 //!
-//! An answer also lists the peers to which its sender has lost its link. A peer is *gone* once a
-//! quorum has lost it, and then no group waits for the heartbeat timeout before it replaces that
-//! peer as primary. One broken link therefore deposes no primary.
+//! A node has *lost* a peer once their link has been closed for a grace period. An answer also
+//! lists the peers that its sender has lost. A peer is *gone* once a quorum has lost it, and then
+//! no group waits for the heartbeat timeout before it replaces that peer as primary. One broken
+//! link therefore deposes no primary.
 //!
-//! A query is a peer query, and its answer travels in a `StateTransferTarget` frame.
+//! A query is a peer query, and its answer, a `Standing`, travels in a `StateTransferTarget` frame.
+//! `replica.leads()` says whether this replica acts as the primary of its view.
 
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, Standing, TransferStage};
@@ -17,8 +19,8 @@ use crate::io::Output;
 
 /// The number of queries per heartbeat timeout.
 const QUERIES_PER_TIMEOUT: u64 = 5;
-/// The shorter interval between queries that applies for a while after a view began, a quorum was
-/// lost, or a link changed.
+/// The shorter interval between queries that applies for a while after a view began, contact with a
+/// quorum ended, or a link opened or closed.
 const EAGER_TICKS: u64 = ticks_from_millis(20);
 
 /// A closed link counts as lost after the heartbeat timeout divided by this number.

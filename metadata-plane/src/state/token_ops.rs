@@ -22,6 +22,7 @@ impl MetadataState {
         if self.users.token(body.user_id, body.name.as_str()).is_some() {
             return Err(ErrorCode::PersonalAccessTokenAlreadyExists);
         }
+        // The request has a lifetime, in which these two values mean "never expires".
         let expiry = match body.expiry {
             0 | u64::MAX => None,
             // The protocol requires a wrapping sum. An expiry that overflows then lies in the past,
@@ -44,13 +45,14 @@ impl MetadataState {
         body: &DeletePersonalAccessTokenPrepared<'_>,
         now: u64,
     ) -> Result<Applied, ErrorCode> {
-        // A user's list of tokens may be missing, which is different from being empty.
+        // The state may have no list of tokens for a user. That is an error even with
+        // `only_if_expired`, whereas an empty list is not.
         if !self.users.has_token_list(body.user_id) {
             return Err(ErrorCode::ResourceNotFound);
         }
         let token = self.users.token(body.user_id, body.name.as_str());
-        // The primary proposes this form for an expired token. A new token may have the same name
-        // by now, so the expiry is checked again.
+        // The primary proposes a deletion with `only_if_expired` when it finds an expired token. A
+        // new token may have the same name by now, so the expiry is checked again.
         if body.only_if_expired {
             let expired = token
                 .and_then(|token| token.expiry)

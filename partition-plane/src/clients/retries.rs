@@ -6,8 +6,13 @@
 //! requests: the login that sent the request, and a digest of its content.
 //!
 //! A login is identified by its session epoch, the header's `session`. `Dedup` is the partition's
-//! table of the request numbers that each client has used. `cx.fingerprints` is the node's cache of
-//! content digests, and an entry without a digest means that the replica never saw the content.
+//! table of the request numbers that each client has used. Its *window* has a client's last 128
+//! numbers over all logins, and older numbers count as used. The *login window* has only the
+//! numbers of the client's latest login. `cx.fingerprints` is the node's cache of content digests,
+//! and an entry without a digest means that the replica never saw the content.
+//!
+//! A `RoutedRequestHeader` is a request's header with its group filled in. `cipher_for` returns the
+//! cipher for encryption at rest, if there is one and the operation carries messages.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::{self, Producer};
@@ -69,8 +74,9 @@ pub(super) fn add_fingerprint(request: &mut FrameBuffer, cx: &Context) -> Finger
     fingerprint
 }
 
-/// Remembers the content of a request that a view change canceled. The request may still commit in
-/// a view in which this replica does not see its content, and its login may then retry it.
+/// Remembers the content of a request that was still uncommitted when a view change ended its wait
+/// for a reply. The request may still commit in a view in which this replica does not see its
+/// content, and its login may then retry it.
 pub(super) fn record_canceled(
     header: &RoutedRequestHeader,
     content: ContentDigest,
@@ -95,8 +101,6 @@ pub(super) fn classify(
 ) -> RetryDecision {
     let client = header.client().0;
     let number = header.request().0;
-    // The table's window has the client's last 128 numbers over all logins. The login window has
-    // only the numbers of its latest login.
     let login_window = dedup.login_window(client);
     let is_in_window = dedup.is_in_window((client, number));
     let is_latest_login = login_window.login == Some(header.session());
@@ -109,6 +113,8 @@ pub(super) fn classify(
             .or(was_never_admitted.then_some(false)),
         false => Some(false),
     };
+    // The login has already committed a number that an earlier login had reached, so it counts anew
+    // and is not retrying that login's requests.
     if is_own_number == Some(false) && is_latest_login && login_window.has_restarted_numbers {
         return RetryDecision::New;
     }
@@ -117,7 +123,8 @@ pub(super) fn classify(
             RetryDecision::Refused(refuse(header, cx))
         }
         (_, Comparison::Same) => RetryDecision::Retry,
-        // The first attempt may have been refused, so success cannot be confirmed.
+        // The number is below the window, so it counts as used even if its first attempt was
+        // refused. Success cannot be confirmed, so answer `TransientNotCommitted`.
         (None, _) => RetryDecision::Refused(status::NOT_COMMITTED),
         (Some(true), _) => RetryDecision::Retry,
         (_, Comparison::Different) => RetryDecision::New,
@@ -148,6 +155,7 @@ pub(super) fn find_first_copy(
         };
         prepare.client() == header.client()
             && prepare.request() == header.request()
+            // `count` is the number of messages in the op.
             && entry.count() > 0
             && content().is_some_and(|known| sent.is_stored_as(known, cx.cipher_for(operation)))
     };
@@ -165,7 +173,8 @@ pub(super) fn find_first_copy(
     })
 }
 
-/// Refuses the request of a 0.12 session if its receipt is known to be for other content.
+/// Refuses a 0.12 session's request that has the number in the session's receipt, if the content is
+/// known to differ from that of the first request.
 pub(super) fn check_receipt(
     header: &RoutedRequestHeader,
     body: &[u8],
@@ -200,7 +209,8 @@ fn compare(header: &RoutedRequestHeader, body: &[u8], dedup: &Dedup, cx: &Contex
     for content in latest.into_iter().chain(remembered) {
         match content {
             Some(known) if is_same(known) => return Comparison::Same,
-            // Of two requests to store a consumer offset, only the later one counts.
+            // The newest digest comes first. A store of a consumer offset overwrites earlier ones,
+            // so matching an older digest would not make this a retry.
             Some(_) if operation != Operation::SendMessages => return Comparison::Different,
             Some(_) => has_other = true,
             None => is_unseen = true,
@@ -251,7 +261,7 @@ mod tests {
 
     impl Primary {
         /// Returns a primary on which login 1 has sent 200 requests, whose fingerprints other
-        /// writes have evicted since.
+        /// writes have pushed out of the cache since.
         fn busy(logs_fingerprints: bool) -> Self {
             let (part, mut cx) = partition(1);
             cx.fingerprints.are_in_prepares = logs_fingerprints;
@@ -291,6 +301,7 @@ mod tests {
                 was_never_admitted: false,
             };
             let submitted = clients.submit((5, frame), inputs, part, cx);
+            // `Proposed`: the replica got the request. `Answered`: it was answered without an op.
             if matches!(submitted, Submitted::Proposed) {
                 let (prepare, applied) = apply_next(part, cx);
                 assert_ne!(

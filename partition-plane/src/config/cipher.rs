@@ -44,7 +44,8 @@ pub trait Cipher: Send + Sync + RefUnwindSafe {
         ReadBuffer::zeroed(len)
     }
 
-    /// Is called with every batch that commits on this node, so that the host can check its key.
+    /// Is called with every batch that commits on this node. By trying to decrypt it, the host can
+    /// check that its key is the one that the primary encrypts with.
     fn on_committed(&self, _batch: &[u8]) {}
 }
 

@@ -46,7 +46,8 @@ impl ContentDigest {
         }
         let (batch, _) = Batch::decode_prefix(body, Verify::Layout).ok()?;
         let mut header = *batch.header();
-        // Undo the stamp, to get the checksum that the client computed.
+        // Undo the stamp and the partition id, which the server has written, to get the checksum
+        // that the client computed.
         header.set_partition_id(0);
         header.set_base_offset(0);
         header.set_base_timestamp(0);
@@ -74,7 +75,7 @@ impl ContentDigest {
 /// The login and the content hash of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
-    /// The session's number, which every login raises.
+    /// The session epoch, which every login raises.
     pub(crate) login: u64,
     pub(crate) content: ContentDigest,
 }

@@ -26,8 +26,9 @@ impl GapRun {
         self.offsets.end - self.offsets.start
     }
 
-    /// Whether the run stands for skipped offsets. Any other run replaces lost messages, and has
-    /// their size.
+    /// Whether the run stands for offsets that were skipped, as by an offset jump. Any other run
+    /// replaces lost messages and has their size, so a run that is too small for messages with
+    /// payloads must be of this kind.
     pub(crate) fn covers_skipped_offsets(&self) -> bool {
         gap::is_too_small_for_payloads(self.size(), self.count())
     }

@@ -6,6 +6,7 @@
 //!
 //! - `transfer` is the receiving side of state transfer, and `offers` is the serving side. While a
 //!   peer waits for a flush before its offer, `offers` queues the clients' writes.
+//! - `syncer` runs the sync rounds, and `flusher` the flushes.
 //! - `purge.applied()` is the purge generation of the files.
 //! - `committed_next` is the offset after the last committed message.
 //! - A *split* moves the part of a segment after a run of gap batches into a new segment.
@@ -41,7 +42,8 @@ impl Group {
         cx.scratch.repair = outputs;
     }
 
-    /// Carries out what journal repair asks for when it cannot continue.
+    /// Carries out an `Escalation`, which is what journal repair asks for when it cannot continue:
+    /// a state transfer from a peer, or the handling of a divergence.
     pub(super) fn escalate(&mut self, escalation: Option<Escalation>, cx: &mut Context) {
         match escalation {
             Some(Escalation::Transfer(from)) => self.step_transfer(PullCommand::Start(from), cx),
@@ -84,6 +86,8 @@ impl Group {
         target: &Typed<StateTransferTargetHeader>,
         cx: &mut Context,
     ) {
+        // An offer waits until the local segments that it lists have digests, so that equal
+        // segments need not be fetched.
         if !self.on_query_answer(target.header(), cx) && !self.delay_offer_for_digests(from, target)
         {
             self.step_transfer(PullCommand::Target(from, target), cx);
@@ -94,9 +98,10 @@ impl Group {
         while let Some(install) = self.transfer.install()
             && let Some(event) = install.advance(&mut self.part, &mut self.storage, cx)
         {
-            // `Published` means that the new state, of this purge generation, is visible.
-            // `Advanced` means that the consensus core has moved to the installed op and has
-            // outputs.
+            // `OldMessagesDropped` means that the old segments are gone, so the polls that wait to
+            // read them are refused. `Published` means that the new state, of this purge
+            // generation, is visible. `Advanced` means that the consensus core has moved to the
+            // installed op and has outputs.
             match event {
                 InstallEvent::OldMessagesDropped => self.polls.abandon(&self.part, cx),
                 InstallEvent::Published(generation) => {
@@ -129,6 +134,7 @@ impl Group {
         if self.part.replica.commit_min() < end.op {
             self.part.skip_to_op(end.op, end.checksum, cx);
         }
+        // Tell the host how much the install has loaded into memory.
         self.report_loaded_memory(cx);
     }
 
@@ -141,10 +147,12 @@ impl Group {
         cx: &mut Context,
     ) {
         let Partition { replica, state, .. } = &self.part;
+        // An older peer never sends a query for positions.
         if vsr::PeerQuery::is_for_positions(request) {
             cx.peers.mark_current_release(from);
         }
-        // No answer keeps the primary from handing over to a replica that is not ready.
+        // Before a handover, the primary queries for replicas that could take over. One that lacks
+        // data or a primary (`unready`) does not answer, so that it is not chosen.
         if vsr::PeerQuery::is_for_handover(request) && self.unready().is_some() {
             return;
         }
@@ -160,8 +168,8 @@ impl Group {
             && self.accepts_requests()
         {
             let no_op = Marker::NoOp.request_frame(self.part.id());
-            // The token marks an own request. If the no-op is refused, it is proposed again when
-            // the peer repeats its request.
+            // `SERVER_REQUEST_TOKEN` marks an own request. If the no-op is refused, it is proposed
+            // again when the peer repeats its request.
             let _ = self.part.propose(SERVER_REQUEST_TOKEN, no_op, cx);
         }
         // The offer identifies segments by sums or by digests. Missing sums are computed now.
@@ -213,8 +221,9 @@ impl Group {
         cx: &Context,
     ) -> PartitionGate {
         let (part, replica) = (&self.part, &self.part.replica);
-        // This includes a primary that cannot commit, and a backup that serves a primary whose
-        // files are damaged.
+        // Despite the name `caught_up_primary`, any replica that has applied all committed ops may
+        // offer, unless its own state must be replaced. That includes a primary that cannot commit,
+        // and a backup that serves a primary whose files are damaged.
         let may_offer = replica.is_normal()
             && replica.commit_min() == replica.commit_max()
             && replica.transfer_stage() == vsr::TransferStage::Idle
@@ -229,6 +238,7 @@ impl Group {
             // An older peer keeps asking a primary with an empty log until it gets a permanent
             // refusal, which is the answer for a partition without a directory.
             has_directory: !is_empty || cx.peers.current_release().contains(peer),
+            // A "session" here is a journal repair in progress.
             repairing: self.repair.requester().has_session(),
             // The provider refuses for now while a purge, an install or a split uses the files. The
             // next offset (the frontier) is always known here.
@@ -255,7 +265,8 @@ impl Group {
     /// operator has made it lead with what it has.
     pub(super) fn is_refilled(&self) -> bool {
         let replica = &self.part.replica;
-        // Outside a view, a replica counts as refilled only if all replicas are empty.
+        // Outside status Normal, `replica.is_refilled()` holds only if all replicas are empty, so
+        // no message can be missing.
         let has_messages = !replica.is_normal() || !self.may_lack_messages();
         replica.is_refilled() && has_messages || replica.is_caught_up_primary()
     }

@@ -2,13 +2,17 @@
 //! whether it is a retry, and whether the prepare log has space for it.
 //!
 //! A request that fails several checks gets the status of the first, so their order follows the
-//! specification (chapter 06 sections 4.2 and 4.3). Where that leaves a request without a reply,
-//! this server answers with a status that says what is wrong.
+//! specification (chapter 06 sections 4.2 and 4.3). Where the specification drops a request without
+//! a reply, this server answers with a status that says what is wrong.
 //!
-//! A send's *routing metadata* precedes its batch, and has the stream, the topic, the partitioning
-//! and the message count. `LogState` is the partition's state in memory. The status `NOT_ACCEPTED`
-//! says that this attempt did nothing, and `NOT_COMMITTED` that the write may yet commit.
-//! `AUTO_COMMIT_CLIENT` is the client id of the primary's own requests.
+//! - A send's *routing metadata* precedes its batch, and has the stream, the topic, the
+//!   partitioning (how to choose the partition) and the message count.
+//! - A `RoutedRequestHeader` is a request's header with its group filled in.
+//! - An `OffsetRequest` is a decoded request to store or delete a consumer offset, and a
+//!   `ConsumerKey` names the consumer or consumer group of that offset.
+//! - `LogState` is the partition's state in memory.
+//! - `NOT_ACCEPTED` and `NOT_COMMITTED` are `TransientNotAccepted` and `TransientNotCommitted`.
+//! - `AUTO_COMMIT_CLIENT` is the client id of the primary's own requests.
 
 use biplane_wire::{FrameBuffer, HEADER_SIZE, Operation, PartitionKey, RoutedRequestHeader};
 
@@ -100,7 +104,7 @@ fn skip_identifier(bytes: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Skips the partitioning: balanced (kind 1), a partition id (2) or a message key (3).
+/// Skips the partitioning: the server's choice (kind 1), a partition id (2) or a message key (3).
 fn skip_partitioning(bytes: &[u8]) -> Option<&[u8]> {
     let ([kind, len], rest) = bytes.split_first_chunk::<2>()?;
     let (value, rest) = rest.split_at_checked(usize::from(*len))?;
@@ -129,9 +133,9 @@ impl LogSpace {
     }
 }
 
-/// Checks a converted request for its size, its format and duplicates, and then calls [`check_new`]
-/// (checks c to h and l of section 4.3). The caller has verified that this replica is the primary
-/// and accepts requests.
+/// Checks a request that has passed [`convert`] for its size, its format and duplicates, and then
+/// calls [`check_new`] (checks c to h and l of section 4.3). The caller has verified that this
+/// replica is the primary and accepts requests.
 pub(crate) fn check(
     state: &LogState,
     header: &RoutedRequestHeader,

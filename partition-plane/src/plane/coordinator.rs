@@ -5,8 +5,9 @@
 //!
 //! Once per report interval, the planes send each other a *barrier* frame with their topology
 //! revision. Its body has the sender's clock, and one byte for each peer to which the sender has no
-//! link. From these, a plane learns which logs may use a link, the majority's time, whether its own
-//! topic options are current, and which nodes are down.
+//! link. From these, a plane learns which logs may use a link and which nodes are down. It also
+//! learns the time (`MajorityClock`: its own clock, unless a majority of the nodes contradicts it),
+//! and whether a peer has a higher revision, in which case its own topic options may be outdated.
 //!
 //! A "log" here is a partition. A link's *shared revision* is the topology revision that both its
 //! ends have reached, and only partitions created up to it may use the link.
@@ -63,7 +64,8 @@ impl Coordinator {
         }
     }
 
-    /// Returns the reason, if any, for which all groups of the node are not ready.
+    /// Returns the reason, if any, for which no group of the node can serve requests: a stalled
+    /// disk, a topology revision behind that of a quorum (`Lagging`), or no quorum.
     pub(super) fn unready(&self) -> Option<Unready> {
         self.unready
     }
@@ -100,7 +102,8 @@ impl Coordinator {
         }
     }
 
-    /// Sends the barriers that are due, and returns what a coordinating host would tell the plane.
+    /// Sends the barriers that are due, and returns the `Coordination::ByHost` that a host which
+    /// applies these rules itself would pass to the plane.
     pub(super) fn tick(
         &mut self,
         revision: u64,
@@ -131,9 +134,10 @@ impl Coordinator {
             _ if ahead > peers_needed => Some(Unready::Lagging),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
-        // Barriers keep incarnations apart on every link. So a frame with a much higher view is of
-        // this incarnation. Once per report interval (`beat`), confirm that to the guard that would
-        // otherwise reject such a frame.
+        // `incarnation_guard` drops a frame with a much higher view, which may belong to a later
+        // incarnation of the partition, until it is told that the metadata is current. Here
+        // barriers keep such frames off every link, so tell it that once per report interval
+        // (`beat`).
         if cx.now.is_multiple_of(cx.timers.beat()) {
             cx.incarnation_guard.confirm();
         }

@@ -8,12 +8,15 @@
 //! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
 //! result. Nothing is written here. Each change is planned as a disk op in `found.fixups`.
 //!
-//! - The *table* is `segments.table`, and the *end file* (`EndRecord`) is `segments.end`.
-//! - A `Segment` has the offsets from `start` to just below `next`.
+//! - The *table* is `segments.table`, and the *end file* (`EndRecord`) is `segments.end`. The
+//!   latter has the `first` retained offset, and the offset after the last `written` message.
+//! - A `Segment` has the offsets from `start` to just below `next`. Its *index* file maps some of
+//!   them to byte positions; `INDEX_STRIDE` is the distance in bytes between two rebuilt entries.
+//! - A segment has a *lost end* if synced messages are missing between it and the next segment.
 //! - A `BatchId` is a batch's base offset and checksum. The replica compares the last ones with its
 //!   log, to detect divergence.
-//! - `INDEX_STRIDE` is the distance in bytes between two entries of a rebuilt index.
 //! - A `RemovalReason` says why messages may be removed, and builds the disk ops that do so.
+//! - `OutOfPlace` is the error for a segment that does not continue the one before it.
 //! - On a single node, `lost_messages_end` is an offset up to which messages were written and are
 //!   gone, and `skipped_from` is the first offset that polls skip for a loss.
 
@@ -46,7 +49,7 @@ struct SyncEvidence {
     synced_below: u64,
     /// Whether the files have all writes of the last process, synced or not.
     page_cache_survived: bool,
-    /// From this offset on the prepare log has every message.
+    /// From this offset on the prepare log has every message, so it can be written again.
     logged_from: Option<u64>,
     /// The first offset of each run of gap batches for skipped offsets.
     skipped_run_starts: Vec<u64>,
@@ -104,6 +107,7 @@ impl Folder<'_> {
                 segment.max_timestamp = segment.max_timestamp.max(later_time);
             }
             later_time = segment.max_timestamp;
+            // Bytes that are not recorded as synced are uncertain: they may be only in the cache.
             found.manifest.has_uncertain_bytes |= !found.manifest.unsynced(segment).is_empty();
         }
         let next = found.segments.last().map_or(0, |segment| segment.next);
@@ -165,6 +169,7 @@ impl Folder<'_> {
         // The segments below this offset have a synced index.
         found.manifest.indexed_below = sealed.values().next_back().map_or(0, |last| last.next);
         found.manifest.synced_sum = found.sums.of(&found.manifest.synced);
+        // The sequence number counts the writes of the end file.
         found.manifest.sequence = end.as_ref().map_or(0, |end| end.sequence);
         // This identifies the operating system's page cache, and is 0 if unknown. If the end file
         // has the same id, no unsynced write was lost.
@@ -283,6 +288,7 @@ impl Folder<'_> {
         let Segment { size, next, .. } = scanned.segment;
         let rest = (start, size..scanned.file_len.max(size), next);
         let is_single_node = self.node.replica_count == 1;
+        // An empty segment without an index marks skipped offsets, so nothing is missing after it.
         let marks_gap = file_len == Some(0) && self.has_no_index(start)? && size == 0;
         let mut missing_until = following.filter(|following| *following > next && !marks_gap);
         let is_torn = match action {
@@ -322,6 +328,8 @@ impl Folder<'_> {
         if !is_sealed {
             self.fix_index(&known, &mut scanned, found)?;
         }
+        // Keep the ids only from a long, undamaged read. Otherwise they are left to
+        // `read_batch_ids`.
         if scanned.segment.size - known.size < INDEX_STRIDE || found.faults.affects(start) {
             found.batch_ids.clear();
         } else {
@@ -334,7 +342,7 @@ impl Folder<'_> {
             .take()
             .filter(|_| matches!(action, NextAction::Continue))
         {
-            // An empty segment marks offsets that were skipped.
+            // A single node skips the torn offsets. An empty segment marks where that gap begins.
             Some(_) if is_torn => {
                 found.fixups.extend(self.paths.create_segment(next));
                 found
@@ -407,7 +415,7 @@ impl Folder<'_> {
         }
         if !evidence.exists && following.is_some() {
             // Without `segments.end`, a full segment was synced before the next one received
-            // anything.
+            // anything. So a defect before the last segment is damage.
             return Ok(false);
         }
         // Bytes look unwritten if the file ends within the batch, or if a sector is all zeros.

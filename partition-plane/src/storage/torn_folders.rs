@@ -1,8 +1,9 @@
 //! Removes quarantined segments that peers have made redundant.
 //!
-//! When a restart finds a torn write, it moves the later segments into a quarantine folder. Once
-//! the replica has synced a message at each of their offsets again, the folder is removed.
-//! Otherwise it would outlive its topic.
+//! When a restart finds a torn write, it moves the later segments into a quarantine folder. A
+//! `TornFolder` is the path of such a folder and the offsets of its messages. Once the replica has
+//! fetched and synced a message at each of those offsets again, the folder is removed. Deleting the
+//! topic does not remove it, so it would otherwise stay until an operator does.
 
 use std::ops::Range;
 
@@ -18,14 +19,15 @@ use crate::recovery::torn_folders::{self, TornFolder};
 #[derive(Debug, Default)]
 pub(crate) struct TornFolders {
     waiting: Vec<TornFolder>,
-    /// The removals in flight, each with its token.
+    /// The removals in flight, each with the number that identifies its disk request.
     removing: Vec<(u64, DiskPath)>,
 }
 
 impl TornFolders {
     pub(crate) fn new(mut waiting: Vec<TornFolder>, cx: &Context) -> Self {
         if !cx.is_replicated() {
-            // A single node has no peer that could send these messages again.
+            // A single node has no peer that could send these messages again. `log_kept` warns that
+            // the folder is left to the operator.
             for folder in waiting.drain(..) {
                 torn_folders::log_kept(&folder.path);
             }
@@ -43,10 +45,12 @@ impl TornFolders {
         !self.waiting.is_empty()
     }
 
-    /// Removes or keeps each folder whose offsets the synced segments have passed. Call it only
-    /// after verifying that those segments agree with the group.
+    /// Removes or keeps each folder whose offsets all lie below the end of the synced messages.
+    /// Call it only after verifying that the replica's segments have not diverged from the group's
+    /// log.
     pub(crate) fn advance(&mut self, part: &Partition, cx: &mut Context) {
-        // Without offset jumps, other messages may have reused the offsets of lost ones.
+        // Unless all nodes support offset jumps, other messages may have reused the offsets of lost
+        // ones, so a message at the same offset need not be a copy.
         if !cx.peers.all_support_jumps || part.faults.is_damaged() {
             return;
         }

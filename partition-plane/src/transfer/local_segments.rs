@@ -2,8 +2,10 @@
 //! missed. It decides which offered segments need not be pulled, and keeps them in the segment
 //! manifest during the install.
 //!
-//! The *stored* segments are the nonempty ones. A segment's `summary()` is a copy with only its
-//! last index entry. The `frontier` of an offered segment is its start offset.
+//! A `Segment` has the offsets `start..next`, and an *index* that maps some of them to byte
+//! positions. Its `summary()` is a copy with only its last index entry. The *stored* segments are
+//! the nonempty ones. A `ManifestEntry` describes one offered segment, and its `frontier` is that
+//! segment's start offset. A `StagedSegment` describes the bytes that a pull already has.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +32,8 @@ pub(super) enum SegmentSource<'a> {
 }
 
 impl SegmentSource<'_> {
-    /// Returns the totals of the segment that the check of the whole state needs.
+    /// Returns the segment's offsets, size and last timestamp, for the check before an install that
+    /// the offered segments form a valid log.
     pub(super) fn walked(&self) -> WalkedSegment {
         let segment = match self {
             Self::Own(segment) => segment,
@@ -46,8 +49,8 @@ impl SegmentSource<'_> {
     }
 }
 
-/// Whether a local segment can be kept. Bytes whose sync failed are pulled again, like damaged
-/// ones.
+/// Whether a local segment can be kept. Bytes whose sync failed (`needs_rewrite`) may not be on the
+/// disk, so they are pulled again, like damaged ones.
 pub(super) fn is_intact(segment: &Segment, part: &Partition) -> bool {
     !part.faults.affects(segment.start)
         && (!part.manifest.needs_rewrite || part.manifest.unsynced(segment).is_empty())
@@ -135,6 +138,7 @@ pub(super) fn rewrite_manifest(
         .collect();
     let table = SegmentTable {
         gap_runs: gap_runs.all_if_known().filter(Vec::is_empty),
+        // `keys` lists the consumer offsets that have a file.
         keys: Vec::new(),
         ..part.segment_table_of(|start| {
             (first..synced.start).contains(&start) && ends.contains(&start)
@@ -148,7 +152,8 @@ pub(super) fn rewrite_manifest(
     manifest.synced_sum = sum;
     // The segments that start below this offset have a synced index.
     manifest.indexed_below = before.indexed_below.min(synced.start);
-    // The manifest's end file says how far the segments are written and synced.
+    // `segments.end` says how far the segments are written and synced. Its `sequence` counts the
+    // writes of that file, and `scrubbed` is how far the scrub has come.
     let end = EndRecord {
         sequence: manifest.sequence,
         // If this id is the same at the next start, the operating system has lost no unsynced

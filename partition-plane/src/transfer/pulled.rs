@@ -2,9 +2,15 @@
 //! writes, verifies each batch after it is written, builds the index, and notices batches that
 //! contradict the replica's own.
 //!
-//! A pull may fetch a whole segment, or only the end of one whose first bytes the replica has.
-//! `RelationToLocal` says whether the staged bytes continue that local segment, replace it, or are
-//! fetched whole because its first bytes did not match (`Contradicts`).
+//! A pull may fetch a whole segment, or only the end of one whose first bytes the replica has. A
+//! `Prefix` identifies those bytes by their size and sum. `RelationToLocal` says whether the staged
+//! bytes continue that local segment, replace it, or are fetched whole because its first bytes did
+//! not match (`Contradicts`).
+//!
+//! A `Segment` has the offsets `start..next`, and its *index* maps some of them to byte positions.
+//! A `StagedSegment` describes the staged bytes up to the last verified batch. `LastBatch` is the
+//! end offset and timestamp of the last batch that the replica has applied. A `ManifestEntry`
+//! describes one artifact in the transfer manifest.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_state_transfer::{SegmentWalk, WalkedBatch};
@@ -30,7 +36,8 @@ pub(super) struct PulledSegment {
     pub(super) staged: StagedSegment,
     /// The base offsets and checksums of its last batches, as far as they are still kept.
     pub(super) batch_ids: Vec<BatchId>,
-    /// The number of its latest pull. Disk requests of earlier pulls may still be in progress.
+    /// The serial number of its latest pull. It tells that pull's disk requests from those of
+    /// earlier pulls, which may still be in progress.
     pub(super) number: u64,
     /// The replica's last batch, if the pulled segment has a different batch at that offset.
     pub(super) contradicted_batch: Option<LastBatch>,
@@ -149,8 +156,9 @@ impl PulledSegment {
             }
     }
 
-    /// Whether the segment shows that the replica has diverged. Gap batches prove nothing, because
-    /// they replace damage on individual replicas.
+    /// Whether the segment shows that the replica has diverged. A difference that involves gap
+    /// batches proves nothing, because one replica may have replaced damaged messages with them
+    /// while another still has the messages.
     pub(super) fn contradicts(&self, part: &Partition) -> bool {
         let gap_runs = &self.staged.gap_runs;
         let has_other_prefix = match (

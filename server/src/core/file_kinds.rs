@@ -6,16 +6,25 @@
 //!
 //! The files whose names do not explain them are:
 //!
-//! - `*.order`: an operator's command that waits for the next start.
+//! - `*.order`: an *order*, which is an operator's command that waits for the next start.
 //! - `disk.probe`: the target of the writes that test the disk.
+//! - `reserve.*`: the disk space and the inodes of the reserve.
 //! - `runtime/format.*`, `runtime/levels`, `roster.jumps`: empty files for upgrades and downgrades.
+//! - `stopped.cleanly`: exists from a stop that synced everything until the next start.
 //! - `roster.progress`: the counters that detect an old copy.
 //! - `partitions.view`: the view floor.
 //! - `restore.*`, `metadata/restored`: the id, the origin and the progress of a restore.
-//! - `metadata/refilled`: the topology revision up to which partitions may have run before a loss.
+//! - `metadata/refilled`: the topology revision when the metadata's refill ended. A partition
+//!   created up to then may have run on this node before it lost its data.
 //! - `encryption.*`: the record of which encryption keys are and were in use.
+//! - `quic-reset.key`: the secret for QUIC's stateless resets.
 //! - `standby.prom`: the metrics of a standby.
-//! - `tail.manifest`: the list of the tail log's files.
+//! - `redo.in-use`, `*.kept`: exist only while the redo files, or a file of kept writes, do.
+//! - `dormant.superblocks`, `views.superblocks`: the views of dormant and of other partitions.
+//! - `*.tail`, `tail.manifest`: the tail log's files, and their list.
+//! - `*.deleted.*`: a partition folder that is being removed.
+//! - `offsets/*/*.deleted`: the tombstone of a deleted consumer offset.
+//! - `checkpoints`: which op the segments of a partition without a prepare log are the result of.
 //! - `owner`: the incarnation and the history that a partition's folder belongs to.
 //! - `refills`: how often the node has replaced a lost folder of the partition.
 //! - `install.begun`: exists while an install is unfinished.
@@ -30,7 +39,7 @@ pub enum Role {
     Log,
     /// The record of what a log must have.
     Witness,
-    /// The metadata below the log.
+    /// The metadata state that the ops before the log's first entry produced.
     Snapshot,
     /// Messages.
     Segment,
@@ -55,7 +64,7 @@ pub struct FileKind {
     pub pattern: &'static str,
     /// What a node loses with it.
     pub role: Role,
-    /// What detects a flipped bit, or a file that is cut or empty.
+    /// What detects a flipped bit, or a file that is truncated or empty.
     pub damage: &'static str,
     /// What detects that the file is missing.
     pub absence: &'static str,

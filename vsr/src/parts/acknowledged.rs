@@ -1,9 +1,10 @@
 //! Tracks how far a replica has acknowledged its log, and which holes lie below that point.
 //!
-//! A replica skips the ops that were committed without it, so it may acknowledge ops above a hole.
-//! If those entries later became unreadable, a restart would take the hole for the end of the log
-//! and nack them. So the superblock must record a commit point that covers the hole before any op
-//! above it is acknowledged.
+//! A replica *skips* an op, and so never acknowledges it, if the op commits before it is durable
+//! and verified here. So it may acknowledge ops above a hole. If those entries later became
+//! unreadable, a restart would take the hole for the end of the log and nack them. So the
+//! superblock must record a commit point that *covers* the hole (is at or above it) before any op
+//! above the hole is acknowledged.
 
 use biplane_wire::Op;
 
@@ -54,7 +55,8 @@ impl Acknowledged {
         let entry = log.entry(op);
         self.through = entry.map_or_else(|| log.end_of_hole(op, limit), |_| op);
         match entry {
-            // The op is still being written, and may reach the disk after the ops that follow it.
+            // A verified op is skipped only because it is still being written. It may reach the
+            // disk after the ops that follow it.
             Some(entry) if entry.trust == Trust::Verified => {
                 self.late_append = self.late_append.max(entry.append_number);
                 self.late_op = op;
@@ -75,8 +77,8 @@ impl Acknowledged {
     }
 
     /// Whether the durable commit point `recorded` covers the holes below `entry`. If not,
-    /// [`Self::commit_to_persist`] rises to cover them. An entry that is only in memory needs no
-    /// record.
+    /// [`Self::commit_to_persist`] rises to cover them. An entry of a log that is kept only in
+    /// memory needs no record, because no restart reads it.
     pub(crate) fn commit_covers_holes(
         &mut self,
         entry: Option<&PrepareEntry>,

@@ -1,9 +1,9 @@
 //! Tracks the slow backups that a primary bypasses.
 //!
 //! Prepares travel along a ring, so one slow backup delays all replicas after it. The primary then
-//! also sends each prepare directly to the next replica. The slow backup still gets every prepare,
-//! so a bypass costs bandwidth. After a short delay, only small prepares bypass the backup; after a
-//! retransmission timeout, all do.
+//! *bypasses* it: it also sends each prepare directly to the replica after that backup. The slow
+//! backup still gets every prepare, so a bypass costs bandwidth. Once its acknowledgement is
+//! slightly late, only small prepares bypass the backup; after a retransmission timeout, all do.
 
 use biplane_wire::{Message, ReplicaId};
 
@@ -128,7 +128,7 @@ mod tests {
         {
             bypass.record_acknowledgement(BACKUP, age);
         }
-        // On a full link every answer takes long.
+        // On a saturated link the quorum is slow too, so slow acknowledgements are timely.
         bypass.record_quorum(1_000_000);
         for _ in 0..TIMELY_STREAK {
             assert!(bypass.bypassed(SizeClass::Small).contains(BACKUP));

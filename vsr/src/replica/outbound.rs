@@ -6,9 +6,12 @@
 //! bug, and stops the replica before it can make a false promise to its peers.
 //!
 //! `config.forward` says whether a prepare may be sent on `Immediately`, or only after it is
-//! durable here (`AfterDurable`). A heartbeat is a `Commit` frame. In the assertions, "members" are
-//! the group's replicas, a "held" op is one that the log has, and an "evicted" op has been dropped
-//! from the log in memory.
+//! durable here (`AfterDurable`). A heartbeat is a `Commit` frame. A replica `leads` if it acts as
+//! the primary of its view, has an `Election` during a view change, and is `halted` after a fatal
+//! error.
+//!
+//! In the assertions, "members" are the group's replicas, "silent" means sending nothing, a "held"
+//! op is one that the log has, and an "evicted" op has been dropped from the log in memory.
 
 use biplane_wire::{
     Command, CommitHeader, DoViewChangeHeader, FramePrefix, Message, Op, PrepareHeader,
@@ -161,7 +164,7 @@ impl Replica {
         self.send_acknowledgement(PrepareOkHeader::acknowledging(prepare), out);
     }
 
-    /// Broadcasts a heartbeat. It carries the applied op, not the possibly higher `commit_max`.
+    /// Broadcasts a heartbeat. It carries `commit_min`, not the possibly higher `commit_max`.
     pub(super) fn broadcast_commit(&mut self, out: &mut Vec<Output>) {
         assert!(self.leads(), "only the primary has a heartbeat");
         self.assert_view_is_durable();
@@ -196,16 +199,18 @@ impl Replica {
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);
         self.set_frame_sender(&mut header.frame);
         header.set_group(self.config.group);
-        // A replica that has lost its log or its head claims a lower log view than it recorded. The
-        // commit point that it sends is never above its head.
+        // A replica that has lost its log, or the header of its head, claims a lower log view than
+        // it recorded, so that its incomplete log is not preferred to a complete one. The commit
+        // point that it sends is never above its head.
         header.set_log_view(self.log_view_to_send());
         header.set_commit(self.commit_to_send());
         let message = self.own_suffix().do_view_change(header);
         self.broadcast(&message, out);
     }
 
-    /// Sends the `DoViewChange` of an empty log to a primary-elect that is an older peer, and so
-    /// cannot elect by position.
+    /// Sends the `DoViewChange` of an empty log to a primary-elect that is an older peer. Such a
+    /// peer cannot elect by position, so it needs a quorum of votes even from replicas that are not
+    /// members.
     pub(super) fn send_empty_vote(&self, out: &mut Vec<Output>) {
         self.assert_may_change_view();
         let mut header = DoViewChangeHeader::new(Command::DoViewChange);

@@ -4,10 +4,15 @@
 //! sync. `partitions.known`, the *registry*, lists the partitions that have run here, so that a
 //! restart notices a lost folder.
 //!
+//! A row's `revision` is the one that created the partition, and so identifies its incarnation. A
+//! partition that *stays closed* runs no replica on this node.
+//!
 //! The *page cache id* identifies the operating system's page cache. It stays the same between two
-//! starts only if no unsynced write can have been lost, and 0 means unknown. Each file has its own
-//! disk queue, taken from the set `Queues::SHARED` that belongs to no partition; the names of those
-//! queues mean nothing here.
+//! starts only if no unsynced write can have been lost, and 0 means unknown.
+//!
+//! Each file has its own disk queue, taken from the set `Queues::SHARED` that belongs to no
+//! partition. The queues are named after what a partition would use them for, such as `offsets`,
+//! which means nothing here.
 
 use biplane_journal::{QueueId, SuperblockRecord};
 use biplane_wire::{Op, View};
@@ -75,9 +80,10 @@ impl Row for DormantViews {
 
 /// The latest views of a partition that has files.
 ///
-/// When a node stops or fails, all its groups hold elections at once, and each replica persists two
-/// views. A thousand superblocks would take seconds. So the views go to this file first, and to the
-/// partition's own superblock within the sync delay. A restart uses the later of the two.
+/// When a node stops or fails, all its groups hold elections at once, and each replica persists its
+/// view and then its log view. A thousand superblocks would take seconds. So the views go to this
+/// file first, and to the partition's own superblock within the sync delay. A restart uses the
+/// later of the two copies.
 ///
 /// A damaged file may have recorded that this node took part in a view change, so every replica
 /// then counts as amnesic.
@@ -122,8 +128,8 @@ pub(crate) struct RegistryRow {
     /// cluster reserves no offsets, and stores [`Self::folder_replacements`] here.
     pub(crate) reserved_until: u64,
     /// The id of the page cache that received the writes under this reservation, or 0 if the
-    /// reservation is not a lease. A *lease* is a reservation of the configured `offset_lease`,
-    /// which the node skips if it may have lost writes.
+    /// reservation is not a lease. A *lease* is a reservation of the configured `offset_lease`. A
+    /// node that may have lost writes continues after its end, so that no offset is assigned twice.
     page_cache: u32,
 }
 
@@ -158,8 +164,8 @@ impl RegistryRow {
         }
     }
 
-    /// Whether the row must be written again: half of the lease is used, a purge has reset the
-    /// offsets, or the machine has rebooted.
+    /// Whether the row must be written again: half of the reserved offsets are used, a purge has
+    /// reset the offsets, or the page cache id has changed, as after a reboot.
     pub(crate) fn is_outdated(&self, next_offset: Option<u64>, options: &RecoveryOptions) -> bool {
         let Some(next) = next_offset else {
             return false;

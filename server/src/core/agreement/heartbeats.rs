@@ -1,9 +1,10 @@
 //! Coalesces the heartbeats of idle partitions into the node report.
 //!
 //! With thousands of partitions, a heartbeat for each would be most of an idle cluster's work. So a
-//! ready node with many partitions sets `vouches` in its report, which then counts as a heartbeat
-//! of every partition that it leads. Its idle partitions send their own heartbeats rarely only
-//! while all linked peers do the same, so an older peer still gets every heartbeat.
+//! node that has many partitions and is *ready* (it has all its data and a quorum) sets `vouches`
+//! in its report, which then counts as a heartbeat of every partition that it leads. Its idle
+//! partitions send their own heartbeats less often, but only while all linked peers set `vouches`
+//! too. An older peer never does, and so still gets every heartbeat.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::Conditions;
@@ -21,13 +22,15 @@ const READY_INTERVALS: u64 = 3;
 pub(super) struct CoalescedHeartbeats {
     /// The last tick at which this node was not known to be ready.
     unready_at: u64,
-    /// The last tick at which readiness was up to date. It is not while a shard's thread hangs.
+    /// The last tick at which readiness was up to date. The check needs every shard, so it is
+    /// overdue while a shard's thread hangs.
     checked_at: u64,
     has_many_partitions: bool,
     /// The nodes whose reports count as heartbeats now.
     coalescing: ReplicaSet,
     /// The nodes that have stopped coalescing since the last tick, even if they have resumed. They
-    /// may have lost their primaries in between, so the partitions must see the interruption.
+    /// may have ceased to lead some partitions in between, so the backups must see the
+    /// interruption.
     interrupted: ReplicaSet,
     /// The ticks since the last report of the `interrupted` nodes that counted as a heartbeat.
     ticks_since_interruption: u32,
@@ -83,9 +86,9 @@ impl CoalescedHeartbeats {
             nodes.insert(config.replica);
         }
         let before = std::mem::replace(&mut self.coalescing, nodes);
-        // A report is fresh for `FRESH_INTERVALS` report intervals, so a linked peer without a
-        // fresh one has sent none for that long. That time counts toward the backups' timeout, so
-        // that the election is not delayed by it.
+        // A peer's condition expires `FRESH_INTERVALS` report intervals after its report, so a
+        // linked peer without one has sent no report for that long. That time counts toward the
+        // backups' heartbeat timeout, so that the election is not delayed by it.
         let overdue = peers.linked().minus(peers.with_condition(|_| true));
         let is_late = overdue.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;
