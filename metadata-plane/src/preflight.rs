@@ -1,5 +1,6 @@
-//! Preflight: validates and rewrites a request before it is replicated. Apply must be
-//! deterministic, so everything random or local, such as a salted hash, is put into the body here.
+//! Preflight: validates and rewrites a request before it is replicated. *Apply*, the execution of a
+//! committed op on each replica, must be deterministic, so everything random or local, such as a
+//! salted hash, is put into the body here.
 //!
 //! On the node that the client is connected to, [`needs`] returns what the host must compute (a
 //! password hash, a token), and [`rewrite`] turns the client's body into the one to submit, or
@@ -7,8 +8,9 @@
 //! Both refuse a body that apply could not decode (protocol specification, chapter 05, sections
 //! 3.2, 3.3, 4.2, 5.3, 5.4 and 6.3).
 //!
-//! The primary also chooses the numbers (`GroupNumbers`) and the first views (`CreatedViews`) of
-//! new partitions. `check_empty` refuses every option, because streams and users have none.
+//! For each new partition the primary also chooses a serial number that the protocol requires
+//! (`GroupNumbers`), and the view in which it starts (`CreatedViews`). `check_empty` refuses every
+//! option, because streams and users have none.
 
 mod created_view;
 mod prepare;
@@ -38,7 +40,7 @@ use crate::state::{MetadataState, decode_prepared};
 pub struct Caller {
     /// User of the connection.
     pub user_id: Option<u32>,
-    /// Consensus client id bound to the connection.
+    /// The client id of the connection's session.
     pub client: ClientId,
     /// The most access tokens that a user may have.
     pub tokens_max: usize,
@@ -101,7 +103,8 @@ pub enum Supplied<'a> {
     PasswordChange(Option<&'a str>),
     /// The hash of the token, as 64 hexadecimal digits.
     TokenHash(&'a str),
-    /// Partition ids in the order of the topic; empty is safe.
+    /// Partition ids in the order of the topic. An empty list is valid: partitions then move to the
+    /// new member at once, without a revocation.
     InFlight(&'a [u32]),
 }
 
@@ -151,13 +154,13 @@ pub fn needs<'a>(
 
 /// Turns the body of a client request into the body to submit.
 ///
-/// The header's request checksum stays that of the client's body. `supplied` must be the answer
-/// to what [`needs`] asked for.
+/// The host leaves the header's `request_checksum` as it is, although the body changes. `supplied`
+/// must be the answer to what [`needs`] asked for.
 ///
 /// # Errors
 ///
-/// The refusal of the first check that fails. An internal operation, or one that is not for the
-/// metadata group, is evicted with `InvalidRequestOperation`.
+/// The refusal of the first check that fails. An operation that only servers may submit, or that is
+/// not for the metadata group, evicts the client with `InvalidRequestOperation`.
 pub fn rewrite<'a>(
     state: &MetadataState,
     caller: &Caller,
@@ -168,9 +171,9 @@ pub fn rewrite<'a>(
     rewrite_with(SEGMENT_BYTES_MAX, state, caller, operation, body, supplied)
 }
 
-/// Like [`rewrite`], for a cluster whose partitions roll segments before they are full, so that
-/// retention can remove them. A topic's size limit may then be below its segment size, down to
-/// [`SEGMENT_BYTES_MIN`].
+/// Like [`rewrite`], for a cluster whose partitions roll segments before they are full, because
+/// retention removes only sealed ones. A topic's size limit may then be below its segment size,
+/// down to [`SEGMENT_BYTES_MIN`].
 ///
 /// # Errors
 ///
@@ -264,6 +267,7 @@ fn check_unchanged_body(
         | Operation::DeleteConsumerGroup
         | Operation::DeleteUser
         | Operation::UpdatePermissions => {
+            // This is the decoder that apply uses.
             decode_prepared(operation, body).map_err(malformed)?;
             Ok(())
         }

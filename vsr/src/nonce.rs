@@ -1,8 +1,8 @@
 //! Generates nonces: 128 bits from a seeded generator, never zero.
 //!
-//! A nonce only distinguishes the frames of one repair session, or of one attempt at a state
-//! transfer, from those of another. It need not be unpredictable, because the connections are
-//! authenticated. It must not repeat, so the caller chooses a new seed at each boot.
+//! A nonce only distinguishes the frames of one attempt at a repair or a state transfer from those
+//! of another. It need not be unpredictable, because the connections are authenticated. It must not
+//! repeat, so the caller chooses a new seed at each boot.
 
 use crate::prng::Prng;
 

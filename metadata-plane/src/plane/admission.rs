@@ -7,7 +7,9 @@
 //!
 //! - `machine` is the replicated state: the metadata and the client table. Its `has_log_capacity`
 //!   says that a full pipeline of prepares fits into the log.
-//! - `Expected` is the preconditions of a request.
+//! - `Expected` is the preconditions of a request, and a `Submission` is a request with those and
+//!   its token.
+//! - A `RoutedRequestHeader` is a client's request header with the group added.
 //! - A `Waiter` is the receiver of a request's result, and `ReplyTo` says whether a login or logout
 //!   came from this node's host or from a peer.
 //! - A `session` number is the session's epoch, and `SessionTooLow` means an outdated one.
@@ -68,8 +70,9 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let client = request.header::<RoutedRequestHeader>().client();
-        // An earlier submission may have been exempted from deduplication, because it was known not
-        // to be in the log. That does not cover this one.
+        // `requests_not_in_log` has retries that count as new although a later request of their
+        // client has committed, because they are known not to be in the log. That is not known of
+        // this submission.
         self.machine.requests_not_in_log.remove(&client);
         self.route_request(token, request, expected, out);
     }
@@ -111,6 +114,8 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) -> bool {
         let evict = |reason| Output::Evicted { token, reason };
+        // `Replay` means that the cached reply is sent again. `Drop` means no reply, because the
+        // request's epoch is newer than the table's, or its number was used with another checksum.
         match self.machine.check(header) {
             Check::New => return false,
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
@@ -164,14 +169,16 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let view = self.replica.view();
+        // The allocator of the serial numbers and first views of new partitions.
         let numbers = &mut self.machine.partition_numbers;
         let prepared = prepare_body(header.operation(), request.body(), view, numbers);
         let (operation, body) = match prepared {
             Ok(prepared) => prepared,
             Err(reason) => return out.push(Output::Evicted { token, reason }),
         };
-        // A topic whose expiry or size limit is set gets a hidden option, which lets its segments
-        // roll early for retention.
+        // A request that sets a topic's expiry or size limit gets the internal option
+        // `prompt_retention`. The topic's segments then roll before they are full, so that
+        // retention can remove them sooner.
         let body = retention::with_prompt_retention(operation, &body).map_or(body, Into::into);
         if !self.fits_frame(body.len()) {
             let reason = EvictionReason::InvalidRequestBody;
@@ -181,8 +188,8 @@ impl MetadataPlane {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
         let mut routed = header;
-        // Apply checks the permissions of this user, so the id comes from the session and not from
-        // the client's header.
+        // Each replica checks the permissions of this user when it applies the op, so the id comes
+        // from the session and not from the client's header.
         let session = self.machine.client_table.get(header.client());
         routed.set_user_id(session.map_or(u32::MAX, |session| session.user_id));
         routed.set_operation(operation);
@@ -193,8 +200,8 @@ impl MetadataPlane {
             token,
             request_header,
         };
-        // A Register in flight could evict this request's session. From the core's queue, the
-        // request is released only when that cannot happen.
+        // A Register in flight could evict this request's session. A request in the core's queue is
+        // promoted only when that cannot happen.
         let admitted = if self.is_table_nearly_full() {
             self.enqueue(request, waiter)
         } else {
@@ -224,8 +231,8 @@ impl MetadataPlane {
             .count()
     }
 
-    /// Puts a request into the core's queue (`park`), where it waits until the state machine
-    /// releases it.
+    /// Puts a request into the core's queue (`park`), where it waits until `machine` lets the core
+    /// promote it. `number` is the key under which `waiters` keeps the waiter.
     fn enqueue(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
             .add(waiter, |number| self.replica.park(request, number))
@@ -324,7 +331,8 @@ impl MetadataPlane {
         // when the table is full. That is decided when the login leaves the core's queue.
         let may_find_table_full =
             self.machine.logins_refused.is_some() && self.is_table_nearly_full();
-        // At a first boot, the primary appends nothing until enough peers have become members.
+        // At a first boot, the primary appends nothing until enough replicas have become members to
+        // elect its successor.
         let admitted = if !caught_up
             || !self
                 .first_boot_members

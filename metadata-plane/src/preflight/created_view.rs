@@ -6,13 +6,15 @@
 //! still in flight then have an older view, and every replica drops them.
 //!
 //! The view is part of the prepare (chapter 05 sections 4.2 and 4.3), so all replicas start the
-//! group in it, whichever primary chose it. It is kept small, because a peer that chooses the
-//! current metadata view again would have to advance from there.
+//! group in it, whichever primary chose it. It is kept small, because an Apache Iggy primary always
+//! chooses the current metadata view: a group that it creates later would have to advance from
+//! there to pass the views of the earlier one.
 
 use biplane_wire::View;
 
-/// The number of views to skip above the highest known one. A replica that is cut off advances by
-/// one view at every timeout, and its peers learn of that only when it reconnects.
+/// The number of views to skip above the highest known one, as a margin for views that are not
+/// known: a replica that is cut off advances by one view at every timeout, and its peers learn of
+/// that only when it reconnects.
 const GAP: u32 = 64;
 
 /// Chooses the first view of new groups.
@@ -71,7 +73,7 @@ impl CreatedViews {
         if std::mem::take(&mut self.deleted) {
             self.floor = View(self.reached.0.saturating_add(GAP));
         }
-        // Advance in multiples of the replica count, which keeps the primary.
+        // The primary is the view modulo the replica count, so multiples of that count keep it.
         let count = u32::from(self.replica_count);
         let steps = self.floor.0.saturating_sub(metadata_view.0).div_ceil(count);
         let climbed = steps

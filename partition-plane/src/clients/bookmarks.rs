@@ -36,7 +36,7 @@ pub(super) struct Bookmark {
 pub(super) struct Bookmarks(Vec<Bookmark>);
 
 impl Bookmarks {
-    /// Returns the tick at which the oldest bookmark expires.
+    /// Returns the tick at which the oldest bookmark expires, or `NEVER` if there is none.
     pub(super) fn wake(&self) -> u64 {
         self.0.first().map_or(NEVER, |oldest| oldest.expires)
     }

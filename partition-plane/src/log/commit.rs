@@ -8,11 +8,16 @@
 //! These parts of the partition's `state` are used here:
 //!
 //! - `committed_next` is the offset after the last committed message.
-//! - `no_effect_through` is an op whose state a purge or a state transfer has already produced.
+//! - `no_effect_through` is the op up to which applying changes no messages or consumer offsets,
+//!   because a purge or a state transfer has already produced the result.
 //! - `has_pending_purge` says that the metadata has a purge that this log has not reached yet.
 //! - `segment_overlap` says whether committed batches may repeat those in the segments.
 //! - `offset_mismatch` records a batch that was refused for an unexpected base offset.
-//! - `unapplied` has the offset ranges of the ops that are logged and not yet applied.
+//! - `unapplied` has the offset ranges of the ops that are logged and not yet applied, and
+//!   `forget_through` removes those up to an op.
+//! - `stored_messages.is_incomplete()` says that an interrupted install has left only some
+//!   messages.
+//! - `offsets` has the consumer offsets, and `dedup` is the deduplication table.
 //! - `has_memory_log` says that the partition has no prepare log on disk.
 
 use biplane_vsr::constants::ticks_from_millis;
@@ -32,7 +37,8 @@ use crate::format::segments::BatchMeta;
 use crate::node::context::Context;
 use crate::node::problems::reasons::Divergence;
 
-/// The time within which backups learn of a commit. Until then they cannot flush the op.
+/// The time within which the primary tells its backups of a commit. Until they know of it, they
+/// cannot flush the op.
 const COMMIT_NOTICE_TICKS: u32 = ticks_from_millis(50) as u32;
 
 /// What the group must do with the next committed op.
@@ -104,12 +110,13 @@ impl Partition {
         }
         if from == expected {
             state.segment_overlap = SegmentOverlap::Ended;
-            // A batch that was refused because of a gap in the log has now come by repair, and does
-            // continue the offsets.
+            // A batch that was refused because of a hole in the log has now come by repair, and
+            // does continue the offsets.
             state.offset_mismatch.take_if(|refused| refused.op <= op);
             return CommitAction::Apply;
         }
-        // A batch at offset 0 may follow a purge that this node's metadata does not have yet.
+        // Offsets are missing before the batch, or it is at offset 0 and may follow a purge that
+        // this node's metadata does not have yet.
         if from > expected || from == 0 && state.segment_overlap.has_ended() {
             state.record_offset_mismatch(op, from, expected);
             return CommitAction::Wait;
@@ -123,6 +130,7 @@ impl Partition {
 
     /// Checks that this replica has all messages before the offsets that a jump skips.
     fn check_jump(&mut self, op: Op, to: u64) -> CommitAction {
+        // A jump names only its target. It always skips the length of one lease.
         let from = self.state.lease.skipped_by_jump(to).start;
         if from <= self.state.committed_next {
             return CommitAction::Apply;
@@ -248,6 +256,8 @@ impl Partition {
             return;
         }
         let dedup = &mut self.state.dedup;
+        // The fingerprint is in the header's `request_checksum`, or else known only to the node
+        // that admitted the request.
         let fingerprint = Fingerprint::unpack(header.request_checksum()).or_else(|| {
             was_admitted_here.then(|| dedup.admitted_fingerprint(client.0, header.request().0))?
         });
@@ -268,6 +278,7 @@ impl Partition {
     fn apply_batch(&mut self, entry: &mut Resident, meta: BatchMeta) -> u64 {
         let (state, next) = (&mut self.state, meta.next_offset());
         let is_new = next > state.committed_next;
+        // Whether the batch begins where the previous resident op ends.
         let follows = state.resident.is_empty() || entry.base_offset == meta.base_offset;
         if follows || is_new {
             (entry.base_offset, entry.next_offset) = (meta.base_offset, next);
@@ -331,7 +342,8 @@ impl Partition {
         };
         // A consumer group has two keys: one for its last read offset, and one that says that it
         // has read nothing yet. Each is the other's `mutually_exclusive_key`, and changing one
-        // deletes the other.
+        // deletes the other. `visible` is the offset that a poll would see, which may not be
+        // committed yet.
         if let Some(key) = request.key.mutually_exclusive_key()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_consumer_offsets.contains(&key))
@@ -344,11 +356,12 @@ impl Partition {
     fn change_offset(&mut self, header: &PrepareHeader, request: OffsetRequest) {
         let offsets = &mut self.state.offsets;
         if self.faults.lost_consumer_offsets.remove(&request.key) {
+            // The offset's file was lost, so it must be written again even if the value stays.
             offsets.mark_dirty(request.key);
         }
         match request.offset {
             Some(offset) if header.client().0 == AUTO_COMMIT_CLIENT => {
-                // An auto-commit never moves the offset backwards.
+                // An auto-commit never moves the offset backwards: `fold` keeps the higher one.
                 offsets.fold(request.key, offset)
             }
             Some(offset) => offsets.store(request.key, offset),
@@ -388,6 +401,8 @@ mod tests {
         let (mut backup, _) = partition(3);
         backup.state.unapplied.batch(Op(3), 20, 30);
         backup.state.recompute_next_offset();
+        // `accept` checks whether a prepare may enter the log. `Live` means that it comes from the
+        // primary as the next op, and not by repair.
         assert_eq!(backup.state.accept(first, Source::Live), Ok(()));
         assert_eq!(backup.state.next_offset, 30);
     }
@@ -406,6 +421,7 @@ mod tests {
             (1, [true, true, true, false]),
             (2 * LEASE + 1, [true; 4]),
         ] {
+            // `renew` records the offset up to which the segments are synced.
             state.lease.renew(synced);
             assert_eq!(
                 [1, 2, 3, 4].map(|op| state.may_acknowledge_op(Op(op))),

@@ -1,9 +1,10 @@
 //! The methods for a host with a memory budget. The plane reports what each group keeps in memory,
 //! and the host chooses which group has to free some.
 //!
-//! *Cached* prepares are flushed ones that stay in memory for journal repair and for polls of
-//! recent messages. They can be evicted at once. `Kept` names the kinds of memory that eviction
-//! cannot free.
+//! *Cached* prepares are flushed ones that stay in memory, so that repair and polls near the end of
+//! the partition need no disk read. They can be *evicted* (dropped from memory) at once. `Kept`
+//! names the kinds of memory that eviction cannot free, such as ops that wait for a checkpoint or a
+//! flush.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ impl PartitionPlane {
         self.cx.deferrals.disk_bytes()
     }
 
-    /// Returns where this poll would find its messages now.
+    /// Returns where this poll would find its first message now: in memory, on disk, or nowhere.
     pub fn poll_source(&self, group: GroupId, query: &PollQuery) -> PollSource {
         let running = self.running(group);
         running.map_or(PollSource::Disk, |running| {

@@ -1,10 +1,11 @@
 //! Syncs the first batches of a segment early, so that its roll (the start of the next segment)
 //! does not have to wait for the disk.
 //!
-//! A replica in a cluster leaves the sync of a full segment to the background sync round, because a
-//! flush that waited for that sync would be late. If a power cut tears the segment, a restart
-//! truncates the partition there. But a restart reads an *empty* segment as skipped offsets. So a
-//! segment's first batch must be synced before the next segment exists.
+//! A replica in a cluster leaves the sync of a full segment to the background sync round, because
+//! waiting for it would delay the next flush. If a power cut loses the end of that segment, a
+//! restart truncates the partition there. But an *empty* segment before another one is how an
+//! offset jump is stored, so a restart would mistake a segment that has lost everything for skipped
+//! offsets. A segment's first batch must therefore be synced before the next segment exists.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp};
 
@@ -12,7 +13,8 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 
 /// A partition's first segment gets no early sync until it exceeds this size, or the segment size
-/// divided by `SMALL_SHARE`. Otherwise a new topic would sync each of its partitions twice.
+/// divided by `SMALL_SHARE`. Otherwise a new topic would sync each of its partitions twice: here,
+/// and in the sync round.
 const SMALL_BYTES: u64 = 64 << 10;
 const SMALL_SHARE: u64 = 8;
 
@@ -30,7 +32,10 @@ pub(super) enum SyncBeforeRoll {
 }
 
 impl SyncBeforeRoll {
+    /// Returns what the segment with the start offset `start` needs.
     pub(super) fn of(start: u64, part: &Partition) -> Self {
+        // In the segment manifest, `synced` is the segment and size that syncs have reached, and
+        // `early_synced` the last segment that has had its early sync.
         let manifest = &part.manifest;
         let has_synced_batch = manifest.synced.start == start && manifest.synced.size > 0;
         // `has_memory_log`: the replica has peers, and no prepare log.
@@ -51,7 +56,9 @@ pub(super) struct EarlySync(Option<Request>);
 #[derive(Debug)]
 struct Request {
     token: u64,
+    /// The segment's start offset.
     start: u64,
+    /// The epoch of the segment manifest when the sync began.
     epoch: u64,
 }
 

@@ -5,6 +5,10 @@
 //! where `T` is the base time of the vectors. `stamped` builds a batch from the sample messages
 //! with the given indexes; its last two arguments are the base offset and the base timestamp. The
 //! *prefix* of a reply has the partition id, the highest committed offset and the message count.
+//!
+//! A `Strategy` is the client's choice of where a poll begins, and `resolve` turns it into an
+//! offset or a timestamp (a `Start`). A `Selection` collects the reply: `offer` passes it the next
+//! batch, and returns `Taken::Done` once it wants no more.
 
 use biplane_wire::xxh3;
 
@@ -112,7 +116,8 @@ fn nothing_above_the_ceiling_is_taken() {
         offsets(&poll_of(&log, Strategy::First, 10, 1, None)),
         [0, 1]
     );
-    // A commit never ends inside a batch, but such a ceiling is still respected.
+    // A batch commits as a whole, so a real ceiling is never inside one. Such a ceiling is still
+    // respected.
     assert_eq!(offsets(&poll_of(&log, Strategy::First, 10, 0, None)), [0]);
     assert_eq!(resolve(Strategy::First, 10, None, None), Start::Nothing);
 }

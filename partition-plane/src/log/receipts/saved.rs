@@ -1,9 +1,10 @@
-//! The file in which a graceful stop saves the receipts (the last sends of each session and
+//! The file in which a graceful shutdown saves the receipts (the last sends of each session and
 //! producer), so that the partition recognises a retry after the restart.
 //!
 //! The file is not synced and never removed. Its checksum is seeded with a hash of the partition's
 //! state, so it is valid only while the partition has exactly the messages that it had at that
-//! stop. The numbers below are field sizes in bytes.
+//! shutdown. There is one row for each session, and then one for each producer. The numbers below
+//! are field sizes in bytes.
 //!
 //! ```text
 //! sessions 4 | producers 4 | rows | XXH3 8, seeded with the hash of the state
@@ -14,8 +15,12 @@
 //!
 //! A producer is an idempotent producer, and `packed` is its id, producer epoch and sequence
 //! number, as in Kafka. A *content* identifies a batch: `first` is that of the batch with sequence
-//! number 0, and `last` that of the newest. An appendix with each producer's `recent` batches
-//! follows, which releases up to 0.4.0 neither write nor read:
+//! number 0, and `last` that of the newest. An op and a base offset say where a batch is stored (a
+//! `BatchLocation`).
+//!
+//! An appendix follows, which releases up to 0.4.0 neither write nor read. It has each producer's
+//! latest batches (`recent`, at most `BATCHES_MAX`), whose retries are still recognised. "Stored
+//! bytes" is the size of the batch as stored.
 //!
 //! ```text
 //! for each producer: batches 1 | those batches; then XXH3 8 of the whole file, with the same seed
@@ -144,6 +149,7 @@ impl Receipts {
             let receipt = Receipt {
                 request: u64::from_le_bytes(reader.take()?),
                 location: reader.location()?,
+                // The tick at which the send was applied means nothing after a restart.
                 tick: 0,
             };
             saved.sessions.insert(client, receipt);

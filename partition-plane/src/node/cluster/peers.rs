@@ -12,14 +12,15 @@ pub(crate) struct Peers {
     /// The peers that begin a state transfer as soon as repair reports that a requested op is no
     /// longer in the log (`RangeEvicted`), and that serve several segments at once.
     pub(crate) quick_to_transfer: ReplicaSet,
-    /// The disconnected peers that may have a link to another node.
+    /// The disconnected peers that may have a link to another node. They may still be running, so
+    /// an election does not give up on them early.
     pub(crate) linked_elsewhere: ReplicaSet,
-    /// The nodes whose primaries are known to be alive, so that their idle groups need few
-    /// heartbeats.
+    /// The nodes whose reports count as heartbeats of the partitions that they lead, so that their
+    /// idle groups need few heartbeats of their own.
     pub(crate) coalescing_heartbeats: ReplicaSet,
     /// The measured delays of the links, which lengthen timers.
     pub(crate) delays: Delays,
-    /// The smallest pipeline depth of any node in the cluster.
+    /// The smallest limit on the prepares in flight of a group that any node in the cluster has.
     pub(crate) pipeline_depth_max: u16,
     /// Whether all replicas understand the marker of an offset jump.
     pub(crate) all_support_jumps: bool,

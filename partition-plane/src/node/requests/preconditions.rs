@@ -15,19 +15,21 @@ pub struct Terms {
     /// The number of ticks for which a write waits for capacity in a full queue. The host bounds
     /// the memory of such writes, also while their group opens.
     pub wait_ticks: u64,
-    /// The token of a write that must be stored first. If that write is not accepted, neither is
-    /// this one. A host that sets this must never reuse a token.
+    /// The host's token for a write that must enter the log first. If that write is not admitted,
+    /// neither is this one. A host that sets this must never reuse a token.
     pub follows: Option<u64>,
-    /// Whether the host knows that the write is new: no node has accepted an earlier attempt of it
-    /// into a log. It is then executed even if later writes of the same login have been.
+    /// Whether the host knows that the write is new: no node has admitted an earlier attempt of it.
+    /// It is then executed even if writes with higher request numbers from the same login have
+    /// been.
     pub is_unadmitted: bool,
     /// The expected revision that created the partition, and its expected purge generation. The
     /// request is refused if either differs.
     pub incarnation: Option<(u64, u64)>,
     /// Whether only a primary that is in contact with a quorum may answer.
     pub needs_primary: bool,
-    /// For a send of client protocol 0.12, a tick before which no node can have seen it. Without
-    /// one, the send is executed only if a receipt shows that it is new.
+    /// For a send of client protocol 0.12, a tick before which no node can have seen it. If the
+    /// replica has forgotten no receipt since that tick, a missing receipt proves that the send is
+    /// new. Without a tick, the send is executed only if a receipt shows that it is new.
     pub created_after: Option<u64>,
     /// The most bytes of messages that a poll returns. It ends inside a batch if necessary.
     pub bytes_max: Option<usize>,
@@ -36,13 +38,15 @@ pub struct Terms {
     pub is_addition: bool,
     /// The number of ticks after which a poll is answered with the messages that it has so far.
     pub poll_ticks: Option<u64>,
-    /// What the store of a consumer offset may change.
+    /// What a request to store a consumer offset may change.
     pub store: StoreMode,
 }
 
-/// How the primary treats the store of a consumer offset. The host chooses the mode by what it
-/// knows about the client. The primary compares the offsets, because only it knows the stores in
-/// flight.
+/// How the primary treats a *store*, a request that sets a consumer offset. The *committed offset*
+/// is the consumer offset that the committed ops have set.
+///
+/// The host chooses the mode by what it knows about the client. The primary compares the offsets,
+/// because only it knows the stores that have not committed yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoreMode {
@@ -53,7 +57,7 @@ pub enum StoreMode {
     /// op.
     Raise,
     /// The store creates no op. It succeeds at or below the committed offset, and otherwise fails
-    /// with `NOT_OWNED` (5009).
+    /// with `NOT_OWNED` (5009): the member of the consumer group does not own the partition.
     Confirm,
     /// The store succeeds without an op.
     Discard,

@@ -1,8 +1,9 @@
 //! One plane's interface to the tail log, in which all `replicated` partitions of a node store the
 //! ops whose flush they defer.
 //!
-//! One write and one sync then serve many quiet partitions. The front comment of
-//! `storage/deferral.rs` has a worked example, the invariants and their tests.
+//! One write and one sync then serve many *quiet* partitions: those that write too little to be
+//! worth a flush of their own. The module comment of `storage/deferral.rs` has a worked example,
+//! the invariants and their tests.
 //!
 //! A node may run several planes (shards), but only the first has the writer. The host relays the
 //! messages between them:
@@ -19,6 +20,10 @@
 //! during one tick. The writer's `Status` says whether the log accepts records (`Intake`), and how
 //! far each plane's records are synced. `TailContext` has the parts of the plane's context that the
 //! log borrows for a call.
+//!
+//! `inherited` keeps the records that earlier processes have left, `manifest` lists the log's files
+//! and their synced lengths, and `relay` defines the messages between the planes (`Relayed`). A
+//! `Loss` is a report that acknowledged messages are or may be lost.
 
 mod file;
 mod inherited;
@@ -84,8 +89,9 @@ impl TailLog {
         quarantined.for_each(recovery::tail_log::log_quarantined);
     }
 
-    /// Returns the records from before the restart that continue a partition's checkpoint. `found`
-    /// is what recovery has read from the partition's folder.
+    /// Returns the records from before the restart whose ops directly follow a partition's
+    /// checkpoint, and so can be replayed. `found` is what recovery has read from the partition's
+    /// folder.
     ///
     /// Records that cannot be replayed because of damage are quarantined. A folder that needs the
     /// tail log of another node counts as a possible loss.
@@ -100,8 +106,9 @@ impl TailLog {
             .recovered_records
             .get((spec.group, spec.created_revision));
         if records.is_empty() {
-            // `uses_tail_log` says that the tail log may have later ops than the folder. A clean
-            // stop clears it in all folders of its node, so this folder must be a copy.
+            // `uses_tail_log` says that the tail log may have later ops than the folder. A graceful
+            // shutdown clears it in all folders of its node, and this node has had one
+            // (`stopped_cleanly`), so this folder must be a copy.
             if let Some(checkpoint) = found.checkpoint.as_ref().filter(|it| it.uses_tail_log)
                 && options.stopped_cleanly
             {
@@ -144,13 +151,14 @@ impl TailLog {
         }
     }
 
-    /// Returns whether the log accepts records, is closed, or has failed.
+    /// Returns whether the log accepts records, has failed, or is closed because it is full or too
+    /// few partitions would share it.
     pub(crate) fn intake(&self) -> Intake {
         self.status.intake
     }
 
-    /// Counts a partition's first small write in this sync delay. The log accepts records only if
-    /// enough partitions would share it.
+    /// Counts a quiet partition that has applied an op; each calls this at most once per sync
+    /// delay. The log accepts records only if enough partitions would share it.
     pub(crate) fn count_quiet_partition(&mut self) {
         self.batch.quiet_partitions += 1;
     }

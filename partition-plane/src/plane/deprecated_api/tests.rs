@@ -40,12 +40,14 @@ fn run_disk(plane: &mut PartitionPlane, disk: &mut MemoryDisk, out: &mut Outputs
 #[expect(deprecated, reason = "released programs call these")]
 fn deprecated_wrappers_keep_their_effects() {
     let [first, second] = [0, 1].map(|id| GroupId::partition(0, 0, id).unwrap());
+    // A `Log` is the public description of a partition. `true` says that it is new.
     let spec = |group| Log::new(group, 1, TopicOptions::default()).into_spec(true);
     let disk = &mut MemoryDisk::new();
     let out = &mut Vec::new();
     let mut plane = PartitionPlane::new(config(1));
-    // The host, and not the plane, watches the peers and the disk.
+    // The host, and not a `coordinator` in the plane, watches the peers and the disk.
     assert!(plane.coordinator.is_none());
+    // `open_group` reads the partition's folder at once. `begin_open` leaves that to `recover`.
     plane.open_group(spec(first), disk, out);
     plane.begin_open(spec(second), out);
     run_disk(&mut plane, disk, out);
@@ -63,7 +65,8 @@ fn deprecated_wrappers_keep_their_effects() {
     // Partitions created up to this revision may have run here before a loss of data.
     plane.set_refilled_revision(9);
     assert_eq!(plane.loss_detector.may_have_run_through, 9);
-    // Retention uses drop markers. "Prompt" retention seals segments before they are full.
+    // "Logs retention" means that retention uses drop markers, and "logs jumps" that all replicas
+    // understand offset jumps. "Prompt" retention seals segments before they are full.
     plane.set_logs_retention(true);
     for is_on in [true, false] {
         plane.set_prompt_retention(first, is_on);
@@ -84,8 +87,11 @@ fn deprecated_wrappers_keep_their_effects() {
     // The pace says whether the disk keeps up with the writes.
     plane.set_disk_pace(DiskPace::Stalled);
     assert_eq!(plane.cx.disk.pace, DiskPace::Stalled);
+    // The time by which messages expire.
     plane.set_retention_clock(5);
     assert_eq!(plane.cx.retention.clock_or(0), 5);
+    // The host's next read index round is 3, and round 2 has completed. The result says whether the
+    // plane wants a round, which it does once `confirms` has returned `false`.
     assert!(!plane.set_read_index(3, 2));
     assert!(plane.cx.read_index.confirms(2) && !plane.cx.read_index.confirms(3));
     assert!(plane.set_read_index(3, 2));
@@ -103,11 +109,12 @@ fn deprecated_wrappers_keep_their_effects() {
     // The delays that the host has measured on the links.
     plane.heed_delays(&delays);
     assert_eq!(plane.cx.peers.delays, delays);
+    // The most prepares in flight of each group.
     plane.limit_pipelines(4);
     assert_eq!(plane.cx.peers.pipeline_depth_max, 4);
 
-    // `Leave(None)` hands all primaries to any peer. The handovers and the scrub show their private
-    // fields only through `Debug`.
+    // A `Lead` says which node should lead this node's groups, and `Leave(None)` hands them all to
+    // any peer. The handovers and the scrub show their private fields only through `Debug`.
     plane.set_lead(Lead::Leave(None));
     // These peers may lead the partitions of spread topics.
     plane.set_spread_hosts(peers);

@@ -1,12 +1,17 @@
 //! Connects the subjects of the agreement to the rest of the core.
 //!
-//! The subjects own their state, but their decisions affect the planes, the clients and the stop.
-//! This file feeds them frames, link changes, disk completions and ticks, and carries out their
-//! results. `Core::update_agreement` fixes the order in which they run.
+//! The subjects own their state, but their decisions affect the planes, the clients and the node's
+//! shutdown. This file feeds them frames, link changes, disk completions and ticks, and carries out
+//! their results. `Core::update_agreement` fixes the order in which they run.
 //!
 //! `incarnations` is the subject that keeps the frames of a deleted partition from a new one with
 //! the same id, by barriers and the view floor. `network` measures the links, and `stop` tracks the
 //! node's shutdown, in which it is *offline* once it talks to no peer or client.
+//!
+//! `monitor` tracks the warnings for operators, and whether the node is *ready*: it has all its
+//! data and a quorum. A *key* is an encryption key for messages, and the *folder* is the node's
+//! data folder. A `Halt` is the reason for which a node cannot go on, and `work` queues the inputs
+//! for the planes.
 
 use biplane_journal::DiskCompletion;
 use biplane_metadata_plane::io as metadata;
@@ -28,8 +33,8 @@ use crate::core::network::Moment;
 use crate::core::{Account, Core, Halt, JobResult, Output, Steering, shard};
 
 impl Core {
-    /// Returns whether a peer's frame should go on to the planes. Reports, barriers and the answers
-    /// to the query of a new link are consumed here.
+    /// Returns whether a peer's frame should go on to the planes. Reports, barriers and the answer
+    /// to the peer query that begins each link are consumed here.
     pub(in crate::core) fn accepts_frame(
         &mut self,
         from: ReplicaId,
@@ -41,7 +46,8 @@ impl Core {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
                 let now = self.moment();
-                // The padding frames that measure a link's bandwidth, and their answers, end here.
+                // A probe here is a measurement of a link's bandwidth. Its padding frames, and
+                // their answers, end here.
                 if self.network.on_probe_frame(from, frame, config, now, out) {
                     return false;
                 }
@@ -72,7 +78,8 @@ impl Core {
         !self.agreement.peers.drops_frames_from(from) && !unsealed.contains(from)
     }
 
-    /// Returns the current tick, with the uncorrected reading of the own clock.
+    /// Returns the current tick, with the time of this node's own clock, even if a majority
+    /// disagrees with that.
     pub(in crate::core) fn moment(&self) -> Moment {
         Moment {
             tick: self.tick,
@@ -113,8 +120,9 @@ impl Core {
         it.disk_health.on_completion(done, now);
         it.incarnations.on_completion(done, now);
         it.features.on_completion(done, now);
-        // Decisions wait for these writes, so they continue now and not with the next tick. A
-        // failed write of the root user is repeated with the next tick.
+        // Decisions wait for these writes, so they continue now and not with the next tick. For
+        // `settings` that is the file with the cluster's root user; if its write has failed, the
+        // next tick repeats it.
         let is_awaited = it.history.on_completion(done, now)
             || it.freezing.on_completion(done, now)
             || it
@@ -144,8 +152,9 @@ impl Core {
         let Agreement { peers, clock, .. } = &mut self.agreement;
         // A link is occupied while it carries one long frame, which delays the peer's reports.
         peers.tick(self.network.occupied(self.tick), self.tick);
-        // After all nodes were suspended together, each would take its own clock for wrong until
-        // the next report. So a jump of the clock is reported at once.
+        // A suspension makes the clock jump ahead of the ticks. After all nodes were suspended
+        // together, each would compare its clock with the peers' outdated reports, and take it for
+        // wrong. So a jump of the clock is reported at once.
         if clock.tick(self.own_micros, peers, self.tick) {
             peers.expedite_reports();
         }
@@ -167,7 +176,8 @@ impl Core {
             // `eviction` tracks the evictions from a full client table.
             warnings.extend(self.clients.eviction.warning(self.tick));
             warnings.extend(self.network.warnings());
-            // Spread topics have no effect if clients use one address in front of the cluster.
+            // Spread topics have no effect if clients use one address in front of the cluster
+            // (`shared_address`), because it leads only to the metadata primary.
             warnings.extend(leadership::front_warning(
                 &self.metadata,
                 self.policy.shared_address.as_ref(),
@@ -190,7 +200,8 @@ impl Core {
         self.update_history(now, out);
         self.update_freeze(out);
         self.update_disk_health(out);
-        // The states depend on the histories, the settings and the folder's age, as found above.
+        // Which frames pass to and from each peer depends on the histories, the settings and the
+        // check for an old copy, all updated above.
         self.update_peer_states();
         self.update_leadership();
         self.update_heartbeats();
@@ -215,7 +226,8 @@ impl Core {
             .classify_peers(&mut it.peers, &mut it.features, &self.metadata);
     }
 
-    /// Compares the settings, and tells an empty metadata replica whose answers it may count.
+    /// Compares this node's settings with the peers'. An amnesic metadata replica may count only
+    /// the answers of peers whose settings match, so this tells it which those are (`trust`).
     fn update_settings(&mut self, out: &mut Vec<Output>) {
         let (metadata, it) = (&mut self.metadata, &mut self.agreement);
         let (peers, own) = (&it.peers, &mut it.condition);
@@ -231,7 +243,8 @@ impl Core {
         it.condition.has_data = replica.is_member() || replica.op_head().0 > 0;
     }
 
-    /// Decides whether this node may encrypt, and which earlier keys are still needed.
+    /// Decides whether this node may encrypt, and which earlier keys are still needed to decrypt
+    /// stored messages.
     fn update_keys(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
         it.settings.update_keys(
@@ -253,7 +266,8 @@ impl Core {
         }
     }
 
-    /// Gives the shards a new history id, and halts the node if its folder is foreign or too old.
+    /// Gives the shards a new history id. Halts the node if its metadata contradicts the cluster's,
+    /// or if its folder is an old copy that must be recovered from the peers.
     fn update_history(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (replica, it) = (self.metadata.replica(), &mut self.agreement);
         self.work
@@ -283,18 +297,21 @@ impl Core {
         it.freezing
             .update(&mut it.peers, has_feature, config, self.tick, out);
         if it.freezing.admission().is_frozen() {
+            // `serve` runs a handler of client requests.
             self.serve(out, |clients, step| clients.end_all_waiting_reads(step));
         }
     }
 
     fn update_disk_health(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        // The pace says whether the disk keeps up with the write backlog.
         let pace = self.backlog.pace();
         it.disk_health
             .update(&it.peers, &mut it.condition, pace, config, self.tick, out);
     }
 
-    /// Updates the state of each peer, and tells the planes of the changes.
+    /// Decides which frames pass to and from each peer, and tells the planes which peers have
+    /// become connected or disconnected (`toggled`).
     fn update_peer_states(&mut self) {
         let it = &mut self.agreement;
         // These are the peers whose roster has another number of nodes.
@@ -312,8 +329,8 @@ impl Core {
     }
 
     /// Decides which node should lead the groups (a `Lead`), and hands the metadata group over if
-    /// this node is leaving. The partitions learn the decision with their next tick, or at once
-    /// when the node stops.
+    /// this node is leaving (`Lead::Leave`, with the successor if one is chosen). The partitions
+    /// learn the decision with their next tick, or at once when the node stops.
     fn update_leadership(&mut self) {
         let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
         let causes = LeaveCauses {
@@ -359,7 +376,8 @@ impl Core {
     }
 
     /// Exchanges with the peers which members of consumer groups are connected where. The metadata
-    /// log does not show that for a member that has reconnected to another node.
+    /// log does not show that for a member that has logged in again and written nothing since
+    /// (`unlocated`).
     fn exchange_members(&mut self) {
         let unlocated = self.clients.groups.unlocated();
         let peers = &mut self.agreement.peers;
@@ -406,7 +424,8 @@ impl Core {
         }
     }
 
-    /// Continues this node's reset of root's password, or lets a peer with such a reset lead.
+    /// Continues a reset of root's password (`biplane recover root-password`) at this node. Only
+    /// the metadata primary can carry one out, so this also hands the group to a peer that has one.
     fn advance_root_reset(&mut self, out: &mut Vec<Output>) {
         if self.stop.is_stopping() {
             return;
@@ -420,6 +439,7 @@ impl Core {
             now,
             &mut self.metadata_out,
         );
+        // The file that requested the reset is removed once it is done.
         out.extend(removal.map(Output::Disk));
         commands::hand_over_for_root_reset(it, metadata, now, &mut self.metadata_out);
     }
@@ -433,6 +453,8 @@ impl Core {
             && !self.stop.is_offline()
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
+            // `pending` has the unanswered client requests. The result says whether the planes have
+            // new ops to sync.
             if freezing.measure_progress(planes, &self.pending, self.tick) {
                 self.queue_shard(shard::Input::SyncAll);
             }
@@ -448,7 +470,8 @@ impl Core {
     }
 
     /// Returns why an operator command (a `Steering`) would have no effect now, or `None` if it
-    /// would work. Fails if the operator lacks the permission or should retry.
+    /// would work. Fails if the operator's user (`Account`) lacks the permission, or if the
+    /// operator should retry.
     pub(crate) fn check_command(
         &self,
         operator: Account,
@@ -479,7 +502,7 @@ impl Core {
         commands::is_in_effect(&self.agreement, self.policy.identity.replica, command)
     }
 
-    /// Whether the node refuses applications because of `biplane freeze`.
+    /// Whether the node refuses client writes and polls because of `biplane freeze`.
     #[inline]
     pub(crate) fn is_frozen(&self) -> bool {
         self.agreement.freezing.admission().is_frozen()
@@ -510,8 +533,8 @@ impl Core {
         self.agreement.cluster_identity()
     }
 
-    /// Returns the time that the node uses, in microseconds since the epoch. It is the own clock
-    /// unless a majority disagrees with that.
+    /// Returns the time that the node uses, in microseconds since the Unix epoch. It is that of its
+    /// own clock unless a majority disagrees with that.
     #[inline]
     pub(crate) fn time(&self) -> u64 {
         self.wall_micros

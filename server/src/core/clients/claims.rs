@@ -3,8 +3,9 @@
 //!
 //! Either this node lags, or the client saw them in another cluster history: Apache Iggy's clients
 //! keep these numbers across logins, even after a restore or a start with `--fresh`, which deletes
-//! the data folder. A read index tells the two cases apart. Without it, the client's requests would
-//! wait for an op that does not exist.
+//! the data folder. A read index tells the two cases apart: metadata that is proven current has all
+//! that any client has seen in this history. Without it, the client's requests would wait for an op
+//! that does not exist.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ pub(super) struct Claims(BTreeMap<Claim, (u64, u64)>);
 pub(super) enum ClaimStatus {
     /// The metadata is current, so the claim comes from another cluster history.
     OtherHistory,
-    /// The caller must start a read index round.
+    /// The code that called `check` must start a read index round.
     NeedsReadIndex,
     /// The round that will decide the claim is in progress.
     Pending,

@@ -1,5 +1,6 @@
-//! Refuses the requests of applications during `biplane freeze`. Early in a freeze it delays the
-//! refusals of 0.11 retries, so that these clients keep trying for their full 30 s.
+//! Refuses client writes, and reads of messages and offsets, during `biplane freeze`. Early in a
+//! freeze it delays the refusals of 0.11 retries, so that these clients keep trying for their full
+//! 30 s.
 //!
 //! Logins, pings and metadata reads are still served: a 0.11 client whose login is refused for 30 s
 //! never logs in again by itself.
@@ -19,13 +20,13 @@ use crate::core::io::Output;
 /// How long a 0.11 client tries each node. It allows a request 30 s, but gives up earlier once it
 /// has tried every node.
 const ATTEMPT_TICKS: u64 = ticks_from_secs(2);
-/// The client's first node delays its refusal, so that the client gives up only this long after the
-/// freeze began.
+/// A node delays a refusal until the client's remaining attempts, one at each node, would end this
+/// long after the freeze began.
 const DELAY_WINDOW_TICKS: u64 = ticks_from_secs(28);
 
 #[derive(Default)]
 pub(super) struct FreezeRefusals {
-    /// The tick at which the freeze began to refuse applications.
+    /// The tick at which the freeze began to refuse requests.
     closed_at: Option<u64>,
     /// The requests whose refusal is delayed.
     delayed: Vec<RequestInfo>,
@@ -34,13 +35,15 @@ pub(super) struct FreezeRefusals {
 impl FreezeRefusals {
     /// Refuses a request with `TransientNotAccepted`, at once or after a delay.
     pub(super) fn refuse(&mut self, step: &mut Step<'_>, mut info: RequestInfo) {
+        // `repeats_frozen_request`: this is a retry of the last request that the freeze has refused
+        // on this connection.
         let session = step.sessions.get_mut(info.connection);
         let is_repeated =
             session.is_some_and(|session| session.repeats_frozen_request(&info.header));
         if !(is_repeated && info.protocol == Protocol::V11 && self.delays_refusals(step)) {
             return step.refuse(&info, ErrorCode::TransientNotAccepted);
         }
-        // The frame is not kept, so its memory is released now.
+        // The frame is not kept, so `Release` tells the driver that its memory is free now.
         let size = std::mem::take(&mut info.size);
         step.out.push(Output::Release(info.connection, size));
         self.delayed.push(info);
@@ -50,6 +53,7 @@ impl FreezeRefusals {
     /// address: a client that knows only one address retries there for its full 30 s.
     fn delays_refusals(&self, step: &Step<'_>) -> bool {
         let nodes = u64::from(step.policy.identity.replica_count());
+        // The time that the client needs to try every node, and this one once more.
         let round = (nodes + 1) * ATTEMPT_TICKS;
         let is_early = |closed_at| step.tick + round < closed_at + DELAY_WINDOW_TICKS;
         nodes > 1
@@ -61,6 +65,7 @@ impl FreezeRefusals {
     /// Sends the delayed refusals once the delay is over. The clients then try this node once more.
     pub(super) fn send_delayed(&mut self, step: &mut Step<'_>) {
         let closed_at = self.closed_at.unwrap_or(step.tick);
+        // `admission` says how far a freeze restricts client requests.
         self.closed_at = step.admission().is_frozen().then_some(closed_at);
         if !self.delays_refusals(step) {
             for info in std::mem::take(&mut self.delayed) {

@@ -1,7 +1,8 @@
 //! Remembers which access token each 0.12 session used to log in at this node.
 //!
 //! A 0.12 session outlives its connections, and the replicated client table does not record its
-//! token. So only the node of the login can end the session when that token is deleted.
+//! token. So only the node of the login can end the session when that token is *revoked*, which
+//! means deleted. A `key` is a session key.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,7 @@ struct Login {
     token: Option<TokenMark>,
     /// `None` until the Register has succeeded.
     epoch: Option<u64>,
+    /// Without an `epoch`, the tick until which the `Register` may still commit.
     uncertain_until: u64,
 }
 
@@ -25,8 +27,8 @@ struct Login {
 pub(super) struct V12Logins(BTreeMap<ClientId, Login>);
 
 impl V12Logins {
-    /// Records a login. Call it before the `Register` is submitted, because a client can attach a
-    /// connection to a session whose login was never answered.
+    /// Records a login. Call it before the `Register` is submitted, because the session may commit
+    /// without an answer, and its client can then use it on another connection.
     pub(super) fn begin(&mut self, key: ClientId, token: Option<TokenMark>, now: u64) {
         self.0.insert(
             key,
@@ -71,11 +73,14 @@ impl V12Logins {
                 .filter(|session| login.epoch.is_none_or(|epoch| epoch == session.epoch));
             let Some(session) = session else {
                 // The session is absent. Keep the login if its `Register` may yet be applied here.
+                // An epoch is the op of that `Register`, so it compares with `commit_min`.
                 return match login.epoch {
                     Some(epoch) => metadata.commit_min().0 < epoch,
                     None => now < login.uncertain_until,
                 };
             };
+            // A session that has deleted its own token stays valid for a few seconds. The inner
+            // closure recognises that session as the deleter.
             let is_revoked = |fingerprint| {
                 metadata.is_token_revoked(session.user_id, fingerprint, |client| client == key)
             };

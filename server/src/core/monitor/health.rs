@@ -1,5 +1,12 @@
 //! Recomputes the node's readiness every few ticks, logs its changes, and warns when the node stays
-//! unready. The health routes then serve the last result, and need not visit the groups.
+//! unready. The HTTP endpoints under `/health` then serve the last result, and need not visit the
+//! groups.
+//!
+//! A `Readiness` lists the *reasons* for which the node is not ready, and is ready if there are
+//! none. Each reason has a stable `code`, a `scope` (the node, the metadata or the partitions), a
+//! count of the affected groups, and possibly *advice*: a text that says what an operator can do.
+//! `NodeConditions` has the causes that belong to no group, such as a full disk, and `Unready` is
+//! the cause for one group.
 
 use std::sync::Arc;
 
@@ -69,7 +76,8 @@ impl Health {
 pub(super) struct ReadinessTracker {
     pub(super) readiness: Arc<Readiness>,
     role: Option<Role>,
-    /// The tracing spans of the periods in which the node has no working view, or is not ready.
+    /// The tracing spans of the periods in which the metadata replica is not in status Normal, or
+    /// the node is not ready.
     trace: crate::core::traces::Phases,
     /// Tick of the next check.
     due: u64,
@@ -98,8 +106,9 @@ impl ReadinessTracker {
         if mutated!(ReadinessLatched) && self.readiness.is_ready() {
             return None;
         }
-        // The topology is unsettled while the log found at boot has a deletion that is not known to
-        // be committed. No partition opens until then.
+        // The topology (the set of partitions) is unsettled while the log found at boot has a
+        // deletion that is not known to be committed. The node may have deleted the files already,
+        // so no partition opens until that op is applied or truncated.
         let unsettled = (!planes.metadata.is_topology_settled()).then_some(Unready::Opening);
         let metadata = planes.metadata.unready().or(unsettled);
         // The path and the error of a partition whose files cannot be accessed.

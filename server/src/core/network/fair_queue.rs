@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_wire::{GroupId, Message};
 
+// `Ended` is a set of deleted partitions.
 use super::Ended;
 
 /// A frame, and the tick at which it was queued.
@@ -110,6 +111,8 @@ impl FairQueue {
         let size = waiting.message.size();
         self.len -= 1;
         self.bytes -= size;
+        // Each waiting group would have sent an equal part of these bytes. Virtual time also
+        // reaches at least the virtual start of the frame that is sent.
         let shared = self.virtual_time + size as u64 / sharing;
         self.virtual_time = shared.max(finish_time - size as u64);
         Some(waiting)
