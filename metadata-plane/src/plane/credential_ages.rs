@@ -2,10 +2,15 @@
 //! future.
 //!
 //! Op timestamps never decrease, so one primary with a fast clock leaves the log ahead of real
-//! time, and tokens would expire late. The ticks since this replica applied a creation never
-//! overstate an age. They are not stored, so a restart begins the count again.
+//! time. A token's expiry is the timestamp of its creation plus its lifetime, so it would expire
+//! late. A user would seem younger than its own signed login tokens, which are then refused,
+//! because user ids are reused.
 //!
-//! A `Token` here is an access token, and the plane's `machine.state` is the replicated metadata.
+//! The ticks since this replica applied a creation never overstate an age. They are not stored, so
+//! a restart begins the count again.
+//!
+//! A `Token` here is an access token. The plane's `machine.state` is the replicated metadata, and
+//! `wall_micros` is its wall clock.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +59,8 @@ impl CredentialAges {
             }
             Ok(MetadataBody::CreatePersonalAccessToken(it)) => {
                 let token = state.users().token(it.user_id, it.name.as_str());
-                // Add one, because the current tick has partly passed.
+                // The request's `expiry` is the lifetime in microseconds. Add one, because the
+                // current tick has partly passed.
                 let end = now + 1 + it.expiry.div_ceil(TICK_MICROS);
                 let expiring = token.filter(|token| token.expiry.is_some());
                 self.tokens

@@ -3,7 +3,9 @@
 //! request and when (protocol specification, chapter 04, section 2).
 //!
 //! Its `Requester` fetches the ops that the replica lacks, which a `RepairNeed` describes, within a
-//! `Budget` that limits the requests. `machine` is the replicated state, which the core consults.
+//! `Budget` that limits the requests. It asks one peer at a time, for one *chunk* of consecutive
+//! ops after another. To *ingest* a received prepare is to verify it and add it to the log.
+//! `machine` is the replicated state, which the core consults.
 
 use biplane_repair::{
     Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput,
@@ -87,11 +89,13 @@ impl MetadataPlane {
                 // The peers' logs no longer have the ops, so a state transfer must fetch the state.
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
                 #[allow(deprecated)]
+                // This deprecated output would skip ops instead of fetching them.
                 RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
                 // The repair from this peer has ended. `trouble` describes a failure for operators.
                 RepairOutput::Closed { peer, outcome } => {
                     self.last_catch_up_error = biplane_repair::trouble(peer, outcome);
                 }
+                // A repair from a peer has begun.
                 RepairOutput::Opened { .. } => {}
             }
         }
@@ -101,7 +105,8 @@ impl MetadataPlane {
     /// and against the headers of the view's log.
     pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>, out: &mut Vec<Output>) {
         let view = self.group_view();
-        // The core may also have asked for a single prepare by its identity, outside a repair.
+        // `admits` checks that the prepare belongs to the running repair. The core may also have
+        // asked for a single prepare by its identity, outside a repair.
         if self.repair_requester.admits(&view, frame.header()).is_err()
             && !self.replica.has_asked_for(frame.header())
         {
@@ -126,7 +131,8 @@ impl MetadataPlane {
             }
             Ingest::Ignored(_) => return,
         };
-        // `HeldOp::Other` stands for an op without messages, which every metadata op is.
+        // `HeldOp` says what the log now has at this op. `Other` is an op without messages, which
+        // every metadata op is.
         self.repair_requester
             .on_ingested(op, outcome, HeldOp::Other);
     }
@@ -157,7 +163,7 @@ impl MetadataPlane {
             return;
         }
         self.repair(out, |requester, view, need, budget, outputs| {
-            // `NoHistory`: only partitions need to examine the repaired ops here.
+            // `NoHistory` fills an argument that the requester does not use.
             requester.on_done(view, need, reply, &NoHistory, budget, outputs);
         });
     }
@@ -193,6 +199,7 @@ impl MetadataPlane {
             return out.push(Output::Send { to, message });
         }
         let status = self.replica.status();
+        // What `serve` must know about this replica to decide which ops it may send.
         let facts = ServeFacts {
             cluster: self.config.cluster,
             replica: self.config.replica,
@@ -201,6 +208,7 @@ impl MetadataPlane {
             status: status.status,
             transferring: status.transfer_stage != TransferStage::Idle,
             installing: status.transfer_stage == TransferStage::Installing,
+            // No purge waits to be applied.
             purge_deferred: false,
             primary: status.primary,
             // The ops up to `evicted_through` are no longer in the log.

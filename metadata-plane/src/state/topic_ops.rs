@@ -5,6 +5,9 @@
 //! The primary has added *assignments* to each creation: an index and a number for each new
 //! partition, and their first view. For a new topic it has also added the *derived* options, the
 //! defaults of the keys that the client did not set.
+//!
+//! An `Applied` is the result of an operation: the `payload` of its reply, and its topology
+//! changes, which name the partitions that were created, updated or deleted.
 
 use std::collections::BTreeSet;
 
@@ -111,6 +114,7 @@ impl MetadataState {
         // An option value of a fixed-width kind must have that width.
         check_value_widths(&request.options)?;
         check_value_widths(&body.derived)?;
+        // `topic_fields` has the options that are also fields of `Topic`.
         let (options, topic_fields) = OptionsMap::for_new_topic(&request.options, &body.derived);
         // All checks have passed, so the state may change from here on.
         let created_revision = self.streams.raise_revision();
@@ -159,7 +163,8 @@ impl MetadataState {
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
         // Partitions need a change only if an option that they use differs, and not for a rename.
-        // Prompt retention lets segments roll early by age and size limit.
+        // They use `settings()`, and *prompt retention*: whether a segment also rolls before it is
+        // full, so that messages can be removed by age or by the topic's size limit.
         let effective_options =
             |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
         let before = effective_options(topic);
@@ -169,7 +174,8 @@ impl MetadataState {
             message_expiry: topic.message_expiry,
             max_topic_size: topic.max_topic_size,
         };
-        // `false`: a zero, which asks for the default, leaves the field as it is.
+        // `overlay` replaces the values that the request sets. `false`: a zero, which asks for the
+        // default, leaves the field as it is.
         topic_fields.overlay(body.options.iter(), false);
         topic.compression = topic_fields.compression;
         topic.message_expiry = topic_fields.message_expiry;
@@ -196,6 +202,7 @@ impl MetadataState {
             .ok_or(ErrorCode::TopicIdNotFound)?;
         stream.topic_names.remove(&topic.name);
         let stream = stream.id;
+        // Remove the topic's consumer groups from the index of group memberships.
         self.forget_memberships(stream, &topic);
         self.streams.raise_revision();
         let topology = deletions(stream, id, &topic.partitions).collect();

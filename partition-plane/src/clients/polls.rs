@@ -1,11 +1,16 @@
 //! Manages the polls of one group: starts them, tracks those that wait for the disk, enforces their
-//! deadlines and sends the replies. It also answers reads of consumer offsets (chapter 06 sections
-//! 10.7, 11 and 12).
+//! deadlines and sends the replies. It also answers reads of consumer offsets (protocol
+//! specification, chapter 06, sections 10.7, 11 and 12).
 //!
 //! A `PollJob` executes one poll, and its `selection` is the messages that it has so far. A
-//! *bookmark* caches the position in a segment at which a poll stopped, for that reader's next
-//! poll. A `PossibleDuplicate` is a send that may repeat a stored batch, which is read like a poll
-//! to compare them. A poll with strategy `Next` starts after the stored consumer offset.
+//! *bookmark* caches the place in a segment at which a poll stopped, for that reader's next poll. A
+//! `PossibleDuplicate` is a send that may repeat a stored batch, which is read like a poll to
+//! compare them.
+//!
+//! A poll's `Strategy` says where it starts; `Next` starts after the stored consumer offset.
+//! `Start` is the resulting offset or timestamp, or `Nothing` if no message can be returned. A
+//! `ConsumerKey` names the consumer or consumer group, and `status::NOT_ACCEPTED` is
+//! `TransientNotAccepted`.
 
 use std::collections::BTreeMap;
 
@@ -116,6 +121,8 @@ impl Polls {
         let mut job = PollJob::new(token, query, start, committed, terms, cx);
         job.may_read = self.overdue.len() < OVERDUE_READS_MAX;
         let commits_next = query.auto_commit && query.strategy == Strategy::Next;
+        // `needs_primary`: only a primary that is in contact with a quorum may answer. Such a poll
+        // remembers the consumer offset at which it starts, for `unless_stale`.
         job.expected_consumer_offset = (commits_next && terms.needs_primary).then_some(stored);
         if let Start::Offset(offset) = start {
             job.bookmark = self.bookmarks.take(offset);
@@ -193,7 +200,8 @@ impl Polls {
         self.bookmarks.expire(now);
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
         let mut job = self.jobs.swap_remove(at);
-        // A blocked poll cannot read its next message.
+        // `is_blocked` means that the next message exists but cannot be read. A poll that has no
+        // messages yet is then refused, and not answered as empty.
         job.is_blocked = true;
         self.overdue.extend(job.awaited());
         Some(FinishedPoll(job))

@@ -5,6 +5,10 @@
 //! It lists the consumer offsets that changed since the previous entry, or all of them if it is
 //! *full*. An empty file stands for op 0. Decoding stops at the first entry that does not verify.
 //!
+//! A *clean stop* is an orderly shutdown, whose last entry also has the prepares that are still in
+//! memory. Below, numbers are sizes in bytes, and the first `offsets` is the count of consumer
+//! offsets.
+//!
 //! ```text
 //! length 8 | flags 4 | view 4 | log view 4 | offsets 4 | op 8 | identity 16 | purge generation 8 |
 //! next offset 8 | header of the op 256, if flagged | offsets: key 8, value 8 | prepares | XXH3 8
@@ -53,7 +57,8 @@ pub(crate) struct Checkpoint {
     pub(crate) consumer_offsets: BTreeMap<ConsumerKey, u64>,
     /// The prepares above the op. Only the checkpoint of a clean stop has any.
     pub(crate) prepares: Vec<Message>,
-    /// Set by a clean stop if the replica has acknowledged no op that this checkpoint lacks.
+    /// Set by a clean stop if the replica has acknowledged no op that this checkpoint lacks, so
+    /// that it may vote after the restart.
     pub(crate) is_member: bool,
     /// Set when an install has replaced state that contradicted the group's log: no record of the
     /// tail log may continue this state.
@@ -94,7 +99,7 @@ pub(crate) struct Entry {
 
 impl Checkpoint {
     /// Whether the checkpoint can serve as the replica's position. Op 0 can only if the partition
-    /// has never had a message or a purge.
+    /// has never had a message or a purge, since the position would not account for those.
     pub(crate) fn is_valid_position(&self) -> bool {
         self.op > Op::ZERO || self.next_offset == 0 && self.purge_generation == 0
     }
@@ -199,6 +204,7 @@ impl Checkpoint {
 
 /// Decodes the entries of a file, up to the first one that does not verify.
 pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
+    // `revision` must be that of the partition's creation, as when the entries were encoded.
     let (mut entries, mut at) = (Vec::new(), 0);
     while let Some(entry) = decode_entry(file, at, revision) {
         at = entry.end as usize;
@@ -211,7 +217,8 @@ pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
 /// or zeros before the next entry.
 pub(crate) fn begins_with_whole_entry(mut bytes: &[u8]) -> bool {
     let length = take(&mut bytes).and_then(|word| usize::try_from(u64::from_le_bytes(word)).ok());
-    // The length counts its own word and not the checksum, which has the same size.
+    // The length includes its own 8 bytes but not the 8 of the checksum. So that many bytes after
+    // the length field end with the checksum, whose last byte is rarely zero once it is written.
     let last_byte = length.and_then(|length| bytes.get(..length)?.last());
     last_byte.is_some_and(|byte| *byte != 0)
 }

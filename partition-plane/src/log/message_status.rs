@@ -16,6 +16,7 @@ pub(crate) struct StoredMessageStatus {
 }
 
 impl StoredMessageStatus {
+    /// Returns the status at a start. `is_incomplete` says that an install was interrupted.
     pub(crate) fn recovered(is_incomplete: bool) -> Self {
         Self {
             is_incomplete,
@@ -35,8 +36,8 @@ impl StoredMessageStatus {
         self.is_diverged
     }
 
-    /// Whether the partition already had messages at op 0. That happens when the log continues that
-    /// of an older primary, which restarts its log at op 0.
+    /// Whether the partition already had messages at op 0. That happens when the log comes from an
+    /// older peer as primary, which restarts its log at op 0 and keeps its messages.
     pub(crate) fn has_messages_at_op_zero(&self) -> bool {
         self.has_messages_at_op_zero
     }
@@ -47,7 +48,8 @@ impl StoredMessageStatus {
         self.is_diverged = is_diverged;
     }
 
-    /// Records that the replica now treats its messages as the state at op 0.
+    /// Records that the replica is no longer detached, and now treats its messages as the state at
+    /// op 0.
     pub(crate) fn on_attached_at_op_zero(&mut self) {
         self.is_diverged = false;
         self.record_messages_at_op_zero();
@@ -64,11 +66,12 @@ impl StoredMessageStatus {
     }
 }
 
-/// Whether committed batches may repeat batches that the segments already had after a restart or a
-/// state transfer.
+/// Whether committed batches may repeat batches that the segments already have. After a restart or
+/// a state transfer, the segments may contain the batches of ops that have yet to commit again, and
+/// those must not be stored twice.
 #[derive(Debug)]
 pub(crate) enum SegmentOverlap {
-    /// The log has passed the end of the segments, so every batch must be new.
+    /// There is no overlap, or no longer: every batch that commits must be new.
     Ended,
     /// Batches may repeat. These are the base offsets and checksums of the last batches on disk,
     /// which a repeated batch must match.

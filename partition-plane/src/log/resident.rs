@@ -1,5 +1,5 @@
-//! An applied op that is still in memory. Flushes, polls of recent messages and journal repair all
-//! use this one copy of the prepare.
+//! An applied op that is still in memory. Flushes, polls of its messages and the repair of a peer's
+//! log all use this one copy of the prepare.
 
 use std::ops::Range;
 
@@ -56,7 +56,8 @@ impl Resident {
     }
 }
 
-/// The body of a prepare as the source of a poll.
+/// Lets a poll's reply share the batch in a prepare's body without copying it. A `BodyPart` is one
+/// piece of such a reply: here the whole batch, or a byte range of it.
 pub(crate) struct MessageSource<'a>(pub(crate) &'a Message);
 
 impl BatchSource for MessageSource<'_> {

@@ -1,5 +1,5 @@
 //! The life cycle of a group on this node: opening, updating, closing, and opening again as another
-//! incarnation (chapter 06 sections 2.2 and 2.4). Each group has a [`Slot`] that names its phase.
+//! incarnation (spec chapter 06 sections 2.2 and 2.4). A group's [`Slot`] names its phase.
 //!
 //! ```text
 //! Reading ─► (MarkingAmnesic) ─► Opening ─► (Registering) ─► Running ─► Closing
@@ -13,6 +13,10 @@
 //! A *recovery job* reads a group's folder on another thread, and `Recovered` is what it found. A
 //! folder is `Stale` if it belongs to another partition with the same id. A *row* is a group's
 //! entry in a shared file; a dormant group keeps its views in a row of `files.dormant`.
+//!
+//! A `Disposal` says whether an unwanted folder is removed or quarantined, and a `RemovalReason`
+//! says why, for the server's log. An `IoSequence` runs disk operations in order, and retries each
+//! until it succeeds. `Unready` tells operators why a group cannot serve.
 
 use biplane_journal::{DiskCompletion, DiskOp};
 use biplane_vsr::Unready;
@@ -63,8 +67,8 @@ pub(super) struct Reading {
     pub(super) is_new: bool,
     /// The tick at which it was queued.
     pub(super) began: u64,
-    /// As of that tick: partitions created up to this revision may have run here before the node
-    /// lost its data. A later value says nothing about this folder.
+    /// Partitions created up to this topology revision may have run here before the node lost its
+    /// data. It is the value at that tick, since a later one says nothing about this folder.
     pub(super) may_have_run_through: u64,
 }
 
@@ -93,8 +97,8 @@ pub(super) enum Refusal {
 pub(super) struct Refused {
     pub(super) spec: GroupSpec,
     pub(super) refusal: Refusal,
-    /// The first and last tick of the period in which a primary was heard without a heartbeat
-    /// timeout.
+    /// The first and last tick of the period in which this node has heard the group's primary, with
+    /// no pause as long as a heartbeat timeout.
     pub(super) primary_heard: Option<(u64, u64)>,
     /// Whether the folder is removed or quarantined if the group is closed.
     pub(super) disposal: Disposal,
@@ -146,6 +150,7 @@ impl Closing {
                         .recovered_records
                         .copy_to_folder(group, paths),
                 );
+                // `Foreign`: the folder is of a partition that this node's metadata does not know.
                 steps.push(RemovalReason::Foreign.move_away(dir, paths.quarantine_dir(number)));
                 steps.push(paths::sync_dir(paths.parent()));
             }
@@ -171,7 +176,7 @@ impl Slot {
         }
     }
 
-    /// Returns the partition's metadata, or `None` if it is deleted and has no successor.
+    /// Returns the partition's metadata, or `None` if it is deleted and no new incarnation follows.
     pub(super) fn spec(&self) -> Option<&GroupSpec> {
         match self {
             Self::Reading(reading) => reading.spec.as_ref(),
@@ -206,6 +211,8 @@ impl Slot {
         let is_recent = |began: u64| cx.now - began <= u64::from(cx.timers.heartbeat);
         match self {
             Self::Running(group) => {
+                // A backup that waits too long for its files lags, but the frames that would show
+                // it are parked.
                 let lag = group
                     .is_late_creating_files(cx.now)
                     .then_some(Unready::Lagging);
@@ -358,7 +365,8 @@ impl PartitionPlane {
         }
         // Replay the commands, requests and frames that were parked for the group.
         self.release_waiting(group);
-        // Otherwise the files that the previous stop saved would count as saved by this one.
+        // If the node is stopping, write this group's final checkpoint now. Otherwise the next
+        // start would take the checkpoint of the previous stop for that of this one.
         if self.handovers.is_stopping {
             self.call_group(group, Group::flush_all);
         }
@@ -391,7 +399,8 @@ impl PartitionPlane {
             // `folder_owners` says which partition and history each folder must belong to.
             self.cx.folder_owners.forget(group);
             self.cx.disk.set_preallocating(group, false);
-            // Forget the topic's settings, such as whether segments roll before they are full.
+            // Forget the topic's settings, such as whether segments roll before they are full, and
+            // whether it is a spread topic.
             self.cx.retention.set_rolls_early(group, false);
             self.record_spread(group, false);
         }

@@ -1,14 +1,17 @@
 //! Does the disk work that turns a partition folder, as recovery found it, into one that a group
-//! can run on (chapter 06 sections 2.2 and 16).
+//! can run on (protocol specification, chapter 06, sections 2.2 and 16).
 //!
 //! That includes creating missing files, and quarantining damaged or stale folders. A group sends
 //! nothing before its folder, its first segment and its superblock are durable, because a restart
 //! must be able to tell that it has run. A dormant group has no files, and skips this work.
 //!
-//! Recovery reports a folder as `Stale` if it belongs to another incarnation, `Unavailable` if it
-//! cannot be read now, and `Refused` if it can be neither used nor changed. The shared file
-//! `dormant.superblocks` has a row with the views of each dormant group. A `RemovalReason` names
-//! why files may be removed, for the log.
+//! Recovery reports a folder as `Usable` after its fixups, `Absent`, `Stale` if it belongs to
+//! another incarnation, `Quarantine` if it is damaged, `Unavailable` if it cannot be read now, and
+//! `Refused` if it can be neither used nor changed. A `Disposal` says whether a stale folder is
+//! removed or quarantined, and a `RemovalReason` says why files are removed, for the server's log.
+//!
+//! The shared file `dormant.superblocks` has a row with the views of each dormant group. An
+//! `IoSequence` runs disk operations in order, and retries each until it succeeds.
 
 use biplane_journal::{
     DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, SuperblockFile, SuperblockRecord,
@@ -75,6 +78,8 @@ impl Opening {
             ),
             RecoveryOutcome::Quarantine { .. } => (false, false),
         };
+        // A group needs files at once if it has a prepare log, replaces a lost folder, cannot rely
+        // on `dormant.superblocks`, or reserves the space of its segments in advance.
         let is_dormant = is_untouched
             && !spec.options.needs_prepare_log()
             && folder_replacements(&spec, cx) == 0
@@ -136,6 +141,7 @@ impl Opening {
     /// Retries the failed disk operations.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.sequence.tick(cx);
+        // `scratch.disk` collects the superblock's disk requests until they are forwarded.
         self.superblock.tick(&mut cx.scratch.disk);
         cx.forward_disk_requests();
     }
@@ -190,6 +196,8 @@ fn fixup_steps(
     }
     let loaded = &mut recovered.superblock;
     if let RecoveryOutcome::Quarantine { number, .. } = recovered.outcome {
+        // Keep the view but reset the log view, or the replica would vote with an empty log as if
+        // that were the log of its last view.
         loaded.record = loaded.record.map(without_data);
         loaded.sequence = u64::from(loaded.record.is_some());
         steps.extend(quarantine_steps(paths, number, loaded.record));
@@ -247,9 +255,8 @@ fn folder_replacements(spec: &GroupSpec, cx: &Context) -> u64 {
 }
 
 /// Returns the operations that mark a folder as the replacement of a lost one, by writing the
-/// number of replacements to its file `refills`. They first remove the redo writes that were kept
-/// for the lost folder, and the marker file that lists them: they must not reach the new prepare
-/// log.
+/// number of replacements to its file `refills`. They first remove the lost folder's kept writes,
+/// which must not reach the new prepare log, and the flag file that records their existence.
 fn replacement_steps(paths: &Paths, folder_replacements: u64) -> [DiskOp; 6] {
     [
         removal::discard(paths::kept_writes_flag_file(&paths.kept_writes())),
@@ -257,6 +264,7 @@ fn replacement_steps(paths: &Paths, folder_replacements: u64) -> [DiskOp; 6] {
         DiskOp::CreateDirs {
             path: paths::kept_writes_dir(),
         },
+        // `Installed`: the state of a peer replaces them.
         RemovalReason::Installed.remove_file(paths.kept_writes()),
         paths::sync_dir(paths::kept_writes_dir()),
         paths::replace(
@@ -334,6 +342,7 @@ fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>
     steps
 }
 
+/// Returns the operations that create the two subfolders for consumer offsets.
 pub(super) fn folder_steps(paths: &Paths) -> [DiskOp; 2] {
     paths
         .offset_folders()

@@ -9,6 +9,9 @@
 //! The provider, `cx.transfer_provider`, speaks the protocol for all partitions of the plane. It
 //! issues a *ticket* for a request that may get an offer. A `ChecksumScheme` says whether an offer
 //! lists digests or sums. A `Checkpoint` here is what is known about the prepare of the offered op.
+//!
+//! The *deduplication table* (`dedup`) has the committed request numbers of each producer, by which
+//! a replica recognises a retry. An offer includes it with the consumer offsets.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -39,7 +42,7 @@ pub(crate) struct Offers {
     stage: Stage,
     /// The tick before which client requests are not queued again.
     cooldown_until: u64,
-    /// The tick until which a lagging peer may need prepares that would otherwise be evicted.
+    /// The tick until which a lagging peer may need prepares that would otherwise leave memory.
     behind_until: u64,
     /// The segment reads for peers. The provider receives their results in this order.
     reads: VecDeque<Read>,
@@ -107,8 +110,8 @@ impl Offers {
         }
     }
 
-    /// Makes a peer wait for the flush. Returns `false` if client requests were queued too
-    /// recently.
+    /// Makes a peer wait for the flush. Returns `false` during the cooldown that follows a wait
+    /// that has timed out.
     pub(crate) fn queue_peer(
         &mut self,
         from: ReplicaId,
@@ -145,14 +148,15 @@ impl Offers {
         self.behind_until = cx.now + cx.limits.peer_behind_ticks;
     }
 
-    /// Whether a peer was recently behind. It allows for the link's delay, because the peer asks
-    /// again only once the last answer has arrived.
+    /// Whether a peer was behind within the last `peer_behind_ticks`. It adds `catch_up`, the time
+    /// that a request and its answer may take, because the peer asks again only once the last
+    /// answer has arrived.
     pub(crate) fn is_peer_behind(&self, cx: &Context) -> bool {
         self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.peers.delays.catch_up)
     }
 
-    /// Sends a peer an offer, or a refusal if the replica's state, which `gate` describes, allows
-    /// none.
+    /// Sends a peer an offer, or a refusal. `gate` has the facts about the replica by which the
+    /// provider decides whether it may make an offer.
     pub(crate) fn answer(
         &mut self,
         (from, request): (ReplicaId, &RequestStateTransferHeader),
@@ -176,6 +180,7 @@ impl Offers {
                 cx,
             ) {
                 Some(spec) => cx.transfer_provider.offer(ticket, spec, &mut out),
+                // `false`: the refusal is not transient.
                 None => cx.transfer_provider.refuse(&ticket, false, &mut out),
             }
         }
@@ -225,6 +230,7 @@ impl Offers {
                     lane,
                     ..
                 } => {
+                    // A segment's `frontier` is its first offset, which names its file of batches.
                     let path = part.paths.log(frontier);
                     // The lane says what the read is for. Reads for digests must stay in order.
                     let queue = match lane {
@@ -263,6 +269,8 @@ impl Offers {
         {
             let bytes = match &read.result {
                 Some(Ok(DiskReply::Data(bytes))) => Ok(bytes.as_bytes()),
+                // A missing file or a damaged medium counts as a short read, which `verify`
+                // rejects.
                 Some(Err(error)) if error.kind == DiskErrorKind::NotFound => Ok(&[][..]),
                 Some(Err(error)) if scan::is_medium_error(error) => Ok(&[][..]),
                 _ => Err(ReadError::Failed),
@@ -289,6 +297,8 @@ impl Offers {
     /// a segment that is pulled whole, and the read that contains the end of a bad batch is not
     /// served. A pull of only the end of a segment is not verified here: a peer that finds a bad
     /// batch in it pulls the whole segment.
+    ///
+    /// `ReadError::Changed` says that the segment is no longer as it was offered.
     fn verify<'a>(
         &mut self,
         read: &Read,
@@ -428,7 +438,8 @@ fn offer(
     cx: &Context,
 ) -> Option<OfferSpec> {
     let commit_op = part.replica.commit_min();
-    // For each client, `window` has a bit for each recent request number that has committed.
+    // For each client, `window` has a bit for each of its latest request numbers, set if that
+    // request has committed.
     let dedup = part.state.dedup.entries().map(|(client, it)| DedupEntry {
         client: ClientId(client),
         watermark: it.watermark,

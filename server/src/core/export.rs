@@ -17,6 +17,12 @@ use biplane_wire::{ErrorCode, GroupId, View};
 
 use super::clients::Work;
 use super::shard::export::{EXPORT_TOKEN_BIT, ExportTask};
+// - `Incarnation`: a partition from one purge to the next.
+// - `SurveyStatus`: the state of one replica. A primary `Leads`, with a `PrimaryState` that says
+//   what it has committed, including its consumer `Offsets`. `InView(v)` says that the replica has
+//   taken part in no view after `v`.
+// - `SyncGoal`, `SyncState`: how far a survey asks the node to sync a partition, and whether it
+//   has.
 pub(crate) use super::shard::export::{
     Incarnation, Offsets, PrimaryState, Query, READ_BYTES_MAX, ReadQuery, Reply, Survey,
     SurveyQuery, SurveyStatus, SyncGoal, SyncState,
@@ -69,6 +75,7 @@ impl Exported {
 }
 
 impl Core {
+    /// Answers a query, or queues it for the shards. The answer carries the same `number`.
     pub(super) fn export(&mut self, number: u64, export: Export, out: &mut Vec<Output>) {
         let metadata = &self.metadata;
         let mut answer = |reply| out.push(Output::Exported(number, Exported(reply)));
@@ -77,7 +84,7 @@ impl Core {
         }
         let task = match export.query {
             Query::Metadata => {
-                // The exported snapshot has an empty client table.
+                // The exported snapshot has an empty client table (`TableImage`).
                 let (op, table) = (metadata.commit_min(), TableImage::default());
                 let payload = encode_snapshot(self.wall_micros, op, metadata.state(), &table);
                 return answer(Ok(Reply::Metadata(payload)));
@@ -112,6 +119,8 @@ impl Core {
                     // This is a digest of the hash that root's password had when the node was set
                     // up.
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
+                    // The id of the freeze, once nothing more is acknowledged under it and all
+                    // admitted writes are committed.
                     freeze: self.completed_freeze(),
                     metadata: metadata_status(metadata),
                     partitions: query.partitions.iter().map(status).collect(),
@@ -121,6 +130,7 @@ impl Core {
                 ExportTask::Survey {
                     query,
                     survey: Box::new(survey),
+                    // This counts the consumer offsets in the survey, to limit its size.
                     offsets: 0,
                 }
             }
@@ -150,8 +160,8 @@ pub(super) fn answer_to_read(token: u64, reply: PollReply) -> Output {
 /// Checks the permissions for a backup. It needs all three, because it contains every message and
 /// every password hash.
 pub(super) fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCode> {
-    // The topology is settled once the node knows whether each deletion in the log that it found at
-    // boot was committed.
+    // A node that is recovering has not refilled its metadata yet. The topology is settled once the
+    // node knows whether each deletion in the log that it found at boot was committed.
     if metadata.is_recovering() || !metadata.is_topology_settled() {
         return Err(ErrorCode::TransientNotAccepted);
     }

@@ -10,6 +10,10 @@
 //! `FirstBoot` says when empty replicas may conclude that their group is new. After its query a
 //! replica *follows* (`is_following`): it probes for a primary and becomes its backup.
 //! `quorums.nack` is the number of replicas that must nack an op before it may be discarded.
+//!
+//! The `Plane` trait is the application that the replica serves: the metadata plane, or one
+//! partition. `controls` has the caller's settings and commands. `finish_call` ends each call, and
+//! sends the messages that have become allowed. A `halted` replica has stopped after a fatal error.
 
 use biplane_wire::{
     Command, Message, Op, RepairRangeReplyHeader, ReplicaId, RequestPreparesHeader,
@@ -192,9 +196,11 @@ impl Replica {
         if PeerQuery::is_for_positions(request) {
             standing.position = Some(self.position());
             let asker = request.frame.replica();
+            // `in_memory` has the election state of a replica whose log is only in memory.
             standing.view = match &self.in_memory {
-                // Keeps a peer whose position is below another's from counting this answer: it
-                // counts only answers from its own view, and no election is in view 0.
+                // The asker is *outranked* if another peer has a higher position. Keep it from
+                // counting this answer: it counts only answers from its own view, and no election
+                // is in view 0.
                 Some(log) if log.is_outranked(asker, self.timers.now()) => View(0),
                 _ => self.superblock.durable().view,
             };
@@ -202,8 +208,8 @@ impl Replica {
         standing.answer(&self.config, request)
     }
 
-    /// Like [`Replica::answer_query`], for a plane without state outside the log. It sends its
-    /// peers `detail` in place of an extent.
+    /// Like [`Replica::answer_query`], for a plane without state outside the log. In place of an
+    /// extent it sends `detail`, a value whose meaning the caller defines.
     #[must_use]
     pub fn answer_query_with(
         &self,
@@ -217,7 +223,8 @@ impl Replica {
         standing.answer(&self.config, request)
     }
 
-    /// Builds the answer to a query of [`PeerQuery::for_read`]. The read must wait for `op`.
+    /// Builds the answer to a query of [`PeerQuery::for_read`], by which a backup asks for the op
+    /// that it must apply before it serves a read. That op is `op`.
     #[must_use]
     pub fn answer_read_query(
         &self,
@@ -235,6 +242,8 @@ impl Replica {
     fn standing(&self, extent: u64) -> Standing {
         Standing {
             view: self.view(),
+            // This is `commit_max`, unless an operator has accepted the loss of commits that this
+            // replica cannot supply.
             commit_max: self.reported_commit(),
             membership: match self.role.amnesia() {
                 None if self.is_member() => Membership::Member,

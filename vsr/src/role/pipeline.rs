@@ -14,6 +14,7 @@ use crate::quorum::ReplicaSet;
 #[derive(Clone, Debug)]
 pub(crate) struct InFlight {
     pub(crate) op: Op,
+    /// The prepare's identity.
     pub(crate) checksum: Checksum,
     pub(crate) client: ClientId,
     /// The token that the caller passed with the request. It is `None` for an op inherited from an

@@ -30,7 +30,8 @@ pub struct SlotSnapshot {
     pub user_id: u32,
     /// The highest committed request number.
     pub watermark: RequestNumber,
-    /// The request checksum of that request.
+    /// The checksum of that request's content, which tells its retry from another request with the
+    /// same number.
     pub watermark_checksum: Checksum,
     /// The newest reply.
     pub reply: Message,
@@ -54,7 +55,7 @@ pub enum TableDecodeError {
     /// A count exceeds the size of the largest table.
     #[error("client table: {count} {what} are more than 65536")]
     TooMany {
-        /// What was counted: entries or fences.
+        /// What was counted: entries, which are sessions, or fences.
         what: &'static str,
         /// The count in the bytes.
         count: u32,

@@ -3,27 +3,29 @@
 //! Frames do not name their incarnation. Suppose that a node is down while a topic is deleted and
 //! created again. It restarts with the old group, and hears from the new one before its metadata
 //! says that they differ. It would acknowledge ops of a log that is not its own, and lose them when
-//! its metadata catches up. Barriers prevent that between current nodes. This guard is for older
-//! peers, which send no barriers, and for frames from a link that has ended.
+//! its metadata catches up. Barriers prevent that, but each protects only its own link. This guard
+//! is for older peers, which send no barriers, and for frames from a link that has ended.
 //!
 //! After a deletion, a new group starts far above the views of the old one (see `CreatedViews` in
-//! the metadata plane). So a frame from a far higher view is dropped until the host has confirmed
-//! that metadata is up to date. By then a deleted group is closed here too. Peers resend the
-//! dropped frames. Frames from nearby views do not interrupt the wait, or two replicas that share a
-//! view far below the others would keep each other there for ever.
+//! the metadata plane). So a frame from a far higher view begins a *wait*: such frames are dropped
+//! until the host has confirmed that metadata is up to date. By then a deleted group is closed here
+//! too. Peers resend the dropped frames. Frames from nearby views do not interrupt the wait, or two
+//! replicas that share a view far below the others would keep each other there for ever.
 //!
 //! During the wait the group elects no primary. If the frame was from its own incarnation after
-//! all, the low view would acknowledge writes that the higher view discards.
+//! all, a primary in the low view would commit writes that the higher view discards.
 //!
-//! A prepare from an older incarnation is refused at once: a group never prepared anything in a
-//! view below its first one.
+//! A prepare that repair brings from an older incarnation (a `RepairPrepare` frame) is refused at
+//! once: a group never prepared anything in a view below its first one. To *admit* a frame here is
+//! to let it pass to the group.
 
 use std::collections::BTreeMap;
 
 use biplane_wire::{GroupId, ReplicaFrame, View};
 
-/// The distance in views from which a frame may belong to another incarnation. It is half of the
-/// gap that a new group leaves, because an old group that is cut off keeps raising its view.
+/// The distance in views from which a frame may belong to another incarnation. A new group skips
+/// twice as many views, because an old group that is cut off keeps raising its view and so comes
+/// closer.
 const FAR_VIEWS: u32 = 32;
 /// The number of times that the host must confirm that metadata is up to date, to end a wait. Once
 /// is not enough, because the first confirmations may have been in transit for a long time.

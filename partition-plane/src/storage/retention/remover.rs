@@ -1,10 +1,14 @@
-//! Deletes the files of the segments that retention has dropped from the partition's list.
+//! Deletes the files of the segments that retention has dropped from the partition's list of
+//! segments in memory.
 //!
 //! The segment manifest file `segments.end` has two *slots*, copies of its record that are written
-//! in turn. Both must name the new first segment before a file is deleted, or a restart would
-//! report the segments as lost. In a partition whose log is in memory, a late flush stops the
-//! node's acknowledgements. So only those two writes share the queue of the flushes, and their
-//! syncs and the deletions run in the background.
+//! in turn: each write has a *sequence number*, whose parity selects the slot. Both must name the
+//! new first segment before a file is deleted, or a restart would report the segments as lost.
+//!
+//! A partition whose log is in memory acknowledges ops before it has written them. If its flushes
+//! wait behind slow requests, the write backlog ages, and the disk rule stops the node's
+//! acknowledgements. So only the writes share the disk queue of the flushes, `queues.files()`, and
+//! the syncs and deletions run in `queues.removal()`.
 //!
 //! A failed step never aborts a removal, because a full disk needs the removal most.
 
@@ -106,8 +110,8 @@ impl Job {
     }
 
     fn sync_end(&mut self, sequence: u64, part: &Partition, cx: &mut Context) {
-        // The first remaining segment needs a durable name before the others are deleted.
-        // `dir_synced_for` is the segment that was active when the folder was last synced.
+        // The directory entry of the first remaining segment must be durable before the others are
+        // deleted. `dir_synced_for` is the segment that was active when the folder was last synced.
         if self.slots.contains(&true) && part.manifest.dir_synced_for < Some(part.segments.start())
         {
             cx.submit(part.queues.removal(), part.paths.sync_dir());

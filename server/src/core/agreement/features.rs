@@ -2,15 +2,16 @@
 //!
 //! During a rolling upgrade, a new build must not send or store anything that an older one would
 //! misread. Each node reports the highest level that its build knows. The cluster's level rises to
-//! the lowest of those, and never falls. Every node stores it in a level record (`Record`) that the
-//! nodes merge from each other's reports. The record also lists the nodes that have *joined*, which
-//! means that they have had data. A feature's *gate* is open, closed by a certain node, or
-//! undecided.
+//! the lowest of those, and never falls. Every node stores it in a level record that the nodes
+//! merge from each other's reports. The record also lists the nodes that have *joined*, which means
+//! that they have had data. That list is *complete* unless a build that does not keep it has taken
+//! part. A feature's *gate* is open, closed by a certain node, or undecided.
 //!
 //! A node's *cap* is the highest level that its setting `node.feature_level_max` allows. A peer's
-//! report is *current* if it is recent and arrived on the present link. `Support` says whether a
-//! peer has a feature, lacks it, or has not told yet. A `SmallFile` keeps one value on disk. Each
-//! feature has a `Requirement`:
+//! report is *current* if it arrived on the present link and has not expired, which normally takes
+//! three report intervals. `Support` says whether a peer has a feature, lacks it, or has not told
+//! yet. A `SmallFile` keeps one value on disk, and `FileQueue` names its disk queue. Each feature
+//! has a `Requirement`:
 //!
 //! - `Level`: the cluster has reached this level, and no node was last seen with a build below it.
 //! - `Roster`: every configured peer has reported the feature since this node started.
@@ -181,7 +182,8 @@ impl Features {
         }
         let encode = |record: &LevelRecord| Some(record.encode().into_bytes());
         let record_write = self.record_file.store(&self.record, encode, now);
-        // A single node needs no offset jumps, because it reserves its offsets ahead.
+        // A single node needs no offset jumps. It records on disk how far it may assign offsets,
+        // and continues from there after a loss.
         let logs_jumps = self.has(Feature::Jumps) && config.replica_count > 1;
         let encode = |exists: &bool| exists.then(Vec::new);
         let jumps_write = self.jumps_file.store(&logs_jumps, encode, now);
@@ -260,8 +262,8 @@ impl Features {
 
     /// Returns the highest level that all nodes allow now.
     fn highest_allowed_level(&self, peers: &Peers, own: Condition, config: &Config) -> Level {
-        // A new folder believes that no other node has ever joined. It must hear a majority to
-        // learn whether its cluster is new too.
+        // The record of a new data folder says that no other node has ever joined. The node must
+        // hear a majority to learn whether its cluster is new too.
         let heard = count_heard(peers);
         let has_majority = heard >= Quorums::new(config.replica_count).view_change;
         if heard < config.replica_count && !(own.is_member && has_majority) {
@@ -312,6 +314,7 @@ impl Features {
             ),
             Requirement::Majority(_) => (
                 having(Support::Lacking).iter().next(),
+                // This node has the feature too, so a tie among the peers is a majority.
                 having(Support::Present).len() >= having(Support::Unknown).len(),
             ),
             Requirement::Connected(_) | Requirement::Link(_) => (
@@ -343,7 +346,8 @@ impl Features {
         }
     }
 
-    /// Returns warnings about nodes that suspend features, and about a cap that came too late.
+    /// Returns warnings about nodes whose older builds turn features off, and about a cap that was
+    /// set after the level had risen above it.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let level = self.level();
         let mut warnings = Vec::new();

@@ -1,17 +1,20 @@
 //! Decides which node should be the primary of this node's groups.
 //!
 //! Each group elects on its own, so failures would scatter the primaries over the nodes. To undo
-//! that, all partitions move to the metadata primary, and the metadata group moves only for a
-//! cause.
+//! that, all partitions move to the metadata primary. The metadata group is handed over only when
+//! its node is leaving, or for a reset of root's password.
 //!
 //! A node is *leaving* while it is stopping, drained, out of disk space, stalled, or at odds with
 //! its peers over the encryption key. It then chooses one successor for all its groups: the first
-//! *fit* node, in ring order from the metadata primary. A fit node is ready and has had no recent
-//! fault. To be sure that the successor is alive, the leaving node starts a *round*: it raises a
-//! number in its report, which its peers echo at once.
+//! *fit* node, counting replica ids upwards from the metadata primary and wrapping around. A node
+//! is fit if it is not leaving, its metadata replica has its data and a quorum, its partitions are
+//! open, and its last disk or key fault is at least `UNFIT_INTERVALS` ago. To be sure that the
+//! successor is alive, the leaving node starts a *round*: it raises a number in its report, which
+//! its peers *answer* at once by echoing it in theirs.
 //!
 //! The result is a `Lead`: the partitions that this node leads stay (`Keep`), move gradually to one
-//! node (`Gather`), or move away at once (`Leave`).
+//! node (`Gather`), or move away at once (`Leave`), to the successor or else to the next connected
+//! peer.
 //!
 //! The re-exported `front_warning` tells the operator that no topic is spread while clients use a
 //! single address in front of the cluster (`cluster.front`).
@@ -182,8 +185,8 @@ impl Leadership {
         }
     }
 
-    /// Ends the round when the best candidate has answered. After the timeout, the best one among
-    /// those that have answered wins.
+    /// Ends the round when the best candidate has answered: fit ones come first, and then the order
+    /// of replica ids decides. After the timeout, the best one among those that have answered wins.
     fn choose_successor(&mut self, peers: &Peers, primary: ReplicaId, now: u64) {
         let Some(since) = self.asking_since else {
             return;

@@ -1,6 +1,11 @@
 //! Converts the records in a reply, such as streams, topics and users, from the layout of protocol
 //! 0.11 to that of 0.12 (spec chapter 11 section 6.10). Cached replies keep the 0.11 layout, so the
 //! conversion is the last step before a reply is sent.
+//!
+//! A `ClientCode` is a request's command code. `Bytes32`, `Text32` and `Options32` are bytes, text
+//! and a TLV block after a `u32` length, and `Counted` is a list after a `u32` count. A 0.12 record
+//! has two blocks of options: the *explicit* ones, which the user has set, and the *derived* ones,
+//! which the server adds.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Compression;
@@ -52,6 +57,7 @@ pub(super) fn convert_records(
             }
             ClientCode::GetUsers | ClientCode::GetUser => {
                 UserRecord::read(cursor, "user")?.write(out);
+                // A user has no derived options. Its permissions, if requested, follow.
                 Bytes32(&[]).write(out);
                 if code == ClientCode::GetUser {
                     out.extend(cursor.take_rest());
@@ -67,8 +73,9 @@ pub(super) fn convert_records(
                 }
             }
             ClientCode::SyncConsumerGroup => {
-                // A client adopts new partitions only if the generation changes, and a group that
-                // is created again reuses its generation numbers. So a hash is sent.
+                // The generation numbers a consumer group's assignments, as in Kafka. A client
+                // takes new partitions only if it changes, and a group that is created again reuses
+                // the numbers. So a hash of the assignment is sent instead.
                 let mut assignment = SyncReply::read(cursor, "assignment")?;
                 assignment.generation = xxh3(&payload);
                 assignment.write(out);
@@ -80,8 +87,7 @@ pub(super) fn convert_records(
     Ok(bytes)
 }
 
-/// Writes a stream. A 0.12 record has two blocks of options: the explicit ones, which the user has
-/// set, and the derived ones, which the server adds.
+/// Writes a stream's 0.11 record, followed by its derived options.
 fn put_stream(policy: &Policy, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
     stream.write(out);
     let source = if policy.is_encrypted {
@@ -131,8 +137,11 @@ fn put_details(
     for record in &details.partitions {
         record.write(out);
         let partition = topic.and_then(|it| it.partition(record.id));
+        // The request context for the client's later requests. An owner generation of 0 stands for
+        // the current one.
         Context::new(partition.map_or(0, Partition::incarnation), 0, applied.0).write(out);
-        // Every node is a member of the partition. The list of in-sync replicas stays empty.
+        // The replicas of the partition, which are all nodes. The list of in-sync replicas stays
+        // empty.
         out.extend([nodes].into_iter().chain(0..nodes).chain([0]));
     }
 }
@@ -159,8 +168,9 @@ fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBui
     out
 }
 
-/// Builds the reply that lists the available options, with their defaults and descriptions. An
-/// option's flags say whether an update may change or reset it.
+/// Builds the reply that lists the available options, with their defaults and descriptions, for the
+/// kind of resource in the request's `scope`. An option's flags say whether an update may change or
+/// reset it.
 fn describe(request: &[u8], nodes: u8) -> Result<Vec<u8>, DecodeError> {
     let catalog = options::catalog(DescribeOptions::decode(request)?.scope, nodes);
     let mut out = (catalog.len() as u32).encode();

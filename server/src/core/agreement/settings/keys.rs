@@ -66,6 +66,7 @@ pub(in crate::core::agreement) struct Keys {
 }
 
 impl Keys {
+    /// Reads the record at a start. `others` has the keys besides the one that encrypts.
     pub(super) fn read(disk: &dyn DiskView, own: &Settings, others: OtherKeys) -> Self {
         let stored = UsedKeys::read(disk);
         // `found` has the keys that the data folder shows to have been used.
@@ -97,7 +98,8 @@ impl Keys {
         self.wait.is_none()
     }
 
-    /// Whether the node should give up its primaries, because its wait may need an operator to end.
+    /// Whether the node should give up its primaries, because it may not encrypt, and its wait may
+    /// need an operator to end.
     pub(super) fn must_leave(&self) -> bool {
         matches!(self.wait, Some(Wait::Peers(_) | Wait::Level))
     }
@@ -160,8 +162,8 @@ impl Keys {
                 fingerprint = key,
                 "the node begins to encrypt with this key"
             );
-            // The number rises when the cluster returns to a key, so that the new period wins a
-            // merge.
+            // A key gets a period with a higher `number` when the cluster returns to it, so that
+            // the new period wins a merge with the ended one.
             let period = &mut self.used.0.entry(key.clone()).or_default().period;
             *period = KeyPeriod {
                 number: period
@@ -170,7 +172,7 @@ impl Keys {
                 ..KeyPeriod::default()
             };
         }
-        // A cluster that has only ever used one key needs no file.
+        // A cluster that has only ever used one key (`is_unchanged`) needs no file.
         if self.used.is_unchanged() {
             return None;
         }
@@ -220,8 +222,9 @@ impl Keys {
     }
 
     /// Ends the period of each key that is no node's `encryption.key` any more, and marks an ended
-    /// key as unneeded once all its messages are gone. Only a ready primary knows enough about all
-    /// partitions for that.
+    /// key as unneeded once all its messages are gone. The caller must be the metadata primary and
+    /// pass its readiness check, since only then does it know enough about all partitions. `now`
+    /// has both the tick and the wall clock.
     pub(super) fn scan_for_unneeded_keys(
         &mut self,
         peers: &Peers,
