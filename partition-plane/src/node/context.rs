@@ -1,5 +1,5 @@
 //! The state that all groups of a plane share: configuration, clocks, budgets, shared files, and
-//! the outputs of the current step.
+//! the outputs of the current call from the host.
 //!
 //! Groups keep no references to each other or to the plane. The plane passes this one value, named
 //! `cx` everywhere, into each call.
@@ -48,10 +48,13 @@ pub(crate) fn while_busy(is_busy: bool) -> u64 {
 
 /// The shared state. The plane owns it, and a group borrows it for each call.
 pub(crate) struct Context {
+    /// The cluster's id, this node's replica id, and the number of replicas.
     pub(crate) identity: NodeIdentity,
     pub(crate) limits: Limits,
     pub(crate) timers: vsr::Timers,
+    /// How often a restarted replica probes for the view before it takes part in elections.
     pub(crate) view_probe_attempts_max: u8,
+    /// The seed for all jitter and nonces.
     pub(crate) seed: u64,
     /// The options for this start of the node, such as the cipher and the sync delay.
     pub(crate) options: RecoveryOptions,
@@ -68,7 +71,7 @@ pub(crate) struct Context {
     pub(crate) lists_required_files: bool,
     /// The latest writes that were refused, so that the sends that follow them are refused too.
     pub(crate) refused_writes: RefusedWrites,
-    /// The outputs for the host, for the duration of a step.
+    /// The outputs that the current call has produced for the host.
     pub(crate) out: Outputs,
     /// The number of ticks since the node started.
     pub(crate) now: u64,
@@ -78,15 +81,21 @@ pub(crate) struct Context {
     pub(crate) tick_micros: u64,
     /// The clocks of all nodes at the last tick. Timestamps follow the majority of them.
     pub(crate) clock: MajorityClock,
+    /// Which peers are connected, and which features they support.
     pub(crate) peers: Peers,
+    /// The disk's free space, whether it keeps up, and the write backlog.
     pub(crate) disk: DiskState,
+    /// The shared files and the tail log.
     pub(crate) files: SharedFiles,
     /// The limits on concurrent repairs, state transfers, elections, splits of segments (to remove
     /// gap batches) and compactions of prepare logs.
     pub(crate) budgets: Budgets,
+    /// Limits how many groups defer their flush, and schedules those flushes.
     pub(crate) deferrals: DeferralBudget,
     pub(crate) findings: Findings,
+    /// The inputs of retention that come from the host, and not from a topic's options.
     pub(crate) retention: RetentionPolicy,
+    /// Tracks whether the topic options are current, which retention must know before it deletes.
     pub(crate) read_index: ReadIndex,
     pub(crate) barriers: Barriers,
     /// Detects frames of another incarnation from peers that send no barriers.
@@ -99,13 +108,15 @@ pub(crate) struct Context {
     /// The bytes of prepares that all groups together keep in memory.
     pub(crate) resident_total: usize,
     /// The bytes that each group has loaded from the disk or from parked frames, since the host
-    /// last asked.
+    /// last asked. The host cannot see this growth of memory in its inputs.
     pub(crate) loaded_bytes: BTreeMap<GroupId, usize>,
     pub(crate) scratch: Scratch,
+    /// The last token that was issued.
     tokens: u64,
 }
 
-/// Buffers that are reused from step to step, so that a step of an idle group allocates nothing.
+/// Buffers for the outputs of a group's state machines. They are reused, so that running an idle
+/// group allocates nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
     pub(crate) vsr: Vec<vsr::Output>,
@@ -167,8 +178,8 @@ impl Context {
         }
     }
 
-    /// Reduces the budgets to this plane's share, on a node with several `planes` (shards). Must be
-    /// called before the plane has groups.
+    /// Reduces the budgets to this plane's part, on a node with several `planes`, one for each
+    /// shard. The plane must have no groups yet.
     pub(crate) fn divide_budgets(&mut self, planes: usize) {
         let limits = &mut self.limits;
         limits.transfers_served_max = limits.transfers_served_max.div_ceil(planes);
@@ -181,7 +192,8 @@ impl Context {
         self.deferrals = DeferralBudget::new(&self.options, planes);
     }
 
-    /// Calls `step` with the tail log and the parts of this context that it needs.
+    /// Calls the closure `step` with the tail log, the parts of this context that the log needs,
+    /// and the plane's write backlog.
     pub(crate) fn with_tail_log(
         &mut self,
         step: impl FnOnce(&mut TailLog, &mut TailContext<'_>, &mut PlaneBacklog),
@@ -230,7 +242,7 @@ impl Context {
         self.wall_micros.max(self.now)
     }
 
-    /// Submits `op` and returns its token.
+    /// Submits a disk request, and returns the token that its completion will carry.
     pub(crate) fn submit(&mut self, queue: QueueId, op: DiskOp) -> u64 {
         let token = self.token();
         self.out
@@ -255,11 +267,13 @@ impl Context {
         self.limits.retention_enabled && self.retention.rolls_early(group)
     }
 
+    /// Answers a poll with `TransientNotAccepted`.
     pub(crate) fn refuse_poll(&mut self, token: u64) {
         let reply = PollReply::refused(status::NOT_ACCEPTED);
         self.out.push(Output::PollReply { token, reply });
     }
 
+    /// Tells the host to stop the process, because `group` cannot continue.
     pub(crate) fn halt(&mut self, group: GroupId, reason: Halt) {
         let reason = reason.to_string();
         self.out.push(Output::Halt { group, reason });
@@ -280,14 +294,18 @@ fn provider_config(identity: NodeIdentity, limits: &Limits) -> transfer::Provide
         replica_count: identity.replica_count,
         limits: transfer::ProvideLimits {
             chunk_bytes: limits.transfer_chunk_bytes,
+            // An offer expires after `idle_ticks` without a request, or `served_ticks` once it was
+            // sent in full. A request waits `build_ticks` for its offer to be built.
             idle_ticks: limits.repair_retry_ticks.saturating_mul(10),
             served_ticks: limits.repair_retry_ticks.saturating_mul(3),
             build_ticks: limits.repair_retry_ticks.saturating_mul(3),
             groups_served_max: u32::try_from(limits.transfers_served_max).unwrap_or(u32::MAX),
+            // These limit the hashing of artifacts for an offer, and the size of disk reads.
             hash_bytes_max: limits.transfer_hash_bytes,
             read_bytes: u32::try_from(limits.read_chunk_bytes).unwrap_or(u32::MAX),
             hash_reads: limits.transfer_hash_reads,
             block_bytes: limits.transfer_block_bytes,
+            // The limits for tests fill in only a deprecated field that has no effect.
             ..transfer::ProvideLimits::tiny()
         },
     }

@@ -5,7 +5,7 @@
 //! - `write_backlog`: the acknowledged data that is not yet written or synced.
 //! - `rule`: the disk rule, which decides from the age of that data whether the disk keeps up.
 //! - `producer_throttle`: slows producers to the rate of the disk.
-//! - `state`: the results, as the groups see them.
+//! - `state`: what groups consult: the free space, whether the disk keeps up, and the backlog.
 
 pub(crate) mod io_sequence;
 pub(crate) mod producer_throttle;

@@ -1,4 +1,5 @@
-//! The inputs and outputs of the partition plane. They are plain values, without callbacks.
+//! The inputs and outputs of the partition plane. They are plain values, so the plane does no I/O
+//! itself, and a simulator can run it deterministically.
 //!
 //! The plane knows a client's request only by a token that the host chose. Every [`Output`] that
 //! answers a client carries the token of its request, and no token is answered twice.
@@ -12,27 +13,28 @@ use crate::format::poll::Strategy;
 use crate::format::poll_reply::PollReply;
 use crate::recovery::Recovered;
 
-/// A poll that the host has resolved: names are hashed or looked up, and permissions and consumer
-/// group ownership are checked.
+/// A poll that the host has resolved: it has turned the names into ids, and checked the permissions
+/// and that a consumer group member owns the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PollQuery {
-    /// The consumer whose stored offset the strategy `Next` and auto-commit use.
+    /// The consumer or consumer group. The strategy `Next` starts after its stored offset, and
+    /// auto-commit updates that offset.
     pub key: ConsumerKey,
-    /// Where to start.
+    /// Where to start: at an offset, at a timestamp, at either end, or after the stored offset.
     pub strategy: Strategy,
     /// The maximum number of messages.
     pub count: u32,
     /// Whether the consumer's offset is stored after this poll.
     pub auto_commit: bool,
-    /// Whether only the primary may answer (command code 104).
+    /// Whether only the primary may answer, as the client command with code 104 demands.
     pub primary_only: bool,
 }
 
 /// An event that the host passes to the plane.
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms have passed. Only for a plane from the deprecated constructors; any other plane needs
-    /// [`PartitionPlane::tick`](crate::PartitionPlane::tick).
+    /// 10 ms have passed. Only a plane from the deprecated constructors takes this input; any other
+    /// plane needs [`PartitionPlane::tick`](crate::PartitionPlane::tick).
     Tick {
         /// Wall clock in microseconds since the Unix epoch.
         wall_micros: u64,
@@ -76,8 +78,7 @@ pub enum Input {
         token: u64,
         /// The group that the host has resolved.
         group: GroupId,
-        /// The request's header as replicas exchange it, and the client's body, including its
-        /// leading metadata.
+        /// The request's header as replicas exchange it, followed by the client's whole body.
         request: FrameBuffer,
     },
     /// A client's read of messages.
@@ -107,7 +108,8 @@ pub enum Input {
         key: ConsumerKey,
     },
     /// This node's metadata includes everything that was committed when the metadata primary last
-    /// sent a message. The host repeats this input each time it learns that again.
+    /// sent a message. So the plane's list of partitions (the topology) is current. The host
+    /// repeats this input each time it learns that again.
     TopologyConfirmed,
     /// The node is about to stop, so all committed ops are flushed now.
     /// [`PartitionPlane::is_flushed`](crate::PartitionPlane::is_flushed) says when that is done.
@@ -119,7 +121,8 @@ pub enum Input {
 pub struct OffsetReply {
     /// 0, or a status code.
     pub status: u32,
-    /// `partition_id, current_offset, stored_offset`; `None` when nothing is stored.
+    /// The encoded partition id, the offset of the partition's last message, and the stored offset;
+    /// `None` when nothing is stored.
     pub body: Option<[u8; 20]>,
 }
 
@@ -200,5 +203,5 @@ impl Output {
     }
 }
 
-/// The effects of a step, in the order in which they were produced.
+/// The effects of one call to the plane, in the order in which they were produced.
 pub type Outputs = Vec<Output>;

@@ -1,7 +1,7 @@
 //! The problems that groups detect, kept until the plane or its host acts on them.
 //!
 //! - `findings`: damage, possible losses and diverged logs.
-//! - `reasons`: why a group halts the node, cannot open, or discards its data.
+//! - `reasons`: why a group stops the process, cannot open, or discards its data.
 //! - `offset_out_of_range`: polls from beyond the end of a partition.
 
 pub(crate) mod findings;

@@ -1,9 +1,10 @@
 //! Lets frames pass only between replicas of the same incarnation of a partition.
 //!
-//! A partition's id can be reused, and a frame does not name its incarnation. So for each peer, the
-//! host reports the topology revision that both ends of the link have reached (the *barrier*). A
-//! group exchanges frames with a peer only if it was created at or before that revision. The peer
-//! then neither runs the group's predecessor nor sends frames for its successor.
+//! A partition's id can be reused, and a frame does not name its incarnation. So nodes send each
+//! other barriers, and the host reports for each peer the *shared* revision: the topology revision
+//! that both ends of the link have reached. A group exchanges frames with a peer only if it was
+//! created at or before that revision. The peer then neither runs the group's predecessor nor sends
+//! frames for its successor.
 
 use std::collections::BTreeMap;
 
@@ -30,16 +31,16 @@ pub(crate) struct Barriers {
 }
 
 impl Barriers {
-    /// Whether frames may pass between `peer` and a group. `spec` is `None` if this node does not
-    /// know the group.
+    /// Whether frames may pass between `peer` and a group, which is all that "admit" means here.
+    /// `spec` is `None` if this node does not know the group.
     pub(crate) fn admits(&self, peer: ReplicaId, spec: Option<&GroupSpec>) -> bool {
         let shared = self.shared.get(&peer);
         shared.is_none_or(|shared| spec.is_some_and(|spec| spec.created_revision <= *shared))
     }
 
-    /// Queues a frame that begins an exchange, so that a new group or link need not wait for a
-    /// retry timer. Other frames are dropped. `StartView` is queued too, or the prepares of its
-    /// view would reach an older peer first.
+    /// Queues a frame that begins an exchange with a peer that does not know the group yet, so that
+    /// a new group or link need not wait for a retry timer. Other frames are dropped. `StartView`
+    /// is queued too, or the prepares of its view would reach an older peer first.
     pub(crate) fn enqueue(
         &mut self,
         spec: &GroupSpec,
@@ -65,7 +66,8 @@ impl Barriers {
         }
     }
 
-    /// Sets the revision shared with `peer`, and sends the frames that waited for it.
+    /// Sets the revision shared with `peer`, and sends the frames that waited for it. `None` means
+    /// that the peer sends no barriers.
     pub(crate) fn set(&mut self, peer: ReplicaId, shared: Option<u64>, out: &mut Outputs) {
         match shared {
             Some(revision) => self.shared.insert(peer, revision),
@@ -125,6 +127,7 @@ mod tests {
             is_new: true,
             options: Default::default(),
             purge_generation: 0,
+            // No deletion of old segments is requested.
             deleted_up_to: 0,
         }
     }

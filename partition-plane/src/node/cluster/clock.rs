@@ -44,8 +44,8 @@ impl MajorityClock {
     /// Two clocks agree if they differ by no more than this.
     pub const TOLERANCE_MICROS: u64 = 2_000_000;
 
-    /// Combines the `own` clock with those that `peers` have reported, in a cluster of `nodes`
-    /// nodes.
+    /// Combines this node's `own` clock with those that `peers` have reported, in a cluster of
+    /// `nodes` nodes.
     ///
     /// `peers_without_clock` is the number of peers that will never report a clock. For expiry,
     /// each counts as the earliest known clock.
@@ -81,9 +81,9 @@ impl MajorityClock {
         }
     }
 
-    /// Declares that the host learns the clock of every connected peer. Until one is known, the
-    /// plane refuses writes to a topic with an expiry, because a slow clock would stamp them as
-    /// already expired.
+    /// Declares that the host will learn the clock of every connected peer. Until one is known, the
+    /// plane refuses writes to a topic with an expiry, because a slow clock would give their
+    /// messages timestamps that have already expired.
     #[must_use]
     pub fn awaiting_peers(mut self) -> Self {
         if self.check == Check::Missing {

@@ -1,8 +1,9 @@
 //! Determines what the `owner` file of each partition folder must contain.
 //!
-//! That file names the partition's creation and the cluster's history id. It keeps a node from
-//! opening a folder of another cluster, or of an earlier partition with the same id. The host
-//! supplies both values, and may learn the history id only after folders have opened.
+//! That file, an `OwnerRecord`, has the revision and time of the partition's creation, and the
+//! cluster's history id. It keeps a node from opening a folder of another cluster, or of an earlier
+//! partition with the same id. The host supplies these values, and may learn the history id only
+//! after folders have opened.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,6 +25,8 @@ pub(crate) struct FolderOwners {
 }
 
 impl FolderOwners {
+    /// Sets the history id. Once it becomes known, the existing partitions must add it to their
+    /// `owner` files.
     pub(crate) fn set_history_id(&mut self, id: Option<u64>) {
         if self.history_id.is_none() && id.is_some() {
             self.awaiting_owner_file = self.creations.keys().copied().collect();
@@ -50,9 +53,9 @@ impl FolderOwners {
 
     /// Returns what the partition's `owner` file must say when the folder is opened.
     ///
-    /// A node that has lost its history id gets a new one while it is still opening folders. The id
-    /// is ignored for the partitions that existed before, so that the last folder is treated like
-    /// the first.
+    /// A node that has lost its history id gets a new one while it is still opening folders. Their
+    /// files have the old id, so the id is not compared for the partitions that existed before.
+    /// Otherwise the node would refuse the folders that happen to open last.
     pub(crate) fn expected_owner(&self, spec: &GroupSpec) -> Option<OwnerRecord> {
         let mut owner = self.owner(spec)?;
         if self.older_than_id.contains(&(spec.group, owner.revision)) {

@@ -8,19 +8,20 @@ use biplane_vsr::constants::TICK_MICROS;
 
 /// What a node knows about one peer.
 ///
-/// A plane that is alone on its node keeps these records itself. A host that
-/// [coordinates](crate::Coordination::ByHost) several planes keeps one set for all of them. In all
-/// methods, `now` is a tick.
+/// A plane that is alone on its node keeps these records itself. A host that runs several planes,
+/// and so [exchanges these facts](crate::Coordination::ByHost) with the peers for them, keeps one
+/// set for all of them. In all methods, `now` is a tick.
 ///
-/// A *barrier* is a frame that names the topology revision which its sender has reached. A
-/// partition exchanges frames with a peer only once both have reached the revision that created it.
+/// A partition exchanges frames with a peer only once the barriers show that both nodes have
+/// reached the topology revision that created it.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct PeerRecord {
     /// The topology revisions of the last barriers that were sent and received on the current link.
     sent: u64,
     received: u64,
-    /// The tick at which this node repeats its barrier, because a full queue may have dropped it.
+    /// The tick at which this node repeats its barrier, because a full send queue may have dropped
+    /// it.
     due: u64,
     /// The tick of the peer's last *status*: the message, such as a node report, that has its wall
     /// clock and the nodes to which it has no link.
@@ -77,7 +78,7 @@ impl PeerRecord {
         self.clock.map(|clock| clock.saturating_add(passed))
     }
 
-    /// Returns the members of `nodes` to which at least one of the `peers` may have a link.
+    /// Returns those of `nodes` to which at least one of the `peers` may have a link.
     pub fn reached(nodes: ReplicaSet, peers: impl IntoIterator<Item = Self>) -> ReplicaSet {
         let add = |reached: ReplicaSet, peer: Self| reached.union(nodes.minus(peer.unlinked));
         peers.into_iter().fold(ReplicaSet::EMPTY, add)

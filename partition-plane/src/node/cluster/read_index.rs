@@ -12,7 +12,7 @@ pub(crate) struct ReadIndex {
     next: u64,
     /// The highest round that has completed, and so has confirmed the options.
     confirmed: u64,
-    /// The first round after a peer last connected.
+    /// The first round that begins after a peer last connected.
     after_link: u64,
     /// Whether a group waits for a round.
     is_wanted: bool,
@@ -21,6 +21,7 @@ pub(crate) struct ReadIndex {
 }
 
 impl ReadIndex {
+    /// Records the host's next round, and its highest completed one.
     pub(crate) fn update(&mut self, next: u64, confirmed: u64) {
         self.next = next;
         self.confirmed = confirmed;
@@ -45,6 +46,7 @@ impl ReadIndex {
     /// Whether a round has confirmed the options since the node started and since a peer last
     /// connected.
     pub(crate) fn has_confirmed(&mut self) -> bool {
+        // Round 1 is the first since the start. A host without rounds needs none.
         self.confirms(self.after_link.max(self.next.min(1)))
     }
 

@@ -3,12 +3,11 @@
 //! The page cache accepts messages faster than any disk. If only the age of unsynced data limited
 //! producers, they would write many seconds of work at once and then wait just as long. So this is
 //! a token bucket. Each tick grants bytes: any number while the write backlog is short, the disk's
-//! rate when the backlog is at its target, and less beyond that. `Arrears` is that backlog: the
-//! acknowledged data that is not yet written or synced.
+//! rate when the backlog is at its target, and less beyond that.
 //!
-//! Its `unsynced_bytes` include the `syncing_bytes`, whose sync is in flight, and its `groups`
-//! counts the groups with unsynced bytes. `synced_bytes` and `accepted_bytes` are running totals of
-//! what has left and entered the backlog.
+//! `Arrears` is the write backlog. Its `unsynced_bytes` include the `syncing_bytes`, whose sync is
+//! in flight, and its `groups` counts the groups with unsynced bytes. `synced_bytes` and
+//! `accepted_bytes` are running totals of what has left and entered the backlog.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
@@ -18,31 +17,33 @@ use super::write_backlog::Arrears;
 const ASSUMED_RATE: u64 = 120_000;
 /// The least size of a sync that is measured. Smaller syncs show the disk's latency, not its rate.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
-/// The busy time over which the rate is averaged.
+/// The rate is averaged over about this many *busy* ticks: those with a sync large enough to
+/// measure.
 const RATE_TICKS: u64 = ticks_from_secs(4);
 /// The backlog up to which producers are never throttled, on any disk.
 const UNTHROTTLED_BYTES_MIN: u64 = 4 << 20;
-/// The backlog from which groups sync without a pause, on any disk. A sync round counts only when
-/// it ends, so long rounds make the grant alternate between too much and nothing. But each group
-/// adds requests to a round, so each raises this threshold, up to a maximum.
+/// The backlog at which groups begin their sync rounds without waiting for the sync delay, however
+/// fast the disk is. A round lowers the backlog only when it ends, so long rounds make the grant
+/// alternate between too much and nothing. But each group adds requests to a round, so each raises
+/// this threshold, up to a maximum.
 const SYNC_BYTES_MIN: u64 = 32 << 20;
 const SYNC_BYTES_PER_GROUP: u64 = 1 << 20;
 const SYNC_BYTES_MAX: u64 = 96 << 20;
-/// The target grows by one tick for this many groups, because a group's sync round costs several
-/// requests whatever its size. Otherwise short rounds would lower the measured rate, and the lower
-/// rate would shorten the rounds further.
+/// The target backlog is what the disk syncs in a number of ticks. It grows by one tick for this
+/// many groups, because a group's sync round costs several requests whatever its size. Otherwise
+/// short rounds would lower the measured rate, and the lower rate would shorten the rounds further.
 const GROUPS_PER_TICK: u64 = 5;
 /// The time for which an unused grant is kept.
 const BURST_TICKS: u64 = ticks_from_millis(100);
 
-/// How many bytes the planes of a node may acknowledge ahead of its disk during one tick. It comes
-/// from [`DiskRule::grant`](crate::DiskRule::grant). The default has no limit.
+/// How many more bytes the planes of a node may acknowledge during one tick before they are synced.
+/// It comes from [`DiskRule::grant`](crate::DiskRule::grant). The default has no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskGrant {
     /// The granted bytes. The last batch of a tick may exceed them.
     pub(super) bytes: u64,
-    /// The node's write backlog from which its groups sync without a pause.
+    /// The node's write backlog at which its groups sync without waiting for the sync delay.
     pub(super) sync_from: u64,
 }
 
@@ -95,7 +96,6 @@ impl Rate {
             if self.ticks_since_sync > 0 {
                 // There is no measurement yet, but a faster disk would already have finished the
                 // syncs in flight.
-
                 let most = (self.bytes + now.syncing_bytes) / (self.ticks + self.ticks_since_sync);
                 most.min(ASSUMED_RATE)
             } else {

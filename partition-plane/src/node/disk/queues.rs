@@ -9,7 +9,7 @@ use biplane_journal::QueueId;
 /// The top bits of every queue id of a partition plane.
 const QUEUE_TAG: u64 = 1 << 62;
 /// The distance between the queue ids of two groups. It is odd, so that a host which assigns queues
-/// to threads by id spreads the same kind of work of many groups.
+/// to threads by id does not put the same kind of queue of all groups on one thread.
 const QUEUE_STRIDE: u64 = 13;
 const READ_QUEUES: u64 = 3;
 const SYNC_QUEUES: u64 = 3;
@@ -18,7 +18,7 @@ const SYNC_QUEUES: u64 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QueueClass {
-    /// The queue writes a file that all groups share.
+    /// The queue writes a file that all groups of the node use.
     Shared,
     /// No client waits for its requests, which can take seconds.
     Background,
@@ -71,7 +71,8 @@ impl Queues {
     pub(crate) const SHARED: Self = Self(0);
 
     /// Returns the queues of the `slot`-th group opened since the node started, counted from 1.
-    /// Slots are never reused, so a completion for a closed group finds no owner.
+    /// These numbers are never reused, so a late completion for a closed group reaches no other
+    /// group.
     pub(crate) fn of_slot(slot: u64) -> Self {
         Self(slot)
     }
@@ -99,6 +100,7 @@ impl Queues {
         self.queue(2)
     }
 
+    /// Returns the queue for the files of consumer offsets.
     pub(crate) const fn offsets(self) -> QueueId {
         self.queue(3)
     }
@@ -114,7 +116,8 @@ impl Queues {
         self.queue(7)
     }
 
-    /// Returns the queue that syncs the first batches of a new segment, ahead of its sync round.
+    /// Returns the queue that syncs the first batches of a new segment, ahead of its sync round, so
+    /// that the next roll need not wait for the disk.
     pub(crate) const fn early_sync(self) -> QueueId {
         self.queue(8)
     }

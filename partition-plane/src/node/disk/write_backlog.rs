@@ -66,7 +66,8 @@ pub enum DiskPace {
     KeepsUp,
     /// The node withholds such acknowledgements until the disk has caught up.
     Behind,
-    /// The disk has been behind for so long that the node also refuses new requests.
+    /// The disk has been behind for so long that it counts as stalled, and the node also refuses
+    /// new requests.
     Stalled,
 }
 
@@ -100,7 +101,7 @@ impl Ticks {
             *self.0.entry(tick).or_default() += 1;
         }
         if let Some(tick) = old {
-            // The message calls a group's backlog a debt.
+            // "Debt" in the panic message means a group's write backlog.
             let count = self.0.get_mut(&tick).expect("a debt was reported");
             *count -= 1;
             if *count == 0 {
@@ -154,6 +155,7 @@ impl PlaneBacklog {
         &self.totals
     }
 
+    /// Returns the totals, with the ages that they have at tick `now`.
     pub(crate) fn snapshot(&self, now: u64) -> Arrears {
         Arrears {
             unwritten_ticks: self.unwritten.oldest_age(now),

@@ -4,8 +4,9 @@
 //! A node has thousands of groups, and one event, such as a peer's restart, can make all of them
 //! want the same work.
 //!
-//! A *split* rewrites a segment as several, to remove a run of gap batches from it. A *repair
-//! session* is one group's fetch of missing prepares from a peer.
+//! A *split* rewrites a segment as several, to remove a gap run from it. A *compaction* frees the
+//! space of the prepares that a log no longer needs. A *repair session* is one group's fetch of
+//! missing prepares from a peer.
 
 use biplane_repair as repair;
 use biplane_state_transfer::PullBudget;
@@ -17,8 +18,8 @@ use crate::config::limits::Limits;
 /// The most repair sessions of a node at once, and the most that may start in one tick.
 const REPAIRS_LIVE_MAX: u32 = 64;
 const REPAIRS_STARTED_MAX: u32 = 16;
-/// The time for which each step of a segment split keeps other groups from beginning one. Only one
-/// runs at a time, because each copy may need the space of a whole segment.
+/// The time for which the lock of a split lasts, unless its group renews it. A plane runs only one
+/// split at a time, because each may need free space for a copy of a whole segment.
 const SPLIT_LOCK_TICKS: u64 = ticks_from_secs(5);
 /// The most prepare logs of a node that may begin a compaction in one period, and the length of
 /// that period.
@@ -45,7 +46,7 @@ impl UnwrittenTransferBytes {
 
 /// One plane's part of the node's limits.
 pub(crate) struct Budgets {
-    /// Limits the sessions of journal repair.
+    /// Limits the repair sessions.
     pub(crate) repairs: repair::Budget,
     /// Limits the groups that fetch state from a peer.
     pub(crate) transfer_pulls: PullBudget,
@@ -55,7 +56,7 @@ pub(crate) struct Budgets {
     planes: usize,
     /// The tick until which some group has the exclusive right to split a segment.
     split_until: u64,
-    /// The last period in which logs asked to begin a compaction, and how many did.
+    /// The last period in which logs asked to begin a compaction, and how many asked.
     compactions: (u64, usize),
 }
 

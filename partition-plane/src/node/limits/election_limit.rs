@@ -1,4 +1,5 @@
-//! Limits how many elections run at once, with a window like that of TCP's congestion control.
+//! Limits how many elections (view changes) run at once, with a window like that of TCP's
+//! congestion control.
 //!
 //! A node has thousands of groups. They may all lose their primary at once, or all open after a
 //! restart of the cluster. The nodes could not finish so many elections before their timers expire.
@@ -35,7 +36,7 @@ const PROBES_PER_TICK: u32 = 48;
 /// The window of running elections, and the queue of groups that wait for it.
 #[derive(Debug)]
 pub(crate) struct ElectionLimit {
-    /// The number of planes (shards) of the node. Each has an equal share of the limits.
+    /// The number of planes (shards) of the node. Each has an equal part of the limits.
     planes: usize,
     window: usize,
     /// The groups with a running election, each with the tick at which it began on this node.
@@ -46,12 +47,14 @@ pub(crate) struct ElectionLimit {
     /// The tick at which the window was last halved.
     narrowed_at: u64,
     queue: BTreeSet<GroupId>,
-    /// The current tick, and the probes that have bypassed the window in it.
+    /// The current tick.
     tick: u64,
+    /// The probes that have bypassed the window in this tick.
     probes: u32,
 }
 
 impl ElectionLimit {
+    /// Returns the limit for one of a node's `planes`.
     pub(crate) fn of(planes: usize) -> Self {
         Self {
             planes,

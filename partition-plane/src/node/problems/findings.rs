@@ -18,6 +18,7 @@ pub(crate) struct Findings {
     pub(crate) scrub: ScrubTotals,
     /// The polls from beyond the end of a partition.
     pub(crate) out_of_range: OutOfRangePolls,
+    /// The cases in which a partition has lost acknowledged messages, or may have.
     losses: Vec<Loss>,
     /// The groups that have diverged, and wait to be opened again without data.
     resets: Vec<(GroupId, Divergence)>,
@@ -28,6 +29,7 @@ impl Findings {
         self.losses.push(loss);
     }
 
+    /// Drops the newest losses beyond the limit for a plane with this many groups.
     pub(crate) fn bound_losses(&mut self, groups: usize) {
         self.losses.truncate(groups + LOSSES_SURPLUS);
     }

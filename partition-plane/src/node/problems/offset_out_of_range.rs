@@ -1,6 +1,6 @@
 //! Counts and reports polls from an offset beyond the end of a partition.
 //!
-//! Such a consumer got its offset from another cluster history, for example before a restore. It
+//! Such a consumer may have got its offset in another history, for example before a restore. It
 //! will skip the new messages that get the offsets below its own, so the operator needs a warning.
 
 use biplane_vsr::constants::ticks_from_secs;
@@ -16,6 +16,8 @@ pub(crate) struct OutOfRangePolls {
 }
 
 impl OutOfRangePolls {
+    /// Counts a poll from `offset` in a partition whose next offset is `end`, and warns if a
+    /// warning is due.
     pub(crate) fn record(&mut self, group: GroupId, offset: u64, end: u64, now: u64) {
         self.count += 1;
         if now >= self.next_warning_at {

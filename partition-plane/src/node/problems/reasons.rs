@@ -1,6 +1,6 @@
-//! The reasons for which a group halts the node, cannot open, or discards its local data.
+//! The reasons for which a group stops the process, cannot open, or discards its local data.
 //!
-//! Their texts appear in the node's log.
+//! They are error types so that their texts can tell the operator in the node's log what happened.
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, View};
@@ -10,13 +10,16 @@ use crate::recovery::prepare_log::LogError;
 /// Why the process must stop.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Halt {
+    /// The consensus core cannot continue safely.
     #[error("{0:?}")]
     Replica(vsr::HaltReason),
+    /// The prepare log, a write-ahead log (WAL), has failed.
     #[error(transparent)]
     PrepareLog(biplane_journal::WalError),
 }
 
-/// Why a group cannot run although the disk operations that its recovery planned have succeeded.
+/// Why a group cannot run although the fixups of its recovery have succeeded: its prepare log or
+/// its replica cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unusable {
     #[error(transparent)]
@@ -36,6 +39,7 @@ pub(crate) enum Divergence {
     OtherMessages { from: u64 },
     #[error("messages from offset {from} on are unknown to the primary")]
     UnknownMessages { from: u64 },
+    /// The state that a peer offers in a state transfer contradicts this replica's.
     #[error("the group's state lacks the last batch that was committed here")]
     OtherState,
 }

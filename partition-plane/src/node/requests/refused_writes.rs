@@ -1,4 +1,5 @@
-//! Remembers the tokens of the latest writes that the plane did not accept.
+//! Remembers the tokens of the latest writes that the plane has refused, so that a client's sends
+//! stay in order.
 //!
 //! The host may pass on a client's next send before it learns that the previous one was refused.
 //! The next send must be refused too, or it would be stored ahead of the retry of the previous one.
@@ -15,6 +16,7 @@ pub(crate) struct RefusedWrites {
 }
 
 impl RefusedWrites {
+    /// Records a refusal, and forgets the oldest one if the set is full.
     pub(crate) fn record(&mut self, token: u64) {
         if !self.tokens.insert(token) {
             return;
