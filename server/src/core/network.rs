@@ -1,16 +1,17 @@
 //! Measures the throughput and delay of the links to the peers, so that load on a slow network
 //! causes neither needless retransmissions nor elections.
 //!
-//! The driver runs a [`Scheduler`] for each connection, and passes its [`LinkLoad`] to the core
-//! with every tick. The nodes report their queueing delays to each other. From those and the round
-//! trips the core computes the [`Delays`] that extend the timers of both planes. It also chooses
-//! shortcuts: backups to which a primary sends its prepares directly, because the replication ring
-//! reaches them through a slow link.
+//! The driver runs a [`Scheduler`], which has the send queues, for each connection. With every tick
+//! it passes the core a [`LinkLoad`]: the bytes carried and how long frames wait. The nodes report
+//! their queueing delays to each other. From those and the round trips the core computes the
+//! [`Delays`] that extend the timers of both planes. It also chooses the shortcuts.
 //!
-//! A *bandwidth probe* measures an idle link with padding frames, and the peer answers the last one
-//! with a *receipt*. A `RingPath` is the route by which this node's prepares reach a backup:
-//! `Open`, with the throughput limit of its saturated link if any, or `Broken` if a node on it is
-//! silent. A `Moment` is a time both in ticks and by the wall clock.
+//! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
+//! carries. A *bandwidth probe* measures an idle link with frames of zeros (*padding*), and the
+//! peer answers the last one with a *receipt*. A peer is *silent* here if nothing arrives from it.
+//! A `RingPath` is the route by which this node's prepares reach a backup: `Open`, with the lowest
+//! limit of its saturated links if any, or `Broken` if a node on it is silent. A `Moment` is a time
+//! both in ticks and by the wall clock.
 
 mod bandwidth_probe;
 mod control_queue;
@@ -32,10 +33,13 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
 
+// `Ended` names the deleted partitions, whose queued frames a link must drop.
 pub use self::deleted_partitions::Ended;
 use self::link::{Link, RingPath};
 use self::ring::Node;
+// An `Echo` is the part of a node report by which a peer measures the round trip.
 pub(super) use self::round_trip::{Echo, Moment, RoundTrips};
+// `Moved` is what one direction of a link has carried, and `Queued` whether a frame was queued.
 pub use self::scheduler::{LinkLoad, Moved, Queued, Scheduler};
 use super::Output;
 use super::monitor::OperatorWarning;
@@ -46,7 +50,8 @@ const SILENT_REPORT_INTERVALS: u64 = 3;
 /// The half-life of the moving sum of bytes that clients have sent.
 const LOAD_HALF_LIFE_TICKS: u64 = ticks_from_millis(100);
 /// A node probes idle links only while that sum would occupy the saturated link for this many
-/// ticks. Otherwise other frames saturate it, and a shortcut would not help.
+/// ticks. With less, it is not this node's prepares that saturate the link, and a shortcut would
+/// not help.
 const LOAD_TICKS_MIN: u64 = 2;
 
 /// The recent peak of the time that frames wait for a link, in ticks: `live` for prepares, and
@@ -79,7 +84,8 @@ pub(super) type OutboundLinks = BTreeMap<u8, OutboundLink>;
 pub(super) struct PeerLinkReport<'a> {
     /// The longest waits among all links of the peer.
     pub(super) waits: Waits,
-    /// `None` for an older release, which does not answer bandwidth probes either.
+    /// The peer's links, or `None` for an older release, which does not answer bandwidth probes
+    /// either.
     pub(super) outbound_links: Option<&'a OutboundLinks>,
     pub(super) round_trip_micros: Option<u64>,
     pub(super) least_round_trip_micros: Option<u64>,
@@ -129,7 +135,7 @@ impl Network {
     }
 
     /// Handles a frame of the metadata group if it belongs to a bandwidth probe, and returns
-    /// whether it did. A probe sends padding frames, and times the peer's receipt for the last one.
+    /// whether it did. Such frames are state transfer chunks with a nonce mark.
     pub(super) fn on_probe_frame(
         &mut self,
         from: ReplicaId,
@@ -144,6 +150,7 @@ impl Network {
         match Mark::of(frame.message().header_bytes()) {
             Some(Mark::Padding) => {
                 let receipt = bandwidth_probe::receipt(chunk.header(), config);
+                // `SendPartition` uses the partitions' send queues, not that of the metadata.
                 out.extend(receipt.map(|receipt| Output::SendPartition(from, receipt)));
             }
             Some(Mark::Receipt) => {
@@ -199,7 +206,7 @@ impl Network {
                 .links
                 .get(&id)
                 .map_or(0, |link| link.received.idle_ticks());
-            // The beat is the report interval.
+            // `beat` is the report interval.
             let is_heard =
                 reported.is_none() || idle_ticks <= SILENT_REPORT_INTERVALS * config.timers.beat();
             Node {
@@ -241,6 +248,7 @@ impl Network {
         let mut before: Option<&Node<'_>> = None;
         for node in backups {
             let link = self.links.entry(node.id).or_default();
+            // This is the path by which the ring reaches the node without a shortcut.
             let relayed = before.replace(node).map(|before| match before.reported {
                 Some(_) => path.through(before.outbound(node.id)),
                 None => RingPath::Broken,
@@ -271,6 +279,7 @@ impl Network {
 
     /// Names the peers that fall behind because their link carries less than another of this node.
     pub(super) fn warnings(&self) -> impl Iterator<Item = OperatorWarning> {
+        // A flow is one direction of a link.
         let flows = self
             .links
             .values()

@@ -1,5 +1,6 @@
-//! Constructs the core from its setup and the files of the node. It opens the metadata, replays the
-//! redo files and recovers the partitions that the metadata names.
+//! Constructs the core from its settings (`Setup`) and the files of the node. It opens the
+//! metadata, replays the redo files and recovers the partitions that the metadata names, so that
+//! the node continues from what its disk has. A `DiskView` gives blocking read access to that disk.
 
 use std::collections::VecDeque;
 
@@ -30,8 +31,8 @@ pub enum OpenFailure {
     /// The redo files cannot be replayed.
     #[error(transparent)]
     Redo(#[from] ReplayError),
-    /// A marker file, which is a small file that controls the node's next start, or the file with
-    /// an operator's command cannot be used.
+    /// One of the small files that control the node's start, such as the record of a clean stop or
+    /// an operator's command, cannot be used.
     #[doc(hidden)]
     #[error(transparent)]
     File(#[from] boot::FileError),
@@ -65,11 +66,13 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
+        // This tracks the write backlog, and the disk rule's decision about it.
         let backlog = Backlog::new(DiskRule::new(
             &setup.partitions.limits,
             &setup.partitions.timers,
             &setup.partition_options,
         ));
+        // The node compares these settings with those of its peers.
         let settings = Settings {
             nodes: setup.metadata.replica_count,
             root_name: setup.metadata.root.username.clone(),
@@ -79,7 +82,7 @@ impl Core {
         let view_floor = ViewFloor::read(disk);
         let mut start = Start::new(wall_micros, view_floor.stored());
         start.options = setup.metadata_options;
-        // The core, not the plane, chooses which sessions a full table evicts.
+        // The core, not the plane, chooses which sessions a full client table evicts.
         start.keeps_sessions = true;
         // An empty replica joins its peers only once the core has compared their settings.
         start.vets_peers = true;
@@ -90,6 +93,7 @@ impl Core {
             info!(files, "replaying the redo files");
         }
         let started_clean = setup.partition_options.stopped_cleanly;
+        // This is the state machine of a graceful stop.
         let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
         let new_plane = |_| {
             let mut plane =
@@ -103,14 +107,15 @@ impl Core {
         let mut shards = Shards::open(
             planes.collect(),
             setup.memory,
-            // The amount of work from which on a shard is lent to another thread.
+            // A shard with this much work, in bytes, is lent to another thread.
             setup.shard_job_bytes_min,
             // The settings of the syncs that partitions share through the redo files.
             setup.commit,
             replay,
             disk,
         );
-        // The redo files defer no more bytes than prepare logs can use of the disk's reserve.
+        // Writes that only the redo files have must still fit into the prepare logs when the disk
+        // is full. So they are limited to the part of the reserve that those logs can use.
         shards.limit_redo_bytes(super::disk::redo_share(setup.reserve_bytes));
         let mut core = Self {
             policy: setup.policy,
@@ -123,11 +128,12 @@ impl Core {
                 view_floor,
                 disk,
             ),
+            // This measures the links to the peers.
             network: Network::default(),
             metadata,
             shards,
-            // Early sends, and below the reads that wait for messages, each get a quarter of the
-            // memory for requests.
+            // These are the client connections. Early sends get a quarter of the memory for
+            // requests.
             sessions: Sessions::new(
                 setup
                     .memory
@@ -135,10 +141,12 @@ impl Core {
             ),
             // This is the table of tokens whose answer is outstanding.
             pending: Pending::default(),
+            // The reads that wait for messages get another quarter.
             clients: Clients::new(
                 setup.memory.map_or(usize::MAX, |it| it.requests / 4),
                 setup.partitions.limits.poll_bytes_max,
             ),
+            // This keeps the counters for status reports and the log.
             monitor: Monitor::new(wall_micros),
             // This finds stored offsets whose consumer group no longer exists.
             orphans: OrphanOffsets::default(),
@@ -152,24 +160,29 @@ impl Core {
             is_disk_full: false,
             lacks_inodes: false,
             backlog,
+            // This counts the disk space that unwritten messages will need.
             space: disk_space::DiskSpace::default(),
             is_health_check_due: false,
             // The peers to which a quorum has lost its links.
             gone_peers: ReplicaSet::EMPTY,
+            // These are the inputs that wait for a plane or a shard.
             work: VecDeque::new(),
             metadata_out,
             shard_out: Vec::new(),
         };
+        // A moment is a tick together with the node's own clock.
         let now = core.moment();
         core.agreement.update_features(&core.metadata, now, out);
         // The shards must learn the history id before they open a partition.
         core.work
             .extend(core.agreement.take_history_change().map(Work::Shard));
-        // The topology is the list of partitions. It is not settled while the metadata recovers, or
-        // has ops from before the boot that delete data and are not known to be committed.
+        // The topology is the list of partitions. It is not final ("settled") while the metadata
+        // recovers, or has ops from before the boot that delete data and are not known to be
+        // committed.
         if core.metadata.is_topology_settled() {
             let partitions = core.metadata.state().topology().count();
             info!(partitions, "opening partitions");
+            // This input gives the shards the whole list.
             let all = topology::replace(&core.metadata, &core.policy);
             core.work.push_back(Work::Shard(all));
         } else {

@@ -3,7 +3,7 @@
 //!
 //! A running node raises its counter regularly, and syncs it before it reports it. Every node
 //! stores the highest counter that it knows of each node. A crash therefore never takes a folder
-//! below what the peers remember, but an old copy is below it. A lapse is a time in which a node
+//! below what the peers remember, but an old copy is below it. A *lapse* is a time in which a node
 //! ran an older build that has no counters.
 
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ use super::checked_json;
 
 pub(super) const FILE: &str = "roster.progress";
 
+/// The counters that one data folder stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ProgressCounters {
@@ -27,10 +28,10 @@ pub(super) struct ProgressCounters {
     /// The last counter of each node before it was seen with a build without counters.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) lapsed: BTreeMap<u8, u64>,
-    /// A build without counters has used this folder since its counter last rose.
+    /// Whether a build without counters has used this folder since its counter last rose.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_lapsed: bool,
-    /// The folder is an old copy, and the next start marks it as amnesic.
+    /// Whether the folder is an old copy, so that the next start must mark it as amnesic.
     pub(super) must_rejoin: bool,
 }
 
@@ -61,6 +62,7 @@ impl ProgressCounters {
             let known = self.lapsed.entry(*node).or_default();
             *known = (*known).max(*counter);
         }
+        // A counter from before a lapse no longer says what the node has reached.
         (self.reached).retain(|node, counter| self.lapsed.get(node) < Some(&*counter));
     }
 
@@ -79,14 +81,16 @@ impl ProgressCounters {
     /// Whether `node` is known to have got further than `folder`, which is then an old copy.
     pub(super) fn proves_old_copy(&self, node: ReplicaId, folder: &Self) -> bool {
         folder.own.is_some_and(|counter| {
+            // A folder that the build without counters never used has missed the lapse, so it is
+            // old even with the last counter from before the lapse.
             let has_only_counted = counter > 0 && !folder.has_lapsed;
             Some(&counter) < self.reached.get(&node.0)
                 || has_only_counted && Some(&counter) <= self.lapsed.get(&node.0)
         })
     }
 
-    /// Raises this folder's counter, at least to the wall clock. Using the clock lets a copy that
-    /// has run since outrank the folder that it replaced.
+    /// Raises this folder's counter, at least to the wall clock. A copy that has run since it was
+    /// put back thus gets a higher counter than the folder that it replaced.
     pub(super) fn advance(&mut self, own: ReplicaId, wall_micros: u64) {
         let known = self.reached.get(&own.0).max(self.lapsed.get(&own.0));
         let last = self.own.max(known.copied());

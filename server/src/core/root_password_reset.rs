@@ -17,13 +17,14 @@ pub(crate) struct RootPasswordReset {
 }
 
 impl RootPasswordReset {
-    /// The file of the command, which its name and the log messages call an order.
+    /// The file that stores the command. Its name and the log messages call the command an *order*.
     pub(crate) const FILE: &str = "root-password.order";
 
     pub(super) fn path() -> DiskPath {
         DiskPath::new(Self::FILE).expect("the name of an order is legal")
     }
 
+    /// Reads the command, if there is one. The file is JSON with a checksum.
     pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
         let file = Self::FILE;
         let command = checked_json::read(disk, &Self::path());

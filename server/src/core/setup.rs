@@ -14,13 +14,15 @@ use crate::config::{Config, Identity};
 
 /// The server version that clients are told.
 pub const SERVER_VERSION: &str = "0.9.0";
-/// That version as `GetStats` encodes it: major * 1,000,000 + minor * 1,000 + patch.
+/// That version as the reply to the client request `GetStats` encodes it: major * 1,000,000 + minor
+/// * 1,000 + patch.
 pub(super) const SERVER_VERSION_NUMBER: u32 = 9_000;
-/// Verifying this many bytes of small messages takes about as long as a hop to another thread.
+/// Verifying this many bytes of small messages takes about as long as lending a shard to another
+/// thread.
 const SHARD_JOB_BYTES_MIN: usize = 64 << 10;
 /// How long a partition may defer a small flush.
 const FLUSH_DEFERRAL_TICKS: u64 = ticks_from_secs(120);
-/// The shortest time for which a gap in the log must last before its repair starts.
+/// The shortest time for which a hole in the log must last before its repair starts.
 const GAP_DEBOUNCE_TICKS_MIN: u32 = ticks_from_millis(500) as u32;
 
 /// What a core is opened with. A simulator may shrink limits and timers.
@@ -38,14 +40,15 @@ pub struct Setup {
     /// How partitions start. The driver sets `stopped_cleanly` when the previous process ended
     /// with a clean [`Output::Stopped`](super::Output::Stopped).
     pub partition_options: partition::RecoveryOptions,
-    /// The settings of the group commit, which batches the synced writes of all partitions.
+    /// The settings of the redo files, by which the writes of all partitions share syncs (a group
+    /// commit).
     pub commit: GroupCommitConfig,
     /// The disk space that the driver releases when the disk is full.
     pub(crate) reserve_bytes: u64,
-    /// Shards among which the partition groups are divided, 1 to
+    /// The number of shards among which the partitions are divided, 1 to
     /// [`SHARDS_MAX`](super::SHARDS_MAX). It may differ at every start.
     pub shards: usize,
-    /// The amount of work, in bytes of batches, from which on a shard is lent to another thread.
+    /// The amount of work, in bytes of batches, at which a shard is lent to another thread.
     pub shard_job_bytes_min: usize,
     /// The initial tick count. It lets a simulated node begin where a real one is after years.
     #[doc(hidden)]
@@ -64,32 +67,33 @@ pub struct Setup {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Policy {
-    /// This node and its roster.
+    /// This node's replica id, and the roster.
     pub identity: Identity,
-    /// The most personal access tokens per user.
+    /// The most access tokens per user.
     pub tokens_max: usize,
     /// Ticks between the heartbeats of a client.
     pub heartbeat_ticks: u64,
-    /// Whether silent members of consumer groups are evicted.
+    /// Whether a consumer group member that sends no heartbeats is evicted.
     pub evicts_silent_members: bool,
     /// Microseconds after which a consumer group member loses a partition that it has not released.
     pub rebalance_micros: u64,
     /// Ticks for which a read waits for this node's metadata to reach what its client has seen.
     pub catch_up_ticks: u64,
-    /// Ticks for a graceful stop.
+    /// The ticks that a graceful stop may take.
     pub stop_ticks: u64,
-    /// Divides the size limits of segments and topics; 1 in the server.
+    /// Divides the size limits of segments and topics, so that a simulation reaches them. It is 1
+    /// in the server.
     pub size_divisor: u64,
     /// With more partitions than this, heartbeats are coalesced: the node's reports replace ("vouch
     /// for") most heartbeats of idle partitions.
     pub vouches_above: usize,
-    /// `cluster.front`: the address of a load balancer, which binary clients are told for every
-    /// node.
+    /// `cluster.front`: the address of a load balancer, which clients of the binary protocol are
+    /// told as the address of every node.
     pub(crate) shared_address: Option<crate::config::Front>,
-    /// Messages are encrypted at rest.
+    /// Whether messages are encrypted at rest.
     pub(crate) is_encrypted: bool,
-    /// The nodes accept each other's HTTP login tokens, so the HTTP listener forwards a request
-    /// that this node's core refuses to another node.
+    /// Whether the nodes accept each other's HTTP login tokens. If so, the HTTP listener forwards a
+    /// request that this node's core refuses to another node.
     pub(crate) shares_http_tokens: bool,
 }
 
@@ -103,9 +107,9 @@ pub struct Host {
     pub shards: usize,
     /// Changes whenever unsynced writes may have been lost from the page cache. 0 means unknown.
     pub page_cache_id: u64,
-    /// For encryption at rest.
+    /// The cipher for encryption at rest.
     pub cipher: Option<partition::cipher::SharedCipher>,
-    /// The fingerprint that distinguishes the cipher's key from others.
+    /// A value that identifies the cipher's key, so that nodes can compare their keys.
     pub key_fingerprint: Option<String>,
     pub(crate) other_keys: OtherKeys,
     /// The root password that the node was started with.
@@ -115,7 +119,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// Creates a host with one shard, no cipher, and an unknown page cache.
+    /// Describes a machine with one shard, no cipher, and an unknown page cache.
     pub fn new(memory: super::Shares, random: [u64; 4]) -> Self {
         Self {
             memory,
@@ -147,6 +151,7 @@ impl Setup {
         setup.reported_settings.previous_keys = host.other_keys.previous.clone();
         setup.other_keys = host.other_keys;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
+        // `safety` has the settings that bound what a failure can cost.
         let (options, safety) = (&mut setup.partition_options, config.safety());
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
@@ -167,8 +172,8 @@ impl Setup {
         root: metadata::RootUser,
         random: [u64; 4],
     ) -> Self {
-        /// The number of commit intervals for which a read waits until the metadata has caught up
-        /// (spec chapter 07 section 7.1).
+        /// The number of the primary's heartbeat (`Commit`) intervals for which a read waits until
+        /// the metadata has caught up (spec chapter 07 section 7.1).
         const CATCH_UP_INTERVALS: u64 = 6;
         let [seed, high, low, salt] = random;
         let incarnation = u128::from(high) << 64 | u128::from(low) | 1;
@@ -228,6 +233,7 @@ fn reported_keys(config: &Config) -> Settings {
         limits: limits
             .map(|(key, value)| (key.to_owned(), value as u64))
             .into(),
+        // `added` has the configuration keys that are not fields of `Config`.
         level_max: config.added().node.feature_level_max.map(Level),
         ..Settings::default()
     }
@@ -239,6 +245,8 @@ pub(crate) fn message_size_max(config: &Config) -> u32 {
 
 fn replica_timers(config: &Config) -> biplane_vsr::Timers {
     let cluster = &config.cluster;
+    // `commit` and `commit_idle` are the intervals between a busy and an idle primary's heartbeats.
+    // `heartbeat` and `view_change_status` are the timeouts of a primary and of a view change.
     biplane_vsr::Timers {
         prepare: cluster.prepare_retransmit_interval.ticks(),
         commit: cluster.commit_broadcast_interval.ticks(),
@@ -267,6 +275,7 @@ fn metadata_config(
         replica_count: identity.replica_count(),
         root,
         limits: metadata::Limits {
+            // The capacity of the prepare log in ops, and that of the pipeline.
             journal_slots: config.metadata.journal_slots as u64,
             prepare_queue_depth: narrow(config.metadata.prepare_queue_depth, u16::MAX),
             clients_table_max: narrow(config.metadata.clients_table_max, u32::MAX),
@@ -286,6 +295,7 @@ fn metadata_config(
             } else {
                 wedged.ticks()
             },
+            // The interval between two scans for expired access tokens.
             token_cleaner_ticks: if tokens.enabled {
                 tokens.interval.ticks()
             } else {
@@ -306,7 +316,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
         replica_count: identity.replica_count(),
         limits: partition::Limits {
             prepare_queue_depth: section.prepare_queue_depth,
-            // This ring is the cache of flushed prepares.
+            // This ring buffer caches flushed prepares, and is unrelated to the replication ring.
             ring_entries: section.evicted_ring_capacity,
             ring_bytes: section.evicted_ring_bytes_max.as_usize(),
             dedup_clients_max: section.dedup_clients_max,
@@ -317,7 +327,7 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             message_bytes_max: config.message_bus.max_message_size.as_usize(),
             transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,
             transfers_served_max: transfers_served(config),
-            // The period in which the wait of a parked write is counted.
+            // A parked write is refused after several periods of this length.
             reconcile_ticks: config.sharding.reconcile_periodic_interval.ticks().into(),
             repair_chunk_max: cluster.repair_chunk_max,
             repair_retry_ticks: cluster.repair_retry_interval.ticks(),
@@ -337,7 +347,8 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
 }
 
 /// Returns how many state transfers may be served at once (spec chapter 09 section 5.10). Each
-/// keeps the chunk in transit and the next two in memory.
+/// keeps the chunk in transit and the next two in memory. A chunk joins up to `CHUNK_PIECES_MAX`
+/// pieces of `CHUNK_BYTES_MAX`.
 fn transfers_served(config: &Config) -> usize {
     const TRANSFER_BYTES: u64 = 3 * CHUNK_BYTES_MAX as u64 * CHUNK_PIECES_MAX as u64;
     let slots = config.partition.transfer_served_cache_bytes_max.0 / TRANSFER_BYTES;

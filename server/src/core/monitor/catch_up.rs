@@ -1,9 +1,10 @@
 //! Logs the progress of groups that are catching up on this node, and warns when one is stuck.
 //!
-//! A replica that was down catches up by journal repair or state transfer, group by group. Every
-//! few seconds the log shows the phase, the artifact, the bytes or operations done and in total,
-//! the rate, and an estimate. A group that is behind and has made no progress for a minute gets a
-//! warning with its last error, once a minute.
+//! A replica that was down catches up by repair or state transfer, group by group. That can take
+//! long, and an operator must be able to tell slow from stuck. So every few seconds the log shows
+//! the stage, the artifact, the bytes or ops done and in total, the rate, and the estimated time
+//! left. A group that is behind and has made no progress for a minute gets a warning with its last
+//! error, once a minute.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,13 +35,15 @@ const NAMED_MAX: usize = 8;
 pub(crate) struct CatchUp {
     /// The group.
     pub(crate) group: GroupId,
-    /// Highest operation applied here.
+    /// The highest op that is applied here.
     pub(crate) applied: u64,
-    /// Highest operation known to be committed.
+    /// The highest op that is known to be committed.
     pub(crate) committed: u64,
-    /// Its journal repair, if one runs.
+    /// Its repair, if one runs. That fetches the ops `from..=to`, has reached the op `at`, and
+    /// counts the fetched ops in `stored`.
     pub(crate) repair: Option<repair::Progress>,
-    /// Its state transfer, if one runs.
+    /// Its state transfer, if one runs. Its `bytes_done` include local artifacts that it reuses,
+    /// and its `bytes_received` do not.
     pub(crate) transfer: Option<transfer::Progress>,
     /// Why the group cannot progress, or why its last attempt failed.
     pub(crate) last_error: Option<String>,
@@ -168,7 +171,7 @@ enum Line {
     Stuck { seconds: u64 },
 }
 
-/// Tracks the lagging groups, and the tracing spans of their repairs and transfers.
+/// Tracks the lagging groups. `Transfers` has the tracing spans of their repairs and transfers.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUps(BTreeMap<GroupId, EarlierChecks>, Transfers);
 
@@ -259,7 +262,7 @@ impl Planes<'_> {
         }
     }
 
-    /// The groups that are behind, ascending.
+    /// Returns the groups that are behind, in the order of their ids.
     fn catching_up(&self) -> Vec<CatchUp> {
         let metadata = self.metadata.is_lagging().then(|| self.metadata_catch_up());
         let partitions = self.partitions.planes().flat_map(|plane| plane.lagging());

@@ -1,8 +1,9 @@
 //! Measures how long each consumer group has had unread messages without advancing its offsets, so
 //! that operators can find stuck consumers.
 //!
-//! The node compares periodic samples of the offsets in its memory. A member that hangs stops only
-//! its own partitions, so a group's stall time is that of its worst partition.
+//! That time is the group's *stall*, which has nothing to do with a stalled disk. The node compares
+//! periodic samples of the offsets in its memory. A consumer that hangs stops only its own
+//! partitions, so a group's stall time is that of its worst partition.
 //!
 //! Here a *group* is a consumer group, identified by a `GroupKey`. A `ConsumerPosition` is how far
 //! it has read in a part of its topic. A `UsagePage` is one page of the operator's list of
@@ -17,8 +18,8 @@ use super::usage::{ConsumerPosition, ConsumerRow, GroupKey, UsagePage};
 
 /// The least interval between two samples.
 const SAMPLE_TICKS: u64 = ticks_from_secs(1);
-/// The interval grows by `SAMPLE_TICKS` for this many partitions and offsets, which bounds the cost
-/// of sampling.
+/// The interval grows by `SAMPLE_TICKS` for this many partitions and offsets that a sample visits,
+/// which bounds the cost of sampling.
 const VISITS_PER_PERIOD: u64 = 250;
 
 /// The stall times of all consumer groups.
@@ -28,8 +29,8 @@ pub(crate) struct ConsumerStalls {
     due: u64,
     /// The tick since which each group has been at a position with unread messages.
     since: BTreeMap<(GroupKey, ConsumerPosition), u64>,
-    /// Each group's stall time at the last sample. Groups whose lag is uncertain here have no
-    /// entry.
+    /// Each group's stall time at the last sample. A group has no entry if its lag is uncertain,
+    /// because this node lacks a partition of the topic or is behind in one.
     seconds: BTreeMap<GroupKey, u64>,
 }
 
@@ -53,7 +54,7 @@ impl ConsumerStalls {
         self.due = now + SAMPLE_TICKS * (1 + visits as u64 / VISITS_PER_PERIOD);
     }
 
-    /// The longest stall time of any group.
+    /// Returns the longest stall time of any group.
     pub(crate) fn seconds_max(&self) -> u64 {
         self.seconds.values().copied().max().unwrap_or(0)
     }

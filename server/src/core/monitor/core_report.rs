@@ -1,4 +1,4 @@
-//! A snapshot of the core for the metrics, `biplane status` and the web page that shows the
+//! A report on the core's state, for the metrics, `biplane status` and the web page that shows the
 //! cluster.
 //!
 //! The report is built between two steps of the core, so its numbers are consistent. Its size is
@@ -28,11 +28,11 @@ pub(crate) const GROUPS_NAMED_MAX: usize = 200;
 /// The status of a node at one moment.
 #[derive(Debug, Serialize)]
 pub(crate) struct CoreReport {
-    /// Replica id.
+    /// This node's replica id.
     pub(crate) node: u8,
     /// The node's name in the cluster's configuration.
     pub(crate) name: String,
-    /// Name of the cluster.
+    /// The name of the cluster.
     pub(crate) cluster: String,
     /// Whether the node has all its data and a quorum.
     pub(crate) ready: bool,
@@ -46,11 +46,13 @@ pub(crate) struct CoreReport {
     pub(crate) view_changes: super::view_changes::ViewChanges,
     /// Whether an operator has told the node to lead no group.
     pub(crate) drained: bool,
+    /// The state of a freeze.
     pub(crate) freeze: FreezeReport,
     pub(crate) feature_level: LevelReport,
     /// The status of each key for encryption at rest.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) encryption_keys: Vec<KeyReport>,
+    /// The write backlog.
     pub(crate) disk: DiskReport,
     /// Losses, or possible losses, that the `replicated` policy permits.
     pub(crate) possible_losses: u64,
@@ -69,8 +71,8 @@ pub(crate) struct CoreReport {
     /// The estimated seconds until the node has caught up, from the rates of its running repairs
     /// and transfers.
     pub(crate) catch_up_seconds_left: Option<u64>,
-    /// The number of partitions that were taken out of service, because their files could not be
-    /// used.
+    /// The number of partitions that were taken out of service ("fenced") since the start, because
+    /// their files could not be used.
     pub(crate) fenced: u64,
     /// The damage that was found in this node's files.
     pub(crate) damage: DamageReport,
@@ -92,17 +94,17 @@ pub(crate) struct GroupReport {
     pub(crate) name: String,
     /// `normal`, `view_change` or `recovering`.
     pub(crate) status: &'static str,
-    /// View.
+    /// The group's current view.
     pub(crate) view: u32,
-    /// Replica that leads the view.
+    /// The primary of that view.
     pub(crate) primary: u8,
     /// Whether this node is the primary, in status Normal.
     pub(crate) leads: bool,
-    /// Highest op of the log here.
+    /// The highest op in this replica's log.
     pub(crate) head: u64,
-    /// Highest op applied here.
+    /// The highest op that is applied here.
     pub(crate) commit: u64,
-    /// Ops known to be committed that are not applied here.
+    /// The number of ops known to be committed that are not applied here.
     pub(crate) lag: u64,
     /// The stage of the state transfer: `idle`, `awaiting_target` (it waits for a peer's offer),
     /// `fetching` or `installing`.
@@ -122,8 +124,8 @@ pub(crate) struct GroupTotals {
     pub(crate) led: u64,
     /// The groups whose primary is not the metadata primary, apart from those in `spread`.
     pub(crate) led_elsewhere: u64,
-    /// The groups of topics with `primaries` set to `spread` that their preferred node leads,
-    /// instead of the metadata primary.
+    /// The groups of spread topics that their preferred node leads, if it is not the metadata
+    /// primary.
     pub(crate) spread: u64,
     /// The groups in status Normal.
     pub(crate) normal: u64,
@@ -135,11 +137,11 @@ pub(crate) struct GroupTotals {
     pub(crate) transferring: u64,
     /// The groups with committed ops that are not applied here.
     pub(crate) lagging: u64,
-    /// Sum of those ops.
+    /// The number of those ops in all groups.
     pub(crate) lag: u64,
-    /// Sum of the applied ops.
+    /// The number of applied ops in all groups.
     pub(crate) commit: u64,
-    /// Highest view.
+    /// The highest view of any group.
     pub(crate) view_max: u32,
 }
 
@@ -191,6 +193,7 @@ impl Totals {
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct ClientCounts {
     pub(crate) connections: u64,
+    /// The numbers of requests, messages and batches with an invalid checksum.
     pub(crate) bad_requests: u64,
     pub(crate) bad_messages: u64,
     pub(crate) bad_batches: u64,
@@ -230,6 +233,7 @@ pub(super) fn seconds_left(groups: &[GroupReport], lagging: u64) -> Option<u64> 
     let seconds: f64 = moving
         .map(|work| work.total as f64 / work.per_second as f64)
         .sum();
+    // The waiting groups run in this many rounds of `count` groups.
     let turns = lagging.saturating_sub(count) as f64 / count as f64;
     Some(longest.saturating_add((turns * seconds / count as f64) as u64))
 }

@@ -15,10 +15,12 @@ pub(crate) struct DamageReport {
     pub(crate) count: u64,
     /// The first [`NAMED_MAX`] of them.
     pub(crate) ranges: Vec<DamagedRange>,
-    /// The number of cases of damage that were found since the start.
+    /// The numbers of damaged ranges and files that were found, and repaired, since the start.
     pub(crate) found: u64,
     pub(crate) repaired: u64,
+    /// The bytes that the scrub has read.
     pub(crate) scrub_bytes: u64,
+    /// The number of times that the scrub has read all partitions.
     pub(crate) scrub_passes: u64,
 }
 

@@ -1,6 +1,6 @@
 //! Logs and counts possible losses of acknowledged messages. The `replicated` durability permits
-//! them, because it acknowledges a message that a quorum has only in memory. The log lines are
-//! rate-limited.
+//! them, because it acknowledges a message that a quorum has only in memory. Operators must learn
+//! of each loss, but one event can cause thousands, so the log lines are rate-limited.
 
 use biplane_partition_plane::Loss;
 use biplane_vsr::constants::ticks_from_secs;
@@ -17,7 +17,7 @@ pub(super) struct Losses {
     pub(super) total: u64,
     /// The number of losses in the current period.
     recent: u64,
-    /// Tick at which the period began.
+    /// The tick at which the period began.
     since: u64,
 }
 
@@ -28,6 +28,7 @@ impl Losses {
         }
     }
 
+    /// Counts a loss in the partition with this name, and logs it unless the limit is reached.
     pub(super) fn record(&mut self, loss: &Loss, name: &str, tick: u64) {
         if self.recent == 0 {
             self.since = tick;

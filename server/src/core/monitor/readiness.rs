@@ -1,8 +1,10 @@
-//! The reasons why a node is not ready, with advice for the operator. The health routes, the status
-//! report, the metrics, the log and a process supervisor all show this one form.
+//! The reasons why a node is not ready, with advice for the operator. A node is *ready* when it has
+//! all its data and a quorum; `Unready` says why one group does not. The HTTP health endpoints, the
+//! status report, the metrics, the log and a process supervisor all show this one form, so they
+//! agree.
 //!
-//! The health routes need no login, so a reason contains no stream or topic names: only codes,
-//! counts and group numbers. Its size is bounded, however many groups there are.
+//! The health endpoints need no login, so a reason contains no stream or topic names: only codes,
+//! counts and numeric group ids. Its size is bounded, however many groups there are.
 
 use std::fmt;
 
@@ -30,9 +32,9 @@ enum Cause {
     DiskStalled,
     /// The node's settings differ from its peers', or its data folder is an old copy.
     Settings,
-    /// The metadata group.
+    /// The metadata group is not ready, or this node does not lead it.
     Metadata,
-    /// Some partition groups.
+    /// Some partition groups are not ready.
     Partitions,
 }
 
@@ -110,7 +112,9 @@ impl Reason {
     }
 }
 
-/// Returns what an operator can do about `count` groups that are unready for this reason.
+/// Returns what an operator can do about `count` groups that are not ready for this reason.
+/// `force-lead` is the command for a forced lead, and `accept-damage` gives up the damaged messages
+/// of which no replica has a good copy.
 fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
     let command = match groups {
         // If the metadata group has lost its quorum, partitions may have lost theirs too without
@@ -163,7 +167,7 @@ pub(crate) struct Readiness {
     reasons: Vec<Reason>,
 }
 
-/// The conditions of the node itself that affect readiness, apart from its groups.
+/// The facts about the node itself that affect readiness, apart from its groups.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct NodeConditions<'a> {
     pub(crate) stopping: bool,
@@ -252,8 +256,9 @@ impl Readiness {
         self
     }
 
-    /// Rewords the reason for missing directories, if `count` of them exist but belong to another
-    /// cluster history or partition.
+    /// Rewords the reason for missing directories, if `count` of them exist but are *foreign*: they
+    /// belong to another history or partition. The advice names `biplane recover adopt`, which
+    /// makes the node accept a directory of the same partition from another history.
     pub(super) fn with_foreign(mut self, count: u64) -> Self {
         let is_missing = |reason: &&mut Reason| reason.code == Unready::DirectoryMissing.code();
         let Some(reason) = self

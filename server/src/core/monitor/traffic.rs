@@ -19,10 +19,12 @@ pub(crate) struct Requests {
     pub(crate) messages: u64,
     /// The sum of their latencies.
     pub(crate) micros: u64,
+    /// The number of requests in each latency bucket.
     #[serde(skip)]
     pub(crate) buckets: [u64; LATENCY_BOUNDS_MICROS.len() + 1],
 }
 
+/// The counters of one topic.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
 pub(crate) struct TopicTraffic {
     pub(crate) send: Requests,

@@ -1,7 +1,8 @@
-//! Lists topics with their sizes and traffic, and consumers with their lag, one page at a time.
+//! Lists topics with their sizes and traffic, and consumers with their lag, one page at a time, so
+//! that operators can see what uses the disk and who is behind.
 //!
 //! Building a page blocks the node's event loop. So it visits each partition and each stored offset
-//! once, and does not cost partitions times consumers.
+//! once, and not each pair of a partition and a consumer.
 //!
 //! "Group" means a consumer group here, except in a `GroupId`, which names a partition. A stored
 //! offset *pins* the segments that its consumer has not read, so that retention keeps them;
@@ -42,12 +43,15 @@ pub(crate) struct UsageQuery {
     /// Whether to sort the largest topics or the greatest lag first. Otherwise the order is by id,
     /// which is stable across pages.
     pub(crate) top: bool,
+    /// The index of the first row of the page.
     pub(crate) from: usize,
+    /// The most rows on the page.
     pub(crate) count: usize,
     /// The number of partitions to list for each consumer, the greatest lag first.
     pub(crate) partitions: usize,
 }
 
+/// One page of topics or consumers.
 #[derive(Debug, Serialize)]
 pub(crate) struct UsagePage<T> {
     /// The number of matching rows on all pages.
@@ -90,6 +94,7 @@ pub(crate) struct ConsumerRow {
     /// A group's name, or a consumer's id. Only a consumer's id is stored, and it may be the hash
     /// of a name.
     pub(crate) consumer: String,
+    /// The number of consumers in a group, or `None` for a single consumer.
     pub(crate) members: Option<usize>,
     /// The number of retained messages after the stored offsets.
     pub(crate) lag: u64,
@@ -106,6 +111,7 @@ pub(crate) struct ConsumerRow {
     pub(crate) partitions: Vec<PartitionLag>,
 }
 
+/// The offsets and the lag of a consumer or consumer group in one partition.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
 pub(crate) struct PartitionLag {
     pub(crate) partition: u32,
@@ -143,6 +149,8 @@ struct Reader<'a> {
     topic_ref: TopicRef<'a>,
     key: ConsumerKey,
     lag: u64,
+    /// Whether the lag may be wrong, because this node lacks a partition of the topic or is behind
+    /// in one.
     is_uncertain: bool,
     /// The partitions in which it has an offset, ascending by id.
     stored: Vec<PartitionLag>,
@@ -440,9 +448,9 @@ impl<'a> Planes<'a> {
         visits
     }
 
-    /// Appends the topic's consumers and consumer groups to `all`. A group's lag covers the whole
-    /// topic, and a consumer's only the partitions in which it has an offset. Returns the number of
-    /// partitions whose data is not on this node.
+    /// Appends the topic's *readers*, its consumers and consumer groups, to `all`. A group's lag
+    /// covers the whole topic, and a consumer's only the partitions in which it has an offset.
+    /// Returns the number of partitions whose data is not on this node.
     fn add_readers(
         self,
         topic_ref: TopicRef<'a>,
@@ -472,7 +480,8 @@ impl<'a> Planes<'a> {
                 // `holds_from` gives the first unread offset. It gives none for an external offset,
                 // which itself names the next message, as those of Kafka do.
                 let next = key.holds_from(offset).unwrap_or(offset);
-                // A key's owner is its consumer or group, which may have keys of several meanings.
+                // A key's owner is its consumer or group. A group has a key for each kind of offset
+                // that it stores, and `Meaning` is that kind.
                 let row = rows.entry(key.owner()).or_insert_with(|| PartitionLag {
                     lag: messages_between(next, stats.current_offset, &gaps).min(whole.lag),
                     held_bytes: pinned_bytes

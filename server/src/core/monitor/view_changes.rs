@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use biplane_wire::{GroupId, View};
 use serde::Serialize;
 
-/// View changes that this node has seen since its start.
+/// The numbers of view changes that this node has seen since its start.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
 pub(crate) struct ViewChanges {
     pub(crate) metadata: u64,
     pub(crate) partitions: u64,
 }
 
-/// The last seen view of each group, and the counts.
+/// Counts view changes by comparing each group's view with the last one seen.
 #[derive(Debug, Default)]
 pub(super) struct ViewChangeCounter {
     pub(super) last: BTreeMap<GroupId, View>,

@@ -2,13 +2,13 @@
 //! prepares directly would be faster. The node sends a run of [`Mark::Padding`] frames, and times
 //! the receipt (an acknowledgement) that the peer returns for the last one.
 //!
-//! Both reuse the header of a state transfer chunk. Its `offset` has the tick at which the run
-//! began, and its `artifact` the number of frames that follow.
+//! Padding and receipts reuse the header of a state transfer chunk. Its `offset` field has the tick
+//! at which the run began, and its `artifact` field the number of frames that follow.
 //!
 //! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
 //! carries. Padding frames have a body of zeros, and each is one *piece* of a run. A `Moment` is a
-//! time both in ticks and by the wall clock. "Probe" and "receipt" have only the meanings given
-//! here.
+//! time both in ticks and by the wall clock. This probe and its receipt are unrelated to a
+//! replica's probe for the view and to a session's receipt.
 
 use biplane_vsr::Config;
 use biplane_vsr::constants::ticks_from_secs;
@@ -27,8 +27,8 @@ const SPAN_BYTES: u64 = 128 << 10;
 const SPAN_MICROS_MIN: u64 = 30_000;
 const SPAN_MICROS_MAX: u64 = 160_000;
 const RUN_BYTES_MAX: u64 = 4 << 20;
-/// The pauses between runs, in spans. The second run comes early, since a stall may have spoilt the
-/// first.
+/// The pauses between runs, in spans. The second run comes early, since a brief hang of either node
+/// may have spoilt the first.
 const PAUSE_SPANS: [u64; 3] = [25, 400, 800];
 const PAUSE_MICROS_MAX: u64 = 60 * SECOND_MICROS;
 /// How long a measured rate stays valid.
@@ -53,6 +53,7 @@ struct Pause {
     step: usize,
 }
 
+/// The measured capacity of one link, and the schedule of its runs.
 #[derive(Debug, Default)]
 pub(super) struct BandwidthProbe {
     run: Option<Run>,
@@ -128,6 +129,7 @@ impl BandwidthProbe {
         (0..pieces as u32).rev().map(piece).collect()
     }
 
+    /// Computes the rate from the duration of the run, less one round trip.
     pub(super) fn on_receipt(&mut self, receipt: &StateChunkHeader, now: Moment) {
         if let Some(run) = self.run.take_if(|run| run.began.tick == receipt.offset()) {
             let micros = now

@@ -3,7 +3,7 @@
 //!
 //! Primaries and elections repeat their frames on a timer. When thousands of them fill a link, the
 //! copies would pile up faster than it carries them. So a newer frame replaces the queued one, and
-//! keeps its position.
+//! takes its place in the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,10 +15,10 @@ use biplane_wire::{
 /// The key under which a newer frame replaces a queued one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ReplacementKey {
-    /// A group, and the command of one of its view change messages.
+    /// A group, and the type (`Command`) of one of its view change messages.
     ViewChange(GroupId, u8),
-    /// The view is part of the key, so that a heartbeat cannot overtake the `StartView` of its
-    /// view.
+    /// A group's heartbeat, which is a `Commit` frame. The view is part of the key, so that a
+    /// heartbeat cannot overtake the `StartView` of its view.
     Heartbeat(GroupId, View),
     /// The hash of a peer query or of its answer, which are state transfer frames without a body.
     /// Several run at once, so only an identical frame replaces one.
@@ -50,7 +50,8 @@ impl ControlQueue {
         self.entries.front().map(|(since, _)| *since)
     }
 
-    /// Keeps later frames from replacing those that are queued now.
+    /// Keeps later frames from replacing those that are queued now. After a deletion, a frame of a
+    /// new partition with the same id would otherwise overtake the barrier.
     pub(super) fn stop_replacing(&mut self) {
         self.entries =
             std::iter::from_fn(|| self.oldest().zip(self.pop().map(Entry::Frame))).collect();

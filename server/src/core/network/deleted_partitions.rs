@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use biplane_wire::GroupId;
 
-/// Partitions that were deleted, and whose ids may be used again.
+/// The partitions that have *ended*: they were deleted, and their ids may be used again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ended {

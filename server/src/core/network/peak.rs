@@ -1,4 +1,5 @@
-//! Tracks the longest recent wait in a link's queue, by which the peers extend their timers.
+//! Tracks the longest recent wait in a link's queue, so that the peers can extend their timers by
+//! it instead of retransmitting frames that are only delayed.
 //!
 //! The value is rounded up to a power of two, so that it seldom changes: each change causes a node
 //! report to every peer. It is kept until the frame that waited can have passed the rest of the
@@ -12,6 +13,7 @@ const TICKS_MIN: u32 = 2;
 const KEEP_FACTOR: u64 = 3;
 const KEEP_TICKS: u64 = ticks_from_millis(500);
 
+/// The longest recent wait, which is `ticks` long, and decays after the tick `until`.
 #[derive(Debug, Default)]
 pub(super) struct Peak {
     ticks: u32,

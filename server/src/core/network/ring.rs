@@ -6,8 +6,10 @@
 //!
 //! An `OutboundLink` is a node's report on its link to one peer. It has the ticks that prepares
 //! wait (`waits.live`), that repair and state transfer wait (`waits.catch_up`), and that control
-//! frames, such as heartbeats and acknowledgements, wait for each other (`crowded`). Here a peer is
-//! *silent* if nothing has arrived from it for several report intervals.
+//! frames, such as heartbeats and acknowledgements, wait for each other (`crowded`). A
+//! `PeerLinkReport` has all such reports of one node, and the round trip to it. The result,
+//! `Delays`, has a `Route` with the delays for each peer. Here a peer is *silent* if nothing has
+//! arrived from it for several report intervals.
 
 use biplane_vsr::{Config, Delays, Quorums, Route};
 use biplane_wire::ReplicaId;
@@ -23,9 +25,10 @@ const CHUNK_ROUND_TRIPS: u64 = 12;
 /// The longest time for which a chunk may occupy a link.
 const CHUNK_MICROS_MAX: u64 = 250_000;
 
+/// A node in the ring, with what it has reported about its links.
 pub(super) struct Node<'a> {
     pub(super) id: ReplicaId,
-    /// `None` for a peer that has fallen silent.
+    /// The node's report, or `None` for a silent peer.
     pub(super) reported: Option<PeerLinkReport<'a>>,
 }
 
@@ -74,6 +77,7 @@ impl Node<'_> {
 pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     let own = &ring[0];
     let peers = &ring[1..];
+    // This is the longest that a peer's answer to a repair or state transfer request waits there.
     let answers = peers
         .iter()
         .map(|peer| peer.catch_up_wait(own))
@@ -130,6 +134,7 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         }
     }
     delays.nearest_quorum = nearest_quorum(ring, config);
+    // A peer's distance is the round trip of the idle link to it.
     let distances = peers
         .iter()
         .filter_map(|peer| peer.reported?.least_round_trip_micros);
@@ -149,7 +154,8 @@ fn arrivals(ring: &[Node<'_>], position: usize) -> impl Iterator<Item = u64> {
         *waited = if primary.outbound(node.id).is_shortcut {
             primary.prepare_wait(node)
         } else {
-            // Single groups may bypass the previous node, so the direct wait counts too.
+            // The primary of an individual group may still send directly to this node, so the
+            // direct wait counts too.
             primary
                 .prepare_wait(node)
                 .max(*waited + before.prepare_wait(node))

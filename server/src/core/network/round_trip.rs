@@ -1,4 +1,5 @@
-//! Measures the round trip time of a link with the node reports, without extra frames.
+//! Measures the round trip time of a link with the node reports, without extra frames. The node
+//! extends its timers by that time, so that a distant peer causes no retransmissions.
 //!
 //! Each report has a serial number. It echoes the serial of the last report that its sender
 //! received, and says how long ago that was. So the clock of one node is never compared with that
@@ -12,10 +13,11 @@ use super::TICK_MICROS;
 
 /// The most reports that can be in flight at once and still give a sample.
 const SENT_MAX: usize = 8;
-/// The median of this many samples counts, so that one pause of a process does not.
+/// The result is the median of this many samples, so that one pause of a process does not distort
+/// it.
 const SAMPLES: usize = 3;
 
-/// A time by the ticks and by the wall clock.
+/// A point in time, both as a tick and by the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core) struct Moment {
     pub(in crate::core) tick: u64,
@@ -30,7 +32,8 @@ impl Moment {
     }
 }
 
-/// Names the last report that a node received on a link. `held_micros` is how long ago that was.
+/// Names the last report that a node received on a link. `held_micros` is the time from its arrival
+/// until this echo was sent, which is not part of the round trip.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core) struct Echo {
@@ -60,6 +63,7 @@ impl RoundTrips {
         })
     }
 
+    /// Records the peer's report, and takes a sample if it echoes one of this node's.
     pub(in crate::core) fn on_report(&mut self, serial: u64, echo: Option<Echo>, now: Moment) {
         self.last_received = Some((serial, now));
         let Some(echo) = echo else { return };
@@ -83,7 +87,8 @@ impl RoundTrips {
         Some(sorted[self.samples.len().checked_sub(1)? / 2])
     }
 
-    /// Returns by how much the last two samples both exceed the minimum.
+    /// Returns by how much the last two samples both exceed the minimum, which shows a queue on the
+    /// way.
     pub(in crate::core) fn excess_micros(&self) -> u64 {
         let recent = self.samples.iter().rev().take(2).min().zip(self.least);
         recent.map_or(0, |(recent, least)| recent - least)

@@ -1,6 +1,7 @@
-//! Detects that prepares saturate a link, and estimates the link's capacity from what it carries
-//! then. Only a saturated link reveals its capacity. The node compares the estimate with other
-//! links to find a faster path for its prepares.
+//! Detects that prepares *saturate* a link, which means that they queue up for it, and estimates
+//! the link's capacity (its `limit`) from what it carries then. Only a saturated link reveals its
+//! capacity. The node compares the estimate with other links to find a faster path for its
+//! prepares.
 
 use biplane_vsr::constants::ticks_from_millis;
 
@@ -10,7 +11,8 @@ use super::{LinkLoad, TICKS_PER_SECOND};
 const WINDOW_TICKS: u64 = ticks_from_millis(200);
 /// A window gives a sample if prepares were waiting in this many of its ticks.
 const BACKED_UP_TICKS_MIN: u64 = WINDOW_TICKS / 4;
-/// The best of this many samples counts, so that one pause of the receiver does not.
+/// The estimate is the best of this many samples, so that one pause of the receiver does not lower
+/// it.
 const SAMPLES: usize = 3;
 /// The estimate changes only when it is off by more than one part in this many.
 const TOLERANCE: u64 = 4;
@@ -24,15 +26,16 @@ const HIDDEN_QUEUE_BYTES: u64 = 32 << 10;
 #[derive(Debug, Default)]
 struct Window {
     ticks: u64,
-    /// Ticks in which any frame waited, and those in which a prepare had waited for over a tick.
+    /// The ticks in which any frame waited.
     busy_ticks: u64,
+    /// The ticks in which a prepare had waited for over a tick.
     backed_up_ticks: u64,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Saturation {
     window: Window,
-    /// What the link had carried when the window began.
+    /// The bytes that the link had carried when the window began, in all and of prepares.
     sent_bytes: u64,
     prepare_bytes: u64,
     /// Samples in bytes per second, the newest last.
@@ -42,7 +45,9 @@ pub(super) struct Saturation {
 }
 
 impl Saturation {
-    /// Records one tick. The last round trips took `excess_micros` longer than on the idle link.
+    /// Records one tick. `load` has the link's running totals of bytes, and `backlog_ticks`, the
+    /// wait of its oldest prepare. The last round trips took `excess_micros` longer than on the
+    /// idle link.
     pub(super) fn record(&mut self, load: &LinkLoad, excess_micros: u64) {
         self.window.ticks += 1;
         self.window.busy_ticks += u64::from(load.queued_bytes > 0);

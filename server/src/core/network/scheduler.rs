@@ -12,8 +12,9 @@
 //! they leave half of the bytes to the frames of priority 3 that were queued before them.
 //!
 //! Each priority has a queue. A `FairQueue` alternates between groups, and the `ControlQueue` lets
-//! a newer heartbeat or view change frame replace a queued one. Here a `batch` is the frames of one
-//! write, and `Ended` names the partitions that were deleted.
+//! a newer heartbeat or view change frame replace a queued one. The frames of priority 3 are the
+//! *bulk*. Here a `batch` is the frames of one write, and a link is *stalled* while the connection
+//! takes no bytes.
 
 #[cfg(test)]
 mod tests;
@@ -45,8 +46,8 @@ const REPAIR_SHARE: usize = 4;
 const STALL_TICKS: u32 = ticks_from_millis(250) as u32;
 /// How long a burst of control frames has the link to itself.
 const BURST_TICKS: u32 = ticks_from_millis(250) as u32;
-/// The most frames in a write after that. The link is narrow, and metadata frames wait for the
-/// whole write.
+/// The most frames in a write once a burst has lasted longer. The link is narrow, and metadata
+/// frames wait for the whole write.
 const CROWDED_WRITE_FRAMES: usize = 32;
 
 /// The result of queueing a frame.
@@ -81,7 +82,8 @@ pub struct LinkLoad {
     /// The total bytes of all prepares that were taken for a write.
     pub(super) prepare_bytes: u64,
     pub(super) queued_bytes: usize,
-    /// The waits of the oldest frames, or zero in a tick in which no byte was sent.
+    /// The ticks that the oldest live and catch-up frames have waited, or zero in a tick in which
+    /// no byte was sent.
     pub(super) waits: Waits,
     /// The wait of the oldest prepare, even in a tick in which no byte was sent.
     pub(super) backlog_ticks: u32,
@@ -104,6 +106,8 @@ impl Class {
     fn of(message: &Message) -> Self {
         match message.command() {
             Command::Prepare => Self::Live(message.header::<PrepareHeader>().group()),
+            // A repair response has `RepairPrepare` frames and ends with `RepairDone`.
+            // `RangeEvicted` says that the sender no longer has some requested ops.
             Command::RepairPrepare => Self::CatchUp(message.header::<PrepareHeader>().group()),
             Command::RangeEvicted | Command::RepairDone => {
                 Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())
@@ -128,7 +132,7 @@ impl Class {
     }
 }
 
-/// The frames that were taken, until they are written.
+/// The frames that were taken from the queues, and are not written yet.
 #[derive(Debug, Default)]
 struct Writing {
     frames: u64,
@@ -140,7 +144,7 @@ struct Writing {
     catch_up_since: Option<u64>,
 }
 
-/// The period since the queue of control frames was last empty.
+/// A burst: the period since the queue of control frames was last empty.
 #[derive(Debug, Default)]
 struct Burst {
     /// Ticks in which mostly control frames were being written.
@@ -291,9 +295,9 @@ impl Scheduler {
         }
     }
 
-    /// Carries out an [`Output::Withdraw`](crate::core::Output::Withdraw). The barrier frame that
-    /// follows a deletion overtakes all but control frames, so the other frames of these partitions
-    /// are dropped.
+    /// Carries out an [`Output::Withdraw`](crate::core::Output::Withdraw), for the deleted
+    /// partitions that `ended` names. The barrier frame that follows a deletion overtakes all but
+    /// control frames, so the other frames of these partitions are dropped.
     pub fn withdraw(&mut self, ended: &Ended) {
         self.bytes -= self.live.drop_deleted(ended) + self.catch_up.drop_deleted(ended);
         self.control.stop_replacing();
@@ -424,7 +428,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the ticks since the earlier of the two.
+    /// Returns the time since the earlier of two ticks, or 0 if there is none.
     fn waited(&self, ticks: [Option<u64>; 2]) -> u32 {
         let oldest = ticks.into_iter().flatten().min().unwrap_or(self.clock);
         u32::try_from(self.clock - oldest).unwrap_or(u32::MAX)
