@@ -1,4 +1,4 @@
-//! [`PartitionPlane`]: all partition groups of a node behind one entry point.
+//! [`PartitionPlane`]: all partition groups of a node, or of one shard, behind one entry point.
 //!
 //! The plane routes a frame by its group id, a disk completion by its queue, and a client request
 //! by the group that the host has resolved. On a tick it visits only the groups that are due. The
@@ -7,7 +7,8 @@
 //!
 //! A *log* in the public API is the group of one partition. A *recovery job* reads partition
 //! folders on behalf of the plane, which must not block. An *orphaned* folder belongs to no current
-//! partition, and a *sweep* searches for those.
+//! partition, and a *sweep* searches for those. A *refused* group stays closed, because its files
+//! cannot be used.
 
 // Rustdoc lists methods in the order of their modules. Every host needs these two, so they come
 // first.
@@ -104,13 +105,13 @@ pub struct PartitionPlane {
     group_ticks: u64,
     /// Running groups that were not idle when they were called last.
     active: BTreeSet<GroupId>,
-    /// Groups whose folders a recovery job has yet to read. The next field has those that no job
+    /// Groups whose folders a recovery job has yet to read. `awaiting_job` has those that no job
     /// has taken yet.
     reading_folders: BTreeSet<GroupId>,
     awaiting_job: VecDeque<GroupSpec>,
     /// A search for orphaned folders, which the next recovery job runs.
     sweep: Option<Sweep>,
-    /// Removes the folders of deleted partitions that a sweep has found.
+    /// The disk operations that remove the folders of deleted partitions, which a sweep has found.
     resumed_removal: Option<IoSequence>,
     /// Groups that are opening or closing. `closing` has only the latter.
     opening_or_closing: BTreeSet<GroupId>,
@@ -140,8 +141,8 @@ pub struct PartitionPlane {
     /// The registered long polls.
     watches: Watches,
     read_barriers: ReadBarriers,
-    /// Applies the node-wide rules, such as barriers, the majority's clock and the disk rule.
-    /// `None` if the host does that itself.
+    /// Applies the node-wide rules, such as barriers, the disk rule and taking the time from a
+    /// majority of the nodes' clocks. `None` if the host does that itself.
     coordinator: Option<Coordinator>,
 }
 
@@ -182,7 +183,7 @@ impl PartitionPlane {
         }
     }
 
-    /// Returns this node's identity, for [`crate::recovery::recover`].
+    /// Returns this node's cluster and replica ids, for [`crate::recovery::recover`].
     pub fn identity(&self) -> NodeIdentity {
         self.cx.identity
     }
@@ -193,8 +194,8 @@ impl PartitionPlane {
     }
 
     /// Sets the time for message timestamps until the next tick, in microseconds since the Unix
-    /// epoch. It is not checked against the peers' clocks, so it is for a host that
-    /// [coordinates](crate::Coordination::ByHost).
+    /// epoch. It is not checked against the peers' clocks, so it is for a host that [applies the
+    /// node-wide rules itself](crate::Coordination::ByHost).
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.cx.wall_micros = wall_micros;
     }
@@ -209,6 +210,7 @@ impl PartitionPlane {
         let of = |token, kind| Request { token, kind, terms };
         self.load.record(&input);
         self.with_outputs(out, |plane| match input {
+            // Unlike `tick`, this input carries no `Conditions`.
             Input::Tick { wall_micros } => plane.tick_without_conditions(wall_micros),
             Input::Frame { from, frame } => {
                 if let Some(coordinator) = &mut plane.coordinator {
@@ -234,11 +236,13 @@ impl PartitionPlane {
             Input::GetOffset { token, group, key } => {
                 plane.request(group, of(token, Kind::GetOffset(key)))
             }
+            // The consumer or consumer group is gone, so its stored offset is deleted.
             Input::ForgetOffset { group, key } => {
                 plane.run_or_keep_command(group, PendingCommand::ForgetOffset(key))
             }
             // The host's metadata is current, so frames of much higher views may pass again. The
-            // guard drops those in case they belong to another incarnation.
+            // incarnation guard otherwise drops them, because they may belong to another
+            // incarnation of the partition.
             Input::TopologyConfirmed => plane.cx.incarnation_guard.confirm(),
             Input::FlushAll => {
                 for group in plane.slots.keys().copied().collect::<Vec<_>>() {
@@ -357,6 +361,7 @@ impl PartitionPlane {
                 }
                 return;
             }
+            // The group stays closed, so waiting would not help.
             (Some(Slot::Refused(_)), _) => return request.refuse(&mut cx.out),
             (_, Kind::Write(_)) => {
                 // A parked write is refused after `park_passes` whole periods of `reconcile_ticks`.
@@ -403,6 +408,8 @@ impl PartitionPlane {
         {
             return;
         }
+        // A `StateTransferTarget` also answers peer queries, here those of a handover or a read
+        // barrier.
         if let ReplicaFrame::StateTransferTarget(it) = &frame
             && self.on_handover_answer(group, it.header())
         {
@@ -438,6 +445,7 @@ impl PartitionPlane {
             }
             Some(Slot::Refused(_)) => return self.on_refused_frame(from, &frame),
             _ if self.closed_groups.contains(&group) => false,
+            // The group's folder has yet to be read.
             Some(Slot::Reading(reading)) => reading.parks(&frame),
             _ => matches!(frame, ReplicaFrame::Prepare(_)),
         };
@@ -453,6 +461,7 @@ impl PartitionPlane {
     /// again.
     fn release_parked(&mut self, group: GroupId) {
         for parked in self.parking.take(group) {
+            // The host counts these bytes against its memory budget.
             self.cx.record_loaded(group, parked.footprint());
             match parked {
                 Parked::Request(request, _) => self.request(group, *request),
@@ -497,6 +506,8 @@ impl PartitionPlane {
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
         // The timestamp that this tick gives to the replicas.
         self.cx.tick_micros = self.cx.stamp_micros();
+        // `budgets` are this plane's part of the node's limits. One limits concurrent elections, so
+        // further groups wait in the election queue.
         self.cx.budgets.begin_tick();
         self.reopen_diverged_groups();
         // Starts or retries the writes of the shared files.
@@ -507,11 +518,11 @@ impl PartitionPlane {
         for group in self.schedule.take(now) {
             self.tick_group(group);
         }
-        // This comes after the groups' ticks: a group must have had this tick before it is visited
-        // for a read.
+        // This comes after the groups' ticks: a group must have had this tick before a state
+        // transfer reads from it.
         self.tick_transfer_provider();
         self.tick_handovers();
-        // Limit the list of losses that the host has not collected.
+        // Limit the list of possible data losses that the host has not collected.
         self.cx.findings.bound_losses(self.slots.len());
         self.tick_scrub();
         for group in &self.opening_or_closing {
@@ -576,7 +587,7 @@ impl PartitionPlane {
     }
 
     /// Forgets the highest offset that polls have returned to a consumer group here, because the
-    /// member that polled is gone.
+    /// consumer that polled is gone.
     pub fn forget_served(&mut self, group: GroupId, consumer_group: u32) {
         if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
             running.forget_served(consumer_group);

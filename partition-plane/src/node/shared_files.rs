@@ -2,7 +2,7 @@
 //! write and one sync.
 //!
 //! - `row_file`: a file with one small row for each partition.
-//! - `rows`: the rows of the three such files.
+//! - `rows`: the rows of the three files of that kind: the registry, and two files of views.
 //! - `tail_log`: the log of the small ops whose flush is deferred.
 //! - `bundle`: all four files as one value.
 

@@ -3,8 +3,8 @@
 //! It is one value that comes with every tick, so a host cannot forget a setter or leave a stale
 //! value behind. A *log* here is the replicated log of one partition.
 //!
-//! A *round* is one run of the read index. Nodes on which the host runs the rules that span a node,
-//! such as the disk rule, are said to be coordinated by the host.
+//! A *round* is one run of the read index. To *coordinate* is to apply the rules that span a whole
+//! node: comparing clocks with the peers, exchanging barriers, the disk rule and the read index.
 
 use biplane_vsr::{Delays, ReplicaSet};
 
@@ -13,43 +13,46 @@ use crate::node::cluster::clock::MajorityClock;
 use crate::node::disk::producer_throttle::DiskGrant;
 use crate::node::disk::write_backlog::DiskPace;
 
-/// The input of [`PartitionPlane::tick`](crate::PartitionPlane::tick). What [`Conditions::new`]
-/// does not ask for has a safe default, for nodes that all run this release.
+/// The input of [`PartitionPlane::tick`](crate::PartitionPlane::tick). The fields that
+/// [`Conditions::new`] does not ask for have defaults that are safe if all nodes run this release.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Conditions {
     /// This node's wall clock, in microseconds since the Unix epoch.
     pub wall_micros: u64,
-    /// Whether the plane or the host coordinates with the other nodes.
+    /// Whether the plane or the host coordinates.
     pub coordination: Coordination,
     /// What the other replicas understand.
     pub features: Features,
     /// The disk is too full for messages, so sends are refused.
     pub is_disk_full: bool,
     /// The free disk space for messages, in bytes. Well before it runs out, the plane stops
-    /// [deferring flushes](crate::RecoveryOptions::hold_ticks). With 0 on a full disk, it writes
-    /// deferred messages only if a later op could not be stored without them.
+    /// [deferring flushes](crate::RecoveryOptions::hold_ticks). If this is 0 and the disk is full,
+    /// it writes deferred messages only if a later op could not be stored without them.
     pub disk_room: u64,
     /// The number of partitions of the node that may begin to defer flushes (*holders*). It should
     /// be the number whose files a graceful stop can sync in time.
     pub holders_max: usize,
-    /// The host accepts no more writes, so those that [wait](crate::Terms::wait_ticks) are refused.
+    /// The host accepts no more writes, so those that [wait for queue
+    /// capacity](crate::Terms::wait_ticks) are refused.
     pub is_closed: bool,
     /// How many bytes the plane may add to the write backlog. A host that
     /// [coordinates](Coordination::ByHost) gets it from its [`DiskRule`](crate::DiskRule).
     pub disk_grant: DiskGrant,
-    /// So few inodes are left that the first offset of a consumer is refused.
+    /// So few inodes are left that a consumer's first stored offset, which needs a new file, is
+    /// refused.
     pub lacks_inodes: bool,
     /// Which node should take over the groups that this node leads. With `None`, they move only
     /// when this node's disk is full.
     pub lead: Option<Lead>,
-    /// The peers that may lead their share of the spread topics, while [`Lead::Gather`] moves all
-    /// other groups to one node.
+    /// The peers that may lead the partitions of spread topics that prefer them, while
+    /// [`Lead::Gather`] moves all other groups to one node.
     pub spread_hosts: ReplicaSet,
     /// The delays that the host has measured on the links. They only adjust timers and the route of
     /// prepares.
     pub delays: Delays,
-    /// The smallest `prepare_queue_depth` in the cluster, if nodes differ in it.
+    /// The limit on a group's prepares in flight: the smallest `prepare_queue_depth` setting in the
+    /// cluster, if nodes differ in it.
     pub pipeline_depth: u16,
     /// The nodes that send coalesced heartbeats: the host knows that their primaries work, so their
     /// idle groups need few heartbeats of their own. This node may be listed only if its peers are
@@ -60,12 +63,12 @@ pub struct Conditions {
     /// The number of other planes of the node that are scrubbing. They all share the configured
     /// rate.
     pub others_scrubbing: u64,
-    /// A revision such that no log created after it has run here before this start. Damage that the
-    /// start found in the shared files cannot affect those logs.
+    /// A topology revision after which no log was created that ran here before this start. Damage
+    /// that the start found in the shared files cannot affect those logs.
     pub past_revision: Option<u64>,
     /// Whether a confirmed round of the read index also proves that the plane has been given every
-    /// committed purge. A group that has applied a later purge then forgets it, so that it carries
-    /// out the next one.
+    /// committed purge. A group whose purge generation is higher than the plane was told then
+    /// lowers it, so that it does not skip the next purge.
     #[doc(hidden)]
     pub rounds_confirm_purges: bool,
 }
@@ -110,8 +113,9 @@ pub enum Coordination {
         topology_revision: u64,
     },
     /// The host applies them, because it has several planes or peers that run other software. It
-    /// also calls [`set_shared_revision`](crate::PartitionPlane::set_shared_revision), without
-    /// which no frame passes, and gives
+    /// reports the topology revision that this node and a peer have both reached with
+    /// [`set_shared_revision`](crate::PartitionPlane::set_shared_revision), without which no frame
+    /// passes. It also reports that its metadata is current, with
     /// [`Input::TopologyConfirmed`](crate::Input::TopologyConfirmed).
     ByHost {
         /// The time by this node's clock, unless a majority of [its peers'
@@ -120,13 +124,13 @@ pub enum Coordination {
         /// Whether the disk keeps up, from one [`DiskRule`](crate::DiskRule) for all planes of the
         /// node.
         disk_pace: DiskPace,
-        /// The node has heard no quorum for a heartbeat timeout. Its primaries fall silent and
-        /// refuse requests, so that the other nodes elect.
+        /// The node has heard no quorum for a heartbeat timeout. Its primaries stop their
+        /// heartbeats and refuse requests, so that the other nodes elect new ones.
         is_cut_off: bool,
         /// The disconnected peers that may have a link to another node.
         linked_elsewhere: ReplicaSet,
-        /// The next round of the host's read index, by which retention learns that its options are
-        /// current. See [`wants_round`](crate::PartitionPlane::wants_round).
+        /// The next round of the host's read index, by which retention learns that its topic
+        /// options are current. See [`wants_round`](crate::PartitionPlane::wants_round).
         next_round: u64,
         /// The last round whose metadata changes the plane has been given.
         confirmed_round: u64,
@@ -147,7 +151,7 @@ pub struct Features {
     /// compute that hash themselves, which they cannot for encrypted messages.
     pub fingerprints: bool,
     /// The peers that start a state transfer at the first `RangeEvicted` (the answer that requested
-    /// prepares are gone), and serve several segments at once; `None` for all.
+    /// prepares are gone), and serve several segments at once. `None` means all peers.
     pub eager_peers: Option<ReplicaSet>,
     /// A state transfer compares segments by the sums of their batch checksums, which need no read.
     /// Otherwise both sides hash the segments, and a primary does that in advance while a peer is

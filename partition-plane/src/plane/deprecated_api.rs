@@ -6,7 +6,8 @@
 //!
 //! In the deprecation notes, *logged retention* is retention by drop markers, and *the majority's
 //! clock* is the time that most nodes agree on. A `Log` describes a partition. `create` opens a new
-//! one, and `rejoin` one that may have run before. A *wiped* replica has lost its disk.
+//! one, and `rejoin` one that may have run before. A *wiped* replica has lost its disk. *Prompt
+//! retention* also rolls segments before they are full, so that messages expire on time.
 
 use biplane_journal::DiskView;
 use biplane_vsr::{Delays, ReplicaSet};
@@ -40,7 +41,8 @@ impl PartitionPlane {
         Self::with_safety_rules_off(config, options)
     }
 
-    /// Reads the partition's folder and opens the group. Blocks on the disk.
+    /// Reads the partition's folder through `view`, a read-only access to the disk that blocks, and
+    /// opens the group.
     #[doc(hidden)]
     #[deprecated(
         note = "use `create` or `rejoin`, and `recover`: with this a wiped replica votes, \
@@ -57,7 +59,7 @@ impl PartitionPlane {
         self.with_outputs(out, |plane| plane.open(spec, recovered));
     }
 
-    /// Lets a group wait for a job of [`Self::take_recovery_job`], which reads its folder.
+    /// Opens a group once a job of [`Self::take_recovery_job`] has read its folder.
     #[doc(hidden)]
     #[deprecated(
         note = "use `create` or `rejoin`: with this a wiped replica votes, and only full \
@@ -68,7 +70,7 @@ impl PartitionPlane {
     }
 
     /// Declares that partitions created up to this revision may have run here before the node lost
-    /// its data.
+    /// its data. A replica of those that finds no files must be refilled before it votes.
     #[doc(hidden)]
     #[deprecated(note = "use `rejoin`; without either a wiped replica votes")]
     pub fn set_refilled_revision(&mut self, revision: u64) {
@@ -103,7 +105,7 @@ impl PartitionPlane {
         self.with_outputs(out, |plane| plane.change_cut_off(is_cut_off));
     }
 
-    /// Sets whether the disk keeps up, as the host concludes from the [write
+    /// Sets whether the disk keeps up (its *pace*), as the host concludes from the [write
     /// backlog](Self::arrears).
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, sends are acknowledged while the disk hangs")]
@@ -126,8 +128,8 @@ impl PartitionPlane {
         self.cx.retention.set_clock(micros);
     }
 
-    /// Sets the `next` round of the host's read index, and the last round whose changes the host
-    /// has passed on. Returns whether the host should start a round.
+    /// Sets the `next` round (one run) of the host's read index, and the last round whose changes
+    /// the host has passed on. Returns whether the host should start a round.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, retention goes by options that may be outdated")]
     #[must_use]
@@ -138,14 +140,16 @@ impl PartitionPlane {
         self.wants_round()
     }
 
-    /// Sets whether every replica in the cluster understands the markers of retention.
+    /// Sets whether every replica in the cluster understands drop markers, so that retention may
+    /// log them.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, each replica deletes on its own belief")]
     pub fn set_logs_retention(&mut self, is_known_to_all: bool) {
         self.cx.retention.uses_drop_markers = is_known_to_all;
     }
 
-    /// Sets whether every replica in the cluster understands offset jumps.
+    /// Sets whether every replica in the cluster understands offset jumps, so that a primary may
+    /// log them.
     #[doc(hidden)]
     #[deprecated(note = "use `tick`; unset, the offsets of lost messages are given out again")]
     pub fn set_logs_jumps(&mut self, is_known_to_all: bool) {
@@ -160,7 +164,8 @@ impl PartitionPlane {
         self.with_outputs(out, |plane| plane.change_disk_full(is_full));
     }
 
-    /// Sets whether the disk has so few inodes left that the first offset of a consumer is refused.
+    /// Sets whether the disk has so few inodes left that a consumer's first stored offset, which
+    /// needs a new file, is refused.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::lacks_inodes`")]
     pub fn set_lacks_inodes(&mut self, lacks_inodes: bool) {
@@ -175,7 +180,8 @@ impl PartitionPlane {
         self.change_coalesced_heartbeats(nodes, age);
     }
 
-    /// Sets the delays that the host has measured on the links.
+    /// Sets the network delays that the host has measured, by which replicas lengthen their
+    /// timeouts.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::delays`")]
     pub fn heed_delays(&mut self, delays: &Delays) {
@@ -196,15 +202,15 @@ impl PartitionPlane {
         self.apply_host_lead(Some(lead));
     }
 
-    /// Sets the peers that may lead their share of the spread topics, while [`Lead::Gather`] moves
-    /// all other groups to one node.
+    /// Sets the peers that may lead the partitions of spread topics that prefer them, while
+    /// [`Lead::Gather`] moves all other groups to one node.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::spread_hosts`")]
     pub fn set_spread_hosts(&mut self, hosts: ReplicaSet) {
         self.change_spread_hosts(hosts);
     }
 
-    /// Sets how many other planes of the node are scrubbing.
+    /// Sets how many other planes of the node are scrubbing. They all share the configured rate.
     #[doc(hidden)]
     #[deprecated(note = "use `Conditions::others_scrubbing`")]
     pub fn share_scrub(&mut self, others: u64) {

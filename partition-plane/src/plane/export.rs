@@ -1,6 +1,9 @@
 //! The plane's methods for `biplane backup`, which copies partitions from a running cluster. They
 //! report how far a partition reaches, sync it up to there, and read its batches as they are
 //! stored.
+//!
+//! *Export* in a name means this copying. A partition is named by its group, the revision that
+//! created it and its purge generation, because ids are reused and a purge restarts the offsets.
 
 use biplane_wire::{GroupId, Op, View};
 
@@ -13,9 +16,8 @@ use crate::node::io::{Outputs, PollQuery};
 use crate::node::requests::preconditions::Terms;
 
 impl PartitionPlane {
-    /// Returns this replica's view and, on the primary, the partition's committed content. The
-    /// partition is named by the revision that created it and by its purge generation. Returns
-    /// `None` if it does not run here, or the replica may have forgotten a view.
+    /// Returns this replica's view and, on the primary, the partition's committed content. Returns
+    /// `None` if the partition does not run here, or the replica may have forgotten a view.
     pub fn standing(
         &mut self,
         group: GroupId,
@@ -33,8 +35,9 @@ impl PartitionPlane {
     }
 
     /// Writes and syncs a partition without delay up to `goal`: the view, the applied op and the
-    /// end offset from a primary's [`standing`](Self::standing). The host repeats the call until it
-    /// is done. Returns `None` if the partition does not run here.
+    /// end offset from a primary's [`standing`](Self::standing). The host repeats the call until
+    /// the returned progress says that the sync is done. Returns `None` if the partition does not
+    /// run here.
     pub fn sync_through(
         &mut self,
         group: GroupId,
@@ -53,14 +56,15 @@ impl PartitionPlane {
         progress
     }
 
-    /// Whether damaged files are all that keeps this replica from being ready.
+    /// Whether damaged files are all that keeps this replica from being ready, which means that it
+    /// has its data and a primary.
     #[doc(hidden)]
     pub fn is_only_damaged(&self, group: GroupId) -> bool {
         self.running(group).is_some_and(Group::is_only_damaged)
     }
 
     /// Writes and syncs all committed data without the usual delays, on a node that keeps running.
-    /// [`Self::is_flushed`] says when it is done.
+    /// [`Self::is_flushed`] says when all of it is synced.
     #[doc(hidden)]
     pub fn sync_all(&mut self, out: &mut Outputs) {
         self.with_outputs(out, |plane| {
@@ -71,8 +75,9 @@ impl PartitionPlane {
     }
 
     /// Polls whole batches from offset `from` until they have `bytes_max` bytes, and changes no
-    /// consumer offset. The poll is refused unless this replica leads `view` in that purge
-    /// generation, so that all reads of one view see the same messages.
+    /// consumer offset. The answer is a poll reply with `token`. The poll is refused unless this
+    /// replica leads `view` in that purge generation, so that all reads of one view see the same
+    /// messages.
     pub fn read_batches(
         &mut self,
         (token, group): (u64, GroupId),
@@ -81,7 +86,7 @@ impl PartitionPlane {
         out: &mut Outputs,
     ) {
         let query = PollQuery {
-            // A reserved consumer key, whose polls get the batches as they are stored.
+            // A reserved consumer id, whose polls get the batches as they are stored.
             key: gap::BACKUP_COMMAND_KEY,
             strategy: Strategy::Offset(from),
             count: u32::MAX,

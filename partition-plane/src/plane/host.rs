@@ -5,6 +5,10 @@
 //! *Coordination* is applying the rules that span a whole node: comparing clocks, exchanging
 //! barriers, the disk rule and the read index. Either the host does that (`ByHost`), or the plane
 //! does with its `Coordinator` (`ByPlane`).
+//!
+//! *Recovery* here is reading a partition's folder in order to open it. A *round* is one run of the
+//! read index. `is_replicated` says that the cluster has several nodes, and is unrelated to the
+//! durability policy.
 
 use biplane_journal::DiskView;
 use biplane_wire::marks::Mark;
@@ -41,8 +45,10 @@ impl PartitionPlane {
         let cx = &mut plane.cx;
         cx.wall_micros = wall_micros;
         let nodes = cx.identity.replica_count;
-        // Until a peer's clock is known, the plane refuses writes to topics with an expiry.
+        // The plane takes its time from a majority of the nodes' clocks. Until a peer's clock is
+        // known, it refuses writes to topics with an expiry.
         cx.clock = MajorityClock::of(nodes, wall_micros, std::iter::empty(), 0).awaiting_peers();
+        // No log exchanges frames with a peer before that peer's barrier has arrived.
         for peer in cx.identity.peers().iter() {
             cx.barriers.set(peer, Some(0), &mut cx.out);
         }
@@ -61,14 +67,16 @@ impl PartitionPlane {
     }
 
     /// Takes part in a log that may have run before, here or elsewhere. It opens with the next
-    /// [recovery](Self::recover). Without its files the replica neither votes nor answers until
-    /// its peers have refilled it. A single replica that has lost its whole disk starts empty.
-    /// A missed creation looks like a lost disk, unless the host says with [`Log::has_same_disk`]
-    /// that the disk was not replaced. If a majority looks so, the log waits for a forced lead
-    /// ([`RecoveryOptions::force_lead`]).
-    /// majority looks so, the log waits for [`RecoveryOptions::force_lead`].
+    /// [recovery](Self::recover). Without its files the replica neither votes nor answers until its
+    /// peers have refilled it. In a cluster of one node, a replica that has lost its whole disk
+    /// starts empty.
+    ///
+    /// A node that was down when the log was created also has no files. It counts as having lost
+    /// its disk, unless the host denies that with [`Log::has_same_disk`]. If a majority counts as
+    /// such, the log waits for a forced lead ([`RecoveryOptions::force_lead`]).
     pub fn rejoin(&mut self, log: Log, out: &mut Outputs) {
         if !log.has_same_disk {
+            // Missing files of a log created up to this revision may then mean lost data.
             self.loss_detector.record_may_have_run(log.created_revision);
         }
         self.record_settings(&log);
@@ -106,9 +114,9 @@ impl PartitionPlane {
         self.record_spread(log.group, log.is_spread);
     }
 
-    /// Reads the folders of the logs that wait to be opened. It blocks on the disk, and costs
-    /// nothing while none waits. With [`Self::take_recovery_job`], another thread can do the
-    /// reading.
+    /// Reads the folders of the logs that wait to be opened. It blocks on `disk`, a read-only
+    /// access, and costs nothing while no log waits. With [`Self::take_recovery_job`], another
+    /// thread can do the reading.
     pub fn recover(&mut self, disk: &dyn DiskView, out: &mut Outputs) {
         // Folders that could not be read earlier are tried again from time to time.
         self.retry_unavailable();
@@ -135,12 +143,13 @@ impl PartitionPlane {
         }
         self.apply_conditions(conditions);
         self.coordinate(conditions.coordination, conditions.wall_micros);
+        // Folders that lack the history id, as after an upgrade or a restore, get it now.
         self.write_history_ids();
         self.advance_time(self.cx.wall_micros);
     }
 
-    /// Handles `Input::Tick`. A plane that coordinates still applies its rules, but with revision
-    /// 0, so no log exchanges frames with a peer.
+    /// Handles `Input::Tick`. A plane that coordinates still applies its rules, but with topology
+    /// revision 0, so no log exchanges frames with a peer.
     pub(super) fn tick_without_conditions(&mut self, wall_micros: u64) {
         let coordination = Coordination::ByPlane {
             topology_revision: 0,
@@ -170,10 +179,12 @@ impl PartitionPlane {
         self.cx.lists_required_files = features.file_records;
         // A confirmed round of the read index may also prove that no committed purge is missing.
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
-        // Eager peers start a state transfer at the first answer that a log lacks the ops.
+        // Eager peers start a state transfer as soon as they are told that the ops that they need
+        // are gone.
         self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
         // No log that was created after this revision has run here before this start.
         self.loss_detector.past_revision = conditions.past_revision;
+        // The host may accept no more writes, as during a stop or a freeze.
         self.cx.is_closed_to_writes = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
@@ -191,8 +202,9 @@ impl PartitionPlane {
         self.change_spread_hosts(conditions.spread_hosts);
         self.apply_host_lead(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
+        // `disk_room` is the free disk space for messages, which excludes the reserve.
         self.cx.disk.has_only_reserve = conditions.is_disk_full && conditions.disk_room == 0;
-        // The number of partitions that may defer their flushes.
+        // `holders_max` is the number of partitions that may defer their flushes.
         self.cx.deferrals.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let free_space = if is_full { 0 } else { conditions.disk_room };

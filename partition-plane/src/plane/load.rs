@@ -14,6 +14,7 @@ const BUSY: u64 = 10;
 /// Counts client requests, including those that arrive as prepares from a primary.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
+    /// The requests in the current sampling interval.
     seen: u64,
     is_busy: bool,
 }

@@ -1,10 +1,12 @@
-//! Works on partitions without a running node, for the backup and restore tools. [`StoppedNode`]
-//! verifies and reads the partitions in a data folder. [`restored_files`] and [`summary_files`]
-//! build the files with which a restored partition starts.
+//! Works on partitions without a running node, for `biplane backup` and `biplane restore`.
+//! [`StoppedNode`] verifies and reads the partitions in a data folder. [`restored_files`] and
+//! [`summary_files`] build the files with which a restored partition starts.
 //!
-//! `found` is the result of a partition's recovery, which only reads. A `view: &dyn DiskView` is
-//! read-only access to the disk. The `checkpoints` file records which op the files of a partition
-//! without a prepare log have reached. `Segment::summary` is a copy with only the last index entry.
+//! `found` is the result of a partition's *recovery*: the reading of its folder, as at a start,
+//! which changes nothing. A `view: &dyn DiskView` is read-only access to the disk. The
+//! `checkpoints` file records which op the files of a partition without a prepare log have reached.
+//! A `Record` is one deferred op in the tail log. `NodeIdentity` has the node's cluster and replica
+//! ids.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -85,15 +87,16 @@ pub enum Lack {
     TailLog,
 }
 
-/// Whether the tail log of the node that has written a partition's folder may have later ops than
-/// the folder. That is never so after a clean stop, and only known from feature level 4 on.
+/// Whether a partition's folder may lack later ops that are in the tail log of the node that wrote
+/// it. That is never so after a clean stop. Folders record it only from feature level 4 on.
 #[doc(hidden)]
 pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView) -> bool {
     let path = group.unpack().map(|key| Paths::new(key).checkpoints());
     let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);
     let bytes = file.as_ref().map_or(&[][..], |file| file.as_bytes());
     let last = checkpoint::decode(bytes, created_revision).pop();
-    // An unreadable entry after it may be that of a stop.
+    // The checkpoint must end the file, because an unreadable one after it may be from a clean
+    // stop.
     last.is_some_and(|last| last.checkpoint.uses_tail_log && last.end == bytes.len() as u64)
 }
 
@@ -128,7 +131,8 @@ impl<'a> StoppedNode<'a> {
         damage.chain(inherited.unavailable())
     }
 
-    /// Returns the partition's ops that only the tail log has.
+    /// Returns the partition's ops that only the tail log has: those that a start would replay, and
+    /// the stranded ones.
     fn tail_log_records(&self, spec: &GroupSpec, found: &mut Recovered) -> Vec<Record> {
         let inherited = &self.shared.tail_log.recovered_records;
         let records = inherited.get((spec.group, spec.created_revision));
@@ -144,6 +148,7 @@ impl<'a> StoppedNode<'a> {
         } = &self.shared;
         let paths = Paths::new(spec.group.unpack()?);
         let registry_row = registry.row(spec.group, spec.created_revision);
+        // This file exists from the beginning of an install until its end.
         let is_installing = read_file(self.view, &paths.file(INSTALL_BEGUN_FILE), 4096);
         if registry_row.is_some_and(|it| it.is_amnesic)
             || is_installing.is_ok_and(|it| it.is_some())
@@ -173,9 +178,9 @@ impl<'a> StoppedNode<'a> {
         (has_run && dormant.damage().is_none() && has_no_row && is_gone).then_some(Lack::Directory)
     }
 
-    /// Verifies a partition like [`recovery::verify`]. It also reports lost checkpoints, and an
-    /// unreadable end in the segments of an earlier release. The offset ranges of both end at
-    /// `u64::MAX`.
+    /// Verifies a partition like [`recovery::verify`], and returns its damaged files. It also
+    /// reports lost checkpoints, and an unreadable end in the segments of an earlier release. It is
+    /// unknown how many messages those two affect, so their offset ranges end at `u64::MAX`.
     ///
     /// # Errors
     ///
@@ -236,13 +241,14 @@ impl<'a> StoppedNode<'a> {
         let logged = found.unapplied(found.applied_op());
         let ops = logged.map(|prepare| prepare.header::<PrepareHeader>().op());
         let head = ops.fold(found.applied_op(), Op::max);
+        // `views` is the shared file with each partition's latest views and commit point.
         let recorded = self.shared.views.row(spec.group, spec.created_revision);
         has_log && recorded.is_some_and(|views| views.commit_max > head)
     }
 
     /// Finds damage at the end of segments that an earlier release wrote. Those releases did not
-    /// record how far they had written, so recovery treats an unreadable end as a torn write. After
-    /// a stop, it is damage.
+    /// record how far they had written, so recovery treats an unreadable end as a torn write. On a
+    /// stopped node, this function reports it as damage.
     fn damaged_segment_end(
         &self,
         spec: &GroupSpec,
@@ -252,6 +258,7 @@ impl<'a> StoppedNode<'a> {
             return Ok(None);
         };
         let paths = Paths::new(key);
+        // A folder with `segments.end` (`END_NAME`) does record how far it was written.
         let is_purged = found.segments.is_empty() && found.purge_floor.is_some();
         if is_purged || self.view.len(&paths.file(END_NAME))?.is_some() {
             return Ok(None);
@@ -295,6 +302,7 @@ impl<'a> StoppedNode<'a> {
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_log_records(spec, &mut found);
+        // The folder is damaged, must not be used, or cannot be read now.
         if let RecoveryOutcome::Quarantine { reason, .. }
         | RecoveryOutcome::Refused { reason }
         | RecoveryOutcome::Unavailable { reason } = found.outcome
@@ -392,14 +400,15 @@ fn replay(
         return Ok(sink(&batch, prepare.body()));
     }
     if let Some(Marker::Jump { to }) = Marker::of(header, prepare.body()) {
+        // A jump skips at most the length of a lease, which ends at `to`.
         if Lease::default().skipped_by_jump(to).contains(&contents.end) {
             contents.end = to;
         }
     } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
     {
-        // A consumer group has two keys, "last read" and "nothing read". Changing one deletes the
-        // other.
+        // A consumer group's offset is stored under one of two keys: one for the last offset that
+        // it has read, and one that says that it has read nothing. Changing one deletes the other.
         if let Some(other_key) = key.mutually_exclusive_key() {
             contents.offsets.remove(&other_key);
         }
@@ -439,6 +448,7 @@ pub fn restored_files(
     if node.replica_count > 1 && spec.options.needs_prepare_log() {
         (record.commit_max, record.checkpoint_op) = (RESTORED_OP, RESTORED_OP);
         let frame = checkpoint_prepare(node, spec, view, contents.end).to_vec();
+        // The prepare log has one record: the prepare, followed by its checksum.
         let sealed = [&frame[..], &xxh3(&frame).to_le_bytes()].concat();
         let name = format!("prepares-{}/prepares.wal", spec.created_revision);
         files.push((name, sealed));
@@ -462,6 +472,7 @@ pub fn restored_files(
         let bytes = purge_record::encode(spec.purge_generation, spec.created_revision);
         files.push((purge_record::FILE_NAME.to_owned(), bytes.to_vec()));
     }
+    // This is the purge floor, which says that no purge is unfinished.
     let floor = Floor::at(spec.purge_generation, Op::ZERO).encode_finished(spec.created_revision);
     files.push((purge_record::FLOOR_NAME.to_owned(), floor.to_vec()));
     for (key, offset) in clamped {
@@ -493,6 +504,7 @@ pub fn summary_files(
         page_cache_id: 0,
         first: segments[0].0.start,
         written: active.next,
+        // `summary` copies a segment's description with only its last index entry.
         synced: active.summary(),
         sum: Some(*sum),
         scrubbed: ScrubPosition::finished(verified_at),
@@ -501,6 +513,7 @@ pub fn summary_files(
     let (sealed, sums) = (sealed.iter())
         .map(|(segment, sum)| (segment.summary(), Some(*sum)))
         .unzip();
+    // This is `segments.table`. `keys` are the consumer offsets that have a file.
     let table = SegmentTable {
         sealed,
         sums,

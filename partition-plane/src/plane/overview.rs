@@ -2,8 +2,8 @@
 //! lag, and the progress of journal repair and state transfer. The host builds its metrics, its
 //! readiness and its answers to clients from them.
 //!
-//! The plane's `active` groups are those that were not idle when they last ran. `reading_folders`
-//! has the groups whose folders a recovery job has yet to read after their opening.
+//! The plane's `active` groups are those that were not idle when they last ran. A group that is
+//! opened waits in `reading_folders` until a *recovery job* has read its folder.
 
 use biplane_journal::DiskError;
 use biplane_state_transfer as transfer;
@@ -46,7 +46,8 @@ impl PartitionPlane {
         Some(&self.running(group)?.part().replica)
     }
 
-    /// Returns the committed consumer offsets of a group, ascending by key.
+    /// Returns the committed consumer offsets of a group, ascending by key. A key names a consumer
+    /// or a consumer group.
     pub fn stored_offsets(&self, group: GroupId) -> Vec<(ConsumerKey, u64)> {
         self.running(group).map_or(Vec::new(), |running| {
             running.part().state.offsets.committed_all()
@@ -65,7 +66,9 @@ impl PartitionPlane {
         self.running(group).is_none_or(Group::awaits_purge_marker)
     }
 
-    /// Converts a number of oldest segments to delete into the last offset that they contain.
+    /// Converts a number of oldest sealed segments to delete into the last offset that they
+    /// contain. If none is sealed, the result is `Nothing`, or `Lagging` if this replica may only
+    /// be behind.
     pub fn sealed_end(&self, group: GroupId, segments_count: u32) -> SealedEnd {
         let Some(running) = self.running(group) else {
             return SealedEnd::Unknown;
@@ -75,7 +78,8 @@ impl PartitionPlane {
             Some(end) => SealedEnd::UpTo(end),
             None if running.status().caught_up => SealedEnd::Nothing,
             // The request comes to the metadata primary, which may never lead a partition of a
-            // spread topic.
+            // spread topic. So a backup of such a partition answers too, if it has applied its
+            // whole log, and lacks neither data nor a primary (`unready`).
             None if self.preferred_primary(group).is_some()
                 && running.part().has_applied_whole_log()
                 && running.unready().is_none() =>
@@ -86,13 +90,14 @@ impl PartitionPlane {
         }
     }
 
-    /// Whether a consumer group has stored the offset of every message that this node served it.
+    /// Whether a consumer group has no messages in flight: it has stored the offset of every
+    /// message that this node served it. This is unrelated to the drain of a node.
     pub fn drained(&self, group: GroupId, consumer_group: u32) -> bool {
         self.running(group)
             .is_none_or(|running| running.has_committed_all_served(consumer_group))
     }
 
-    /// Whether every group that runs here knows who leads, and none waits for a recovery job.
+    /// Whether every group that runs here is in status Normal, and none waits for a recovery job.
     pub fn is_settled(&self) -> bool {
         let mut active = self.active.iter().filter_map(|group| self.replica(*group));
         self.reading_folders.is_empty() && active.all(vsr::Replica::is_normal)
@@ -105,7 +110,8 @@ impl PartitionPlane {
         self.active.iter().copied().filter(lags)
     }
 
-    /// Returns the progress of a group's journal repair, or `None` if none is running.
+    /// Returns the progress of a group's repair from a peer's journal, or `None` if none is
+    /// running.
     pub fn repair_progress(&self, group: GroupId) -> Option<biplane_repair::Progress> {
         self.running(group)?.repair().requester().progress()
     }
@@ -126,8 +132,8 @@ impl PartitionPlane {
         self.running(group)?.repair().last_failure()
     }
 
-    /// Whether every committed message and offset has reached its file, and after
-    /// [`Input::FlushAll`](crate::Input::FlushAll) is synced.
+    /// Whether every committed message and offset has reached its file, and the tail log has no
+    /// work left. After [`Input::FlushAll`](crate::Input::FlushAll), the files must also be synced.
     pub fn is_flushed(&self) -> bool {
         let mut groups = self.slots.values().filter_map(Slot::running);
         groups.all(Group::is_flushed) && self.cx.files.tail_log.is_quiescent()
@@ -149,6 +155,7 @@ impl PartitionPlane {
             if let Slot::Running(group) = slot {
                 assert!(group.part().id() == *id, "a group is stored under its id");
                 group.check_invariants();
+                // An idle group must skip no tick on which it would flush, apply or repair.
                 group.check_skipped_ticks(&self.cx);
                 assert!(
                     self.active.contains(id) || !group.is_lagging(),

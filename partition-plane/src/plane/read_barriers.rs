@@ -9,6 +9,8 @@
 //! A *barrier* in this file is always a read barrier. `Freshness` here is what a replica remembers
 //! of its lag: whether its last barrier ended with the replica up to date (`CaughtUp`) or ran out
 //! of time (`TimedOut`).
+//!
+//! The query is a peer query, whose answer arrives in a `StateTransferTarget` frame.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +36,8 @@ const RESEND_TICKS: u64 = ticks_from_millis(100);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BarrierEnd {
-    /// The token given to [`PartitionPlane::begin_read_barrier`].
+    /// The number that the host gave to [`PartitionPlane::begin_read_barrier`], to match this
+    /// report to its read.
     pub token: u64,
     /// The partition.
     pub group: GroupId,
@@ -134,6 +137,7 @@ impl ReadBarriers {
         waiting.barriers.retain_mut(|barrier| {
             let (has_ended, is_open) = match slots.get_mut(&id) {
                 Some(Slot::Running(group)) => (barrier.advance(group, cx), true),
+                // The group stays closed, because its files cannot be used.
                 Some(Slot::Refused(_)) => (true, false),
                 _ => (cx.now >= barrier.since + ANSWER_TICKS, false),
             };
@@ -160,6 +164,8 @@ impl ReadBarriers {
         {
             if !waiting.has(Stage::Asked) && waiting.has(Stage::Unasked) {
                 self.queries += 1;
+                // The seed differs at every boot, so that a late answer to an earlier process is
+                // unlikely to match.
                 waiting.query = cx.seed.wrapping_add(self.queries);
                 waiting.resend_at = cx.now;
                 waiting.move_stage(Stage::Unasked, Stage::Asked);
@@ -207,8 +213,8 @@ impl ReadBarriers {
 }
 
 impl PartitionPlane {
-    /// Whether a read should wait for [`PartitionPlane::begin_read_barrier`]. A primary that has
-    /// applied the log of earlier views needs none.
+    /// Whether a read should wait for [`PartitionPlane::begin_read_barrier`]. `recency` says which
+    /// writes it must see. A primary that has applied the ops of earlier views needs no barrier.
     pub fn needs_read_barrier(&self, group: GroupId, recency: Recency) -> bool {
         self.running(group)
             .is_none_or(|running| running.needs_barrier(recency, &self.cx))

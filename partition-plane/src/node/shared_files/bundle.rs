@@ -4,6 +4,9 @@
 //! Sharing a file lets thousands of partitions share one write and one sync. A *row file* is one of
 //! the three files with a row for each partition. Each shard has its own plane: one of them, the
 //! *writer*, writes the row files, and the others, its *followers*, send it their changes.
+//!
+//! A `revision` here is the one that created a partition, and so identifies its incarnation.
+//! `Recovered` is what the start has found in a partition's folder.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -37,7 +40,8 @@ impl SharedFiles {
         }
     }
 
-    /// Reads all the files. Blocks on the disk.
+    /// Reads all the files through `disk`, a read-only access that blocks. `identity` names this
+    /// node's cluster and replica, so that a row file of another node is refused.
     pub(crate) fn read(identity: NodeIdentity, disk: &dyn DiskView) -> Self {
         Self {
             dormant: SharedFile::read(identity, disk),
@@ -47,7 +51,7 @@ impl SharedFiles {
         }
     }
 
-    /// Takes over what [`Self::read`] has found.
+    /// Takes over the content that [`Self::read`] has found on disk.
     pub(crate) fn take_over(&mut self, read: Self) {
         self.dormant.take_over(read.dormant);
         self.registry.take_over(read.registry);
@@ -59,6 +63,7 @@ impl SharedFiles {
         self.dormant.is_loaded()
     }
 
+    /// Returns a description of each damaged row file.
     pub(crate) fn damage(&self) -> impl Iterator<Item = &str> {
         let found = [
             self.dormant.damage(),
@@ -94,7 +99,8 @@ impl SharedFiles {
             .mark_deleted((group, revision));
     }
 
-    /// Ends a step: applies the changes that groups have requested, and starts to write them.
+    /// Ends one call of the plane: applies the changes that groups have requested, and starts to
+    /// write them.
     #[inline]
     pub(crate) fn submit_requested(&mut self, now: u64, out: &mut Outputs) {
         self.registry.submit_requested(now, out);
@@ -109,7 +115,7 @@ impl SharedFiles {
         self.views.advance_writes(now, out);
     }
 
-    /// Makes this plane write the row files for all planes of the node. It begins at
+    /// Makes this plane write the row files for all planes of the node. It writes nothing before
     /// [`Self::allow_writes`].
     pub(crate) fn become_writer(&mut self) {
         self.dormant.become_writer();
@@ -117,6 +123,8 @@ impl SharedFiles {
         self.views.become_writer();
     }
 
+    /// Lets the writer begin, once all planes have read their partitions' folders. The first write
+    /// replaces a damaged file, so it must include every group whose row may have been destroyed.
     pub(crate) fn allow_writes(&mut self, now: u64, out: &mut Outputs) {
         self.dormant.allow_writes(now, out);
         self.registry.allow_writes(now, out);

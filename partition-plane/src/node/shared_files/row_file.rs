@@ -9,12 +9,13 @@
 //!
 //! The first write of a process replaces the file with all rows. Later batches are appended, until
 //! the file consists mostly of outdated rows and is replaced again. A last batch that a crash
-//! interrupted was never confirmed, and is ignored. Any other unreadable batch is damage, and then
-//! no row of the file is trusted.
+//! interrupted was never reported as durable, and is ignored. Any other unreadable batch is damage,
+//! and then no row of the file is trusted.
 //!
 //! A *batch* here is a set of changes that are written together, and a *step* is one call of the
 //! plane. A change is in `requested` until its step ends, then in `waiting`, and in `writing` while
-//! its batch is written.
+//! its batch is written. `format` encodes the batches, and `relay` passes changes between the
+//! planes of a node.
 
 mod format;
 mod relay;
@@ -33,7 +34,7 @@ use crate::node::io::{Output, Outputs};
 
 /// The size of the largest file that is read.
 const BYTES_MAX: u64 = 1 << 30;
-/// The file is replaced once it has this many changes more than twice its number of rows.
+/// The file is replaced once its number of changes exceeds twice its number of rows by this much.
 const SURPLUS: usize = 1 << 16;
 
 /// What a file stores for one group.
@@ -92,6 +93,8 @@ impl<R: Row> Change<R> {
 /// The rows of one file, and the changes that are not durable yet.
 #[derive(Debug)]
 pub(crate) struct SharedFile<R> {
+    /// This node's cluster and replica. Each batch names them, so that a file of another node is
+    /// refused.
     identity: NodeIdentity,
     /// Whether this plane writes the file. If a node has several planes, one writes for all, and
     /// the host relays the changes between them. `Alone` means that there is only one.
@@ -133,7 +136,7 @@ impl<R: Row> SharedFile<R> {
         }
     }
 
-    /// Reads the file. Blocks on the disk.
+    /// Reads the file through `disk`, a read-only access that blocks.
     pub(crate) fn read(identity: NodeIdentity, disk: &dyn DiskView) -> Self {
         let mut file = Self::new(identity);
         let read = match read_file(disk, &path(R::NAME), BYTES_MAX) {
@@ -157,7 +160,8 @@ impl<R: Row> SharedFile<R> {
         self.damage = read.damage;
     }
 
-    /// Returns the row of this incarnation of the group, even if it is not durable yet.
+    /// Returns the row of the group's incarnation that `revision` created, even if it is not
+    /// durable yet.
     pub(crate) fn row(&self, group: GroupId, revision: u64) -> Option<R> {
         let row = self.rows.get(&group).copied();
         row.filter(|row| row.revision() == revision)
@@ -291,6 +295,7 @@ impl<R: Row> SharedFile<R> {
         }
         self.steps.succeed();
         if self.steps.is_done() {
+            // The writer remembers these changes, to tell the other planes that they are durable.
             self.role.on_written(&self.writing);
             std::mem::take(&mut self.writing)
         } else {

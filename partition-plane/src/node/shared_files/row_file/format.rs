@@ -4,9 +4,10 @@
 //! Each batch names its cluster and replica, so that a file from another node is refused.
 //! `docs/protocol/storage.md` has the layout.
 //!
-//! A *batch* here is a list of changes that are written together, and has no messages. A `Change`
-//! stores or removes the row of one partition, which it names by its group and the revision that
-//! created it. `NodeIdentity` is the cluster id, the replica id and the number of replicas.
+//! A *batch* here is a list of changes that are written together, and has no messages. An *entry*
+//! is one encoded change. A `Change` stores or removes the row of one partition, which it names by
+//! its group and the revision that created it. `NodeIdentity` is the cluster id, the replica id and
+//! the number of replicas.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ const DROP: u8 = 2;
 /// The most changes in one batch.
 pub(super) const CHANGES_MAX: usize = 1 << 20;
 
-/// Why a file cannot be trusted.
+/// Why a file cannot be trusted. `Foreign` means that another node wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FormatError {
     #[error("batch {batch} at byte {at} is damaged")]
@@ -83,6 +84,7 @@ fn intact_batch<R: Row>(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
         .then(|| (number, &bytes[..HEADER_BYTES], &bytes[HEADER_BYTES..end]))
 }
 
+/// Decodes one entry.
 fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
     let group = GroupId(u64_at(entry, 0)?);
     let revision = u64_at(entry, 8)?;
@@ -101,9 +103,9 @@ fn change<R: Row>(entry: &[u8]) -> Option<Change<R>> {
 
 /// Decodes a file into its rows.
 ///
-/// The write of an incomplete last batch never completed, so it is ignored. A bad batch that an
-/// intact one follows is damage. No row can be trusted then, because the node may have told its
-/// peers what that batch recorded.
+/// An incomplete last batch is a torn write, and is ignored. A bad batch that is followed by an
+/// intact one is damage. No row can be trusted then, because the node may have told its peers what
+/// that batch recorded.
 pub(super) fn decode<R: Row>(
     bytes: &[u8],
     identity: NodeIdentity,

@@ -4,8 +4,11 @@
 //! No byte of a file is overwritten in place, so a torn write cannot damage earlier records. Each
 //! write is one *batch* of records, and names the length that was synced before it, by which a
 //! restart distinguishes damage from a torn write. The *manifest* is a separate file that lists the
-//! log's files with their synced lengths. A `RemovalReason` names why a file may be removed or
-//! replaced, for the server's log.
+//! log's files with their synced lengths.
+//!
+//! A `Record` is one deferred op of an `Incarnation`, which is a partition with the revision that
+//! created it. The record is *live* until it is covered. A file is *pinned* while the log's writer
+//! forbids its removal and its rewrite.
 
 use std::collections::BTreeMap;
 
@@ -30,13 +33,14 @@ const SYNCS: QueueId = Queues::SHARED.early_sync();
 pub(super) const MAINTENANCE: QueueId = Queues::SHARED.removal();
 pub(super) const QUEUES: [QueueId; 3] = [WRITES, SYNCS, MAINTENANCE];
 
-/// The length that is guaranteed while a rewrite may have replaced the file. It says only that the
-/// file begins with an intact batch.
+/// The length that the manifest lists while a rewrite may have replaced the file. It says only that
+/// the file begins with an intact batch.
 const ANY_LEN: u64 = 1;
 
 /// The parts of the plane's context that the tail log borrows for one call.
 pub(crate) struct TailContext<'a> {
     pub(crate) now: u64,
+    /// The random seed of this boot, from which the names of new files are derived.
     pub(crate) seed: u64,
     pub(crate) limits: &'a Limits,
     pub(crate) options: &'a RecoveryOptions,
@@ -45,6 +49,8 @@ pub(crate) struct TailContext<'a> {
     pub(crate) is_disk_full: bool,
     /// Whether the feature level allows the manifest.
     pub(crate) lists_required_files: bool,
+    /// The plane's counter of tokens, the numbers by which disk completions are matched to their
+    /// requests.
     pub(crate) tokens: &'a mut u64,
     pub(crate) out: &'a mut Outputs,
 }
@@ -59,7 +65,8 @@ impl TailContext<'_> {
     }
 }
 
-/// The life cycle of a file. Only an open file accepts records.
+/// The stage of a file's life cycle, which is unrelated to a node's condition. Only an open file
+/// accepts records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Open,
@@ -73,10 +80,10 @@ enum Condition {
     Removed,
 }
 
-/// A position in a file.
+/// A point in a file, in records and in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 struct FilePosition {
-    /// The number of records that this process had appended at that position.
+    /// The number of records that this process had appended up to that point.
     records: u64,
     len: u64,
 }
@@ -87,11 +94,13 @@ enum Task {
     Sync(FilePosition),
     /// The sync of the folder. A file's first sync counts only once its name is durable too.
     SyncName(FilePosition),
+    /// Replaces the file with one of `len` bytes, of which `record_bytes` are records.
     Rewrite {
         record_bytes: u64,
         len: u64,
     },
     Remove,
+    /// The sync of the folder after the removal.
     SyncRemoval,
 }
 
@@ -124,6 +133,7 @@ pub(super) struct File {
     needs_length_batch: bool,
     /// The tick at which the last write began.
     written_at: u64,
+    /// The write in flight: its token, and where it ends.
     write: Option<(u64, FilePosition)>,
     task: Option<(u64, Task)>,
     backoff: Backoff,
@@ -155,7 +165,8 @@ impl File {
         }
     }
 
-    /// Takes over a file that an earlier process wrote, and seals it.
+    /// Takes over a file that an earlier process wrote, with its decoded `content`, and closes it
+    /// to new records.
     pub(super) fn found(name: Name, content: Content) -> Self {
         let mut file = Self::new(name);
         content.records.into_iter().for_each(|it| file.keep(it));
@@ -215,8 +226,8 @@ impl File {
         self.write.is_none() && self.task.is_none()
     }
 
-    /// Whether a stop has nothing to wait for. A file of covered records that cannot be removed is
-    /// harmless. `is_stuck` says that the manifest prevents its removal.
+    /// Whether a graceful stop need not wait for this file. A file of covered records that cannot
+    /// be removed is harmless. `is_stuck` says that the manifest prevents its removal.
     pub(super) fn is_quiescent(&self, is_stuck: bool) -> bool {
         self.is_idle() && (self.is_needed() || is_stuck || self.backoff.failures() > 0)
     }
@@ -248,6 +259,7 @@ impl File {
         self.synced.records >= records || self.live.is_empty()
     }
 
+    /// Closes the file to new records.
     pub(super) fn seal(&mut self) {
         if self.is_open() {
             self.condition = Condition::Sealed;
@@ -369,6 +381,7 @@ impl File {
         };
         let token = cx.submit(
             MAINTENANCE,
+            // A `RemovalReason` builds the disk operation, and logs why data is removed.
             RemovalReason::Covered.replace(self.path.clone(), content),
         );
         self.task = Some((token, task));
@@ -385,7 +398,7 @@ impl File {
         if self.is_idle() && self.backoff.is_over(cx.now) {
             // From here on nothing may pin the file, because the manifest must not list it again.
             self.is_from_earlier_run = false;
-            // An interrupted rewrite may have left this temporary file.
+            // An interrupted rewrite may have left this temporary file, so it is removed too.
             let draft = self.path.with_suffix(".tmp").expect("letters and a dot");
             cx.submit(MAINTENANCE, removal::discard(draft));
             let removal = if self.needs_quarantine() {
@@ -434,6 +447,7 @@ impl File {
             self.condition = Condition::SyncFailed;
         }
         if !is_sync {
+            // `disk_pause` is the backoff before the retry.
             self.backoff.fail(cx.now, cx.limits.disk_pause());
         }
     }

@@ -4,7 +4,8 @@
 //! wait here until it opens and replays them, or turns out to be deleted.
 //!
 //! `Found` is the tail log as the start has read it, and a `Name` is the name of one of its files.
-//! An `Incarnation` is a group id with the revision that created the partition.
+//! A `Record` is one deferred op, with a *serial number* that rises with each record of its
+//! partition. An `Incarnation` is a group id with the revision that created the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +20,7 @@ use crate::recovery::tail_log::Found;
 pub(crate) struct RecoveredRecords {
     /// The records of each partition, in the order in which they were appended (by serial number).
     records: BTreeMap<Incarnation, Vec<Record>>,
-    /// The partitions with records that the host has deleted.
+    /// The partitions that have records here, and that the host has deleted.
     deleted: BTreeSet<Incarnation>,
     /// The damaged or missing files, each with a description that begins with its path.
     damage: Vec<(DiskPath, String)>,
@@ -57,7 +58,8 @@ impl RecoveredRecords {
         newest.map(|record| record.serial).max().unwrap_or(0)
     }
 
-    /// Moves the records of another plane's groups into a new value for that plane.
+    /// Moves the records of the groups that `is_own` selects into a new value, for the plane of
+    /// another shard.
     pub(super) fn split_off(&mut self, is_own: impl Fn(GroupId) -> bool) -> Self {
         let all = std::mem::take(&mut self.records).into_iter();
         let (records, others) = all.partition(|((group, _), _)| is_own(*group));
@@ -110,7 +112,7 @@ impl RecoveredRecords {
     }
 
     /// Returns the disk operation that copies a group's records into its folder, before that folder
-    /// is quarantined.
+    /// is quarantined. `paths` has the paths in that folder.
     pub(crate) fn copy_to_folder(&self, group: GroupId, paths: &Paths) -> Option<DiskOp> {
         let own = self.records.range((group, 0)..=(group, u64::MAX));
         let records = own.flat_map(|(_, records)| records);

@@ -4,8 +4,8 @@
 //! durable.
 //!
 //! `TailContext` has the time, the limits and the outputs of the tail log, and `MAINTENANCE` is one
-//! of its disk queues. A `Name` is the name of a tail log file. A token is the number by which a
-//! disk completion is matched to its request.
+//! of its disk queues. A `Record` is one deferred op, and a `Name` is the name of a tail log file.
+//! A token is the number by which a disk completion is matched to its request.
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskPath};
@@ -15,6 +15,7 @@ use crate::format::paths;
 use crate::format::tail_log::{Name, Record};
 use crate::recovery::tail_log::log_quarantined;
 
+/// The records whose copy is not durable yet, and the write that copies them.
 #[derive(Debug, Default)]
 pub(super) struct Quarantine {
     waiting: Vec<Record>,
@@ -32,8 +33,8 @@ impl Quarantine {
         self.waiting.is_empty()
     }
 
-    /// Whether a stop has nothing to wait for. If the disk refuses the copy, the records stay in
-    /// the log.
+    /// Whether a graceful stop need not wait for the copy. If the disk refuses it, the records stay
+    /// in the tail log.
     pub(super) fn is_quiescent(&self) -> bool {
         self.write.is_none() && (self.is_empty() || self.backoff.failures() > 0)
     }

@@ -1,7 +1,11 @@
-//! The messages between the planes (shards) of a node and the writer of the tail log.
+//! The messages between the partition planes of a node, one for each shard, and the *writer*: the
+//! part of the first plane that writes the tail log for all of them.
 //!
 //! Planes may run on different threads, so they share no state. The host relays these values
 //! between them.
+//!
+//! A `Record` is one deferred op. An `Incarnation` is a partition with the revision that created
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +34,9 @@ pub(crate) struct TailBatch {
     /// Records from before the restart that damage keeps from being replayed. They must be
     /// quarantined before they are removed.
     pub(super) stranded: Vec<Record>,
-    /// The number of partitions that had their first small write of this sync delay. Such
-    /// partitions are called *quiet*, and the log accepts records only if there are enough of them.
+    /// The number of *quiet* partitions that have applied an op: those that write too little to be
+    /// worth a flush of their own. Each is counted at most once per sync delay. The log accepts
+    /// records only if there are enough of them.
     pub(super) quiet_partitions: usize,
     /// Whether a group needs its records synced now.
     pub(super) wants_sync: bool,
@@ -58,7 +63,7 @@ pub(crate) struct Status {
 /// Whether the log accepts records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Intake {
-    /// Too few partitions would share its writes, or the log is full.
+    /// Too few partitions would share the log's writes, or the log is full.
     #[default]
     Closed,
     Open,

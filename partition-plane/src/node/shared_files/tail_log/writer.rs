@@ -1,4 +1,5 @@
-//! The single writer of a node's tail log.
+//! The single writer of a node's tail log. Each shard has its own plane, and they all use this
+//! writer, so that their deferred ops share one write and one sync.
 //!
 //! It appends the records of all planes to the newest file, and decides when files are synced,
 //! sealed and rewritten. It also tells the planes whether the log accepts records, and which of
@@ -7,9 +8,10 @@
 //!
 //! - A file is *open* while records are appended to it, and *sealed* afterwards.
 //! - A *batch* is one plane's records and requests of one tick.
-//! - A record's *serial number* rises with each record of its plane. It is *live* until covered.
+//! - A *record* is one deferred op, and is *live* until it is covered. Its *serial number* rises
+//!   with each record of its plane.
 //! - A *quiet* partition is one with small writes, which gains from sharing the log's syncs.
-//! - A *pinned* file may not be removed.
+//! - A *pinned* file may be neither removed nor rewritten.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,13 +28,14 @@ use crate::node::disk::write_backlog::{GroupBacklog, PlaneBacklog};
 use crate::node::limits::deferral_budget::MEAN_DEFERRED_BYTES_MAX;
 use crate::recovery::tail_log::Found;
 
-/// A file is sealed when its size reaches the log's usual size divided by the first number, or its
-/// age reaches the longest deferral divided by the second.
+/// A file is sealed when its size reaches `usual_bytes` divided by the first number, or its age
+/// reaches the longest time that a flush may be deferred, divided by the second.
 const FILE_BYTES_SHARE: u64 = 16;
 const FILE_TICKS_SHARE: u64 = 4;
 
-/// Returns the size of the log from which half-covered files are rewritten. At twice this size the
-/// log is full. `holders_max` is the node's limit on deferring partitions.
+/// Returns the size of the log from which a file is rewritten once half of its bytes are covered.
+/// At twice this size the log is full. `holders_max` is the node's limit on the number of
+/// partitions that defer flushes.
 fn usual_bytes(options: &RecoveryOptions) -> u64 {
     (options.holders_max * MEAN_DEFERRED_BYTES_MAX) as u64
 }
@@ -52,6 +55,8 @@ struct UnsyncedBatch {
 /// Counts the partitions that had small writes, in this sync delay and in the previous one.
 #[derive(Debug, Default)]
 struct QuietPartitions {
+    /// The number of the current sync delay. `present` is its count, and `before` that of the
+    /// previous one.
     period: u64,
     present: usize,
     before: usize,
@@ -132,6 +137,7 @@ impl Writer {
             });
         }
         self.quarantine.add(batch.stranded);
+        // Each of these partitions has its records covered up to that serial number.
         for (incarnation, serial) in batch.covers {
             for file in self.files.values_mut() {
                 file.cover(incarnation, serial);
@@ -147,7 +153,7 @@ impl Writer {
         self.number = self.number.wrapping_add(1);
         Name {
             number: self.number,
-            // The salt is a pseudo-random part of the file's name.
+            // The salt is a pseudo-random part of the file's name, and seeds its checksums.
             salt: xxh3_64_with_seed(&self.number.to_le_bytes(), seed),
         }
     }
@@ -158,12 +164,13 @@ impl Writer {
         // finish.
         let is_late =
             |unsynced: &UnsyncedBatch| cx.now >= unsynced.applied_at + options.sync_delay_ticks / 4;
+        // The node is closed to writes while it stops or is frozen.
         let is_sync_due =
             self.wants_sync || cx.is_closed_to_writes || self.unsynced.front().is_some_and(is_late);
         self.quarantine.tick(cx);
         self.pin_earlier_files();
         for (name, file) in &mut self.files {
-            // `hold_ticks` is the longest deferral.
+            // `hold_ticks` is the longest time that a flush may be deferred.
             if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
                 || file.age(cx.now) >= options.hold_ticks / FILE_TICKS_SHARE
             {
@@ -203,8 +210,8 @@ impl Writer {
         let entry = |(name, file): (&Name, &File)| {
             // The length that the file is sure to have after a crash, if it is sure to exist.
             let mut len = file.guaranteed_len();
-            // While the feature level does not allow the manifest, an existing one stays correct
-            // but gets no new entries.
+            // `lists_required_files` says whether the feature level allows the manifest. If not, an
+            // existing one stays correct but gets no new entries.
             if !cx.lists_required_files {
                 len = len.min(self.manifest.listed(*name));
             }
@@ -245,7 +252,8 @@ impl Writer {
         self.update_manifest(cx);
     }
 
-    /// Updates the plane's write backlog and `status`. Returns whether the status has changed.
+    /// Updates the plane's write backlog, in which the log counts like one group, and the `status`
+    /// that all planes are told. Returns whether the status has changed.
     pub(super) fn report(
         &mut self,
         status: &mut Status,
@@ -288,8 +296,8 @@ impl Writer {
         file.is_none_or(|file| has_records(file, unsynced.records))
     }
 
-    /// Returns whether the log accepts records. That needs `tail_crowd` partitions with small
-    /// writes, which then share its syncs.
+    /// Returns whether the log accepts records. That needs a minimum number of quiet partitions
+    /// (`tail_crowd`), which then share its syncs.
     fn intake(&self, cx: &TailContext<'_>) -> Intake {
         let has_enough_partitions = self
             .quiet_partitions
