@@ -1,4 +1,5 @@
-//! Limits that must be the same on every replica of a cluster, and the length of a tick.
+//! Limits that must be the same on every replica of a cluster, the length of a tick, and other
+//! fixed values of the protocol.
 //!
 //! The pipeline limit follows from the wire format: a `DoViewChange` message describes at most 128
 //! ops, one of which is the op at the commit point. So at most 127 uncommitted ops may ever exist
@@ -20,12 +21,12 @@ pub const PERSIST_RETRY_TICKS_MAX: u64 = ticks_from_secs(1);
 /// are dropped, and their senders repeat them.
 pub const PROBE_ANSWERS_MAX: usize = REPLICA_COUNT_MAX as usize;
 /// A reserved view. It is written into a journal entry that is not verified, so that the next boot
-/// does not take the entry for part of the log of the superblock's log view. It is never sent to a
-/// peer.
+/// does not mistake the entry for a part of the log that the superblock's log view names. It is
+/// never sent to a peer.
 pub(crate) const VIEW_UNVERIFIED: View = View(u32::MAX);
 /// The highest view that a replica enters. Frames of a higher view are ignored.
 pub(crate) const VIEW_MAX: View = View(u32::MAX - 1);
-/// The maximum number of `PrepareOk` frames that a backup keeps for reuse.
+/// The maximum number of `PrepareOk` frames that a backup keeps to reuse their memory.
 pub(crate) const ACKNOWLEDGEMENT_FRAMES_MAX: usize = 64;
 /// The longest time for which a replica may lack a committed op and still count as up to date.
 pub(crate) const LAG_TICKS_MAX: u64 = ticks_from_secs(5);

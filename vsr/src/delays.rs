@@ -26,16 +26,18 @@ pub struct Route {
 
 /// The link delays that a host has measured in its cluster. The default is links without delay.
 ///
-/// They affect only timers and extra copies of prepares, so safety does not depend on them being
+/// They affect only timers and the shortcuts of prepares, so safety does not depend on them being
 /// right.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Delays {
-    /// The ticks that a prepare and its acknowledgement may spend in queues and on links.
+    /// The delay of normal (*live*) replication: the ticks that a prepare and its acknowledgement
+    /// may spend in queues and on links.
     pub live: u32,
     /// The ticks that a repair or state transfer request and its answer may take.
     pub catch_up: u32,
-    /// The ticks in which the nearest backups would acknowledge a small prepare, if that is known.
+    /// The ticks in which the fastest backups that make a quorum would acknowledge a small prepare,
+    /// if that is known.
     pub nearest_quorum: Option<u32>,
     /// The ticks that one chunk of a state transfer should take, so that its link is not idle. With
     /// 0, chunks keep their minimum size.
@@ -43,10 +45,11 @@ pub struct Delays {
     /// The peers whose link is busy with one long frame. They are alive, but their heartbeats
     /// cannot arrive.
     pub occupied: ReplicaSet,
-    /// The connected peers from which nothing arrives, for whatever reason.
+    /// The connected peers from which nothing arrives, for whatever reason, and not only because of
+    /// a stalled disk.
     pub silent: ReplicaSet,
-    /// The peers to which a primary sends each prepare directly, because the ring is slow before
-    /// them.
+    /// The peers to which a primary sends each prepare directly, because the ring reaches them
+    /// slowly.
     pub shortcuts: ReplicaSet,
     /// The peers whose data folders are newer than this node's, which may therefore be an old copy.
     /// While they are connected, the [first election after a start](crate::Replica::hear_all_first)

@@ -5,7 +5,8 @@
 //! input. The crate's front page has a diagram.
 //!
 //! The *plane* here is the caller's implementation of the `Plane` trait: the state machine that the
-//! replica consults about requests and prepares.
+//! replica consults about requests and prepares. A *token* is the number that the caller passes
+//! with a request, to match the outputs to it.
 
 use biplane_wire::{Checksum, FrameBuffer, Message, Op, ReplicaFrame, ReplicaId, View};
 
@@ -29,7 +30,7 @@ pub enum Input {
         /// Identity of the prepare that was written.
         checksum: Checksum,
     },
-    /// An [`Output::Append`] failed and left nothing behind.
+    /// An [`Output::Append`] failed, and left nothing in the journal.
     AppendFailed {
         /// The op.
         op: Op,
@@ -153,7 +154,7 @@ pub enum TransferNotice {
         /// The primary of the adopted view.
         from: ReplicaId,
     },
-    /// The replica gave up the transfer, or the wait for one, so that no transfer is in progress.
+    /// The replica gave up the transfer, or the wait for one. No transfer is in progress now.
     Abandoned,
 }
 
@@ -220,7 +221,7 @@ pub enum Admission {
 /// The reason why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This replica is not the primary, or it is stepping down, cut off or halted.
+    /// This replica is not the primary, or it is handing over its role, cut off or halted.
     NotPrimary,
     /// A state transfer is in progress.
     Transferring,
@@ -242,9 +243,9 @@ impl Refusal {
     }
 }
 
-/// The range of ops that this replica lacks at the moment (chapter 04 section 2.2). It is computed
-/// anew for each call. The caller decides how long to wait before it asks, which peer it asks, and
-/// how it tracks the exchange.
+/// The range of ops that this replica lacks at the moment, and that repair should fetch (chapter 04
+/// section 2.2). The replica computes it anew each time the caller asks. The caller decides how
+/// long to wait before it requests the ops, which peer it asks, and how it tracks the exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairNeed {
     /// Which part of the log is missing.
@@ -262,7 +263,8 @@ pub struct RepairNeed {
 /// The part of the log in which ops are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NeedKind {
-    /// Committed ops are missing, so the replica cannot apply further.
+    /// Committed ops are missing, so the replica cannot apply further. This is a hole in the log,
+    /// and not a gap of offsets.
     Gap,
     /// Ops of the adopted log are missing that are not known to be committed.
     Suffix,
@@ -294,11 +296,11 @@ pub enum IngestRefusal {
     Applied,
     /// The op is above every op that this replica knows of, or too far above the applied op.
     OutOfScope,
-    /// The adopted or merged log has another prepare at this op, or the op is uncommitted and
-    /// nothing identifies it.
+    /// The adopted or merged log has another prepare at this op, or the op is uncommitted and no
+    /// known header gives its identity.
     NotNamed,
     /// The prepare does not fit the hash chain of its neighbours.
     Unchained,
-    /// The plane refused it.
+    /// The plane refused it, for this reason.
     Plane(&'static str),
 }

@@ -1,4 +1,5 @@
-//! Decides whether a replica has fallen behind its group. A node uses this to report readiness.
+//! Decides whether a replica has fallen behind its group. A node uses this to report whether it is
+//! ready to serve clients.
 
 use biplane_wire::{Op, View};
 
@@ -17,7 +18,8 @@ pub struct Lag {
     has_caught_up: bool,
 }
 
-/// An op that the replica must apply, and the tick at which the replica learned of it.
+/// An op that the replica must apply to count as up to date, and the tick at which the replica
+/// learned of it.
 #[derive(Clone, Copy, Debug)]
 struct Target {
     op: Op,
@@ -25,8 +27,8 @@ struct Target {
 }
 
 impl Lag {
-    /// Updates the result. Call it whenever the replica may have advanced, and on every tick while
-    /// it is behind.
+    /// Updates the result of `is_behind` at tick `now`. Call it whenever the replica may have
+    /// advanced, and on every tick while it is behind.
     pub fn observe(&mut self, replica: &Replica, now: u64) {
         if !replica.is_normal() || replica.view() != self.view {
             (self.view, self.target, self.has_caught_up) = (replica.view(), None, false);

@@ -1,15 +1,17 @@
 //! The replica's log in memory: the only index from an op to its prepare.
 //!
-//! The log is a deque with one slot per op, from the lowest op kept to the highest. A slot may be
-//! empty: a hole below a prepare that arrived out of order or that a restart found. Besides the
-//! prepare, a slot records whether it is durable yet ([`Storage`]) and whether it is known to
-//! belong to the current view's log ([`Trust`]). The replica's handlers set both; the log only
-//! stores them.
+//! The log is a deque with one element per op (a *slot*, unrelated to a partition plane's), from
+//! the lowest op kept to the highest. A slot may be empty: a hole below a prepare that arrived out
+//! of order or that a restart found. Besides the prepare, a slot records whether it is durable yet
+//! ([`Storage`]) and whether it is known to belong to the current view's log ([`Trust`]). The
+//! replica's handlers set both; the log only stores them.
 //!
 //! Trust is needed because a new view may have replaced an entry of an older view, and then moved
 //! its commit point past that op. Applying the old entry would be wrong. So such an entry is a
 //! suspect until the new view lists it or the hash chain proves it, and only verified entries are
 //! applied.
+//!
+//! To *evict* an entry is to drop it from memory. The *plane* is the application above the replica.
 
 use std::collections::VecDeque;
 
@@ -24,8 +26,8 @@ pub(crate) enum Trust {
     /// The entry is left over from an older view. The current view may have another prepare at this
     /// op.
     Suspect,
-    /// A peer sent the entry as committed, or sent the same prepare as a suspect entry. The hash
-    /// chain does not connect it to a verified entry yet.
+    /// A peer sent the entry as committed, or sent a prepare that equals this formerly suspect
+    /// entry. The hash chain does not connect it to a verified entry yet.
     FromPeer,
     /// The entry is part of the log of the current view.
     Verified,
@@ -50,7 +52,8 @@ pub(crate) struct PrepareEntry {
     pub(crate) append_number: u64,
     pub(crate) storage: Storage,
     pub(crate) trust: Trust,
-    /// Whether the prepare must still be forwarded along the ring, once durability allows it.
+    /// Whether the prepare must still be forwarded along the ring, as soon as it is durable enough
+    /// for that.
     pub(crate) forward_due: bool,
     /// Whether the primary retransmitted the prepare while it was being written. It is then
     /// acknowledged as soon as it is durable.
@@ -205,7 +208,8 @@ impl Log {
         }
     }
 
-    /// Returns the first op in `from..=to` with a verified prepare.
+    /// Returns the first op in `from..=to` with a verified prepare. *Held* means that the log has
+    /// one.
     #[must_use]
     pub fn next_held(&self, from: Op, to: Op) -> Option<Op> {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).ok()?;
@@ -275,8 +279,8 @@ impl Log {
         }
     }
 
-    /// Advances `intact` over the consecutive verified and durable entries above both itself and
-    /// `floor`. Returns whether they reach `head`.
+    /// Advances `intact`, the end of a run of verified and durable entries, over the further such
+    /// entries. It starts above `floor` if that is higher. Returns whether the run reaches `head`.
     pub(crate) fn advance_over_verified_durable(
         &self,
         intact: &mut Op,

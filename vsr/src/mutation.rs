@@ -4,7 +4,8 @@
 //! This crate and those built on it have points, written `mutated!(Name)`, at which one named rule
 //! can be switched off for the current thread. Unless [`COMPILED_IN`] is true, each point is the
 //! constant `false`. The bugs of all these crates are listed here, so that there is one switch.
-//! Each comment in the list describes the faulty behaviour.
+//! Each comment in the list describes the faulty behaviour. Outside consensus, it first names the
+//! affected part of the system.
 //!
 //! The names of the bugs are public, and some use words of their own. Their comments use the
 //! standard ones:
@@ -15,15 +16,22 @@
 //! | cut | truncation |
 //! | denied, denial | nacked, nack |
 //! | doubted, unjudged | unverified |
+//! | far | far higher, of a view |
+//! | fetch target | one partition of a multi-partition poll |
 //! | grant | a permission |
+//! | headless | without the header of its head |
 //! | healed | repaired |
 //! | held | stored durably |
 //! | horizon | the last time that a replica forgot a receipt |
+//! | laggard, latecomer | a backup that is behind, one that joins late |
+//! | latched | never reset |
 //! | leftovers | old entries above the head of an adopted log |
 //! | look | a comparison of the replicas' states |
 //! | name, names | the header or identity of an op; supplies it |
+//! | overtaken | older than the log |
 //! | place | the op at which something happens |
 //! | question | a probe |
+//! | refuted | contradicted |
 //! | row | a client's entry in the deduplication table |
 //! | salvage | recovery from damaged redo files |
 //! | void | no longer valid |
@@ -33,9 +41,9 @@ use std::cell::Cell;
 
 /// Whether this build can switch bugs on.
 ///
-/// The feature `mutation` asks for it. Cargo unifies features across a workspace build, so the
-/// server binary overrules it with `mutation-veto`. Only a debug build of the server's tests lifts
-/// the veto, which lets `cargo test --workspace` build each crate once.
+/// The Cargo feature `mutation` enables that. Cargo unifies features across a workspace build, so
+/// the server binary disables it again with the feature `mutation-veto`. Only a debug build of the
+/// server's tests lifts the veto, which lets `cargo test --workspace` build each crate once.
 pub const COMPILED_IN: bool = cfg!(all(
     feature = "mutation",
     any(
@@ -56,7 +64,7 @@ macro_rules! mutated {
 pub(crate) use mutated;
 
 /// Declares [`Bug`] with the variants of all three lists, and [`Mutation`] with those of `closed`,
-/// which never changes.
+/// which never changes. `open` and `later` are the other bugs, before and after those.
 ///
 /// Callers may cast a [`Bug`] to its number, so a new one goes to the end of `later`.
 macro_rules! bugs {
@@ -98,13 +106,15 @@ bugs! {
         /// Node: only views distinguish a partition's incarnations, and a restart forgets the
         /// highest view.
         IncarnationByView,
-        /// Node: segments to delete are counted while a purge is under way.
+        /// Node: a request to delete the oldest segments is resolved to an offset while a purge is
+        /// under way.
         DeletionPassesPurge,
         /// Node: a purge is answered before its markers have committed.
         PurgeAnsweredEarly,
         /// Node: a peer without a link to this node is assumed to have acknowledged nothing.
         UnlinkedIsAbsent,
-        /// Partitions: each replica removes segments by the options that it happens to have.
+        /// Partitions: each replica removes segments by its own copy of the topic's options, which
+        /// may be outdated.
         RetentionUnconfirmed,
         /// Partitions: a folder that cannot be read counts as damaged.
         UnavailableIsDamaged,
@@ -112,7 +122,7 @@ bugs! {
         MissingStartsEmpty,
         /// Node: once ready, a node stays ready.
         ReadinessLatched,
-        /// Node: a replica with an empty disk takes part in the group at once.
+        /// Node: a replica with an empty disk takes part in the group at once, without a refill.
         EmptyNodeLeads,
         /// Node: a session outlives its user, and acts as the next user with that id.
         SessionOutlivesUser,
@@ -148,7 +158,7 @@ bugs! {
         FetchTargetKeepsRoute,
         /// Protocol 0.12: a poll raises the stored offset although it is refused.
         OffsetRaisedBeforeRefusal,
-        /// Permissions: one that is granted on a stream or topic outlives it.
+        /// Permissions: a permission on a stream or topic remains after that is deleted.
         GrantsOutliveIds,
         /// Lease: a view that may have lost messages gives their offsets to new ones.
         JumpIsOmitted,
@@ -194,7 +204,7 @@ bugs! {
         TimestampUnordered,
         /// Unacknowledged prepares are not sent again.
         NoRetransmission,
-        /// A primary has no heartbeat.
+        /// A primary sends no heartbeats.
         NoHeartbeat,
         /// A backup does not request the ops that it lacks.
         GapUnreported,
@@ -236,7 +246,8 @@ bugs! {
         /// Partitions: the deduplication window of a producer ends one request too early, so a
         /// retry of its newest request is executed again.
         DedupForgetsNewest,
-        /// Partitions: a backup purges when metadata says so, not where the log says so.
+        /// Partitions: a backup purges as soon as the metadata has the purge, and not at its marker
+        /// in the log.
         PurgeAtOnce,
         /// Partitions: readers are told of messages that are not committed.
         OffsetPublishedEarly,
@@ -265,13 +276,14 @@ bugs! {
         /// Partitions: a primary assigns offsets although its log continues messages that it lacks.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         BarePrimaryMints,
-        /// Partitions: a backup whose state the primary compares does not compare in turn.
+        /// Partitions: after the primary has compared the replicas' states, a backup does not
+        /// compare them too.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         LookNotFollowed,
         /// Partitions: a replica that joins after the primary's comparison is not told to compare.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         LatecomerUntold,
-        /// Partitions: the log position of a purge is not persisted once it is known.
+        /// Partitions: the op of a purge is not persisted once it is known.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         PurgePlaceForgotten,
         /// Partitions: a pending purge deletes transferred state that dates from after the purge.
@@ -279,11 +291,11 @@ bugs! {
         /// Partitions: a backup asks again for an empty state that is ahead of the log.
         #[deprecated(note = "its rule is gone; it changes nothing")]
         EmptyStateAgain,
-        /// Partitions: a probe with a far higher view, which may come from another incarnation,
-        /// does not wait for metadata.
+        /// Partitions: a probe with a far higher view, which may come from another incarnation, is
+        /// handled before the metadata is known to be current.
         FarQuestionHeard,
-        /// Partitions: the wait for a replica in a far higher view ends as soon as the views are
-        /// close.
+        /// Partitions: the wait that a frame of a far higher view has begun ends as soon as the
+        /// group's view is close to that view.
         WaitEndsNear,
         /// Partitions: a folder that replaces a damaged one keeps its log view.
         EmptyFolderClaimsView,

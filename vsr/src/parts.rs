@@ -1,7 +1,8 @@
-//! The state that a replica keeps in every [role](crate::role), split into small parts.
+//! The state that a replica keeps in every [role](crate::role), such as primary or backup. It is
+//! split into small parts, so that each can be understood alone.
 //!
 //! Each part maintains the invariants of its own fields and does not know the replica. The
-//! replica's handlers combine the parts.
+//! replica's handlers of inputs combine the parts.
 //!
 //! - `acknowledged`: how far the replica has acknowledged its log.
 //! - `adoption`: the headers that a backup has adopted from a `StartView`.

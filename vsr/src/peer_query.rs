@@ -7,16 +7,16 @@
 //! its answer into the [`QueryNonce`] of the refusal.
 //!
 //! The answer to a query for positions has the position's view in its nonce, the position's op in
-//! the commit field, and the durable view in the view field. The answer to a read query has, in the
-//! commit field, the op that the read must wait for. A release that does not know that mark answers
-//! with its commit point.
+//! the commit field, and the view of the superblock in the view field. The answer to the query of a
+//! read barrier has, in the commit field, the op that the read must wait for. A release that does
+//! not know that mark answers with its commit point.
 //!
 //! An *older* peer (Apache Iggy, or a Biplane release without queries) echoes the nonce unchanged.
 //! It does not track whether it has lost data, so it counts as a member.
 //!
 //! Besides its mark, a `QueryNonce` has a random `id`, the answer's `flags` and `extent`, and a
-//! `detail` field. That has a second mark or more random bits, or, in an answer with a position,
-//! the position's view.
+//! `detail` field. `detail` has a second mark or more random bits, or, in an answer with a
+//! position, the position's view.
 
 use biplane_wire::marks::{Mark, QueryNonce};
 use biplane_wire::{
@@ -39,8 +39,8 @@ const POSITIONS: u8 = 1 << 5;
 const REPORTS: u8 = 1 << 6;
 const LOST_VIEWS: u8 = 1 << 7;
 
-/// How far a log in memory reaches: the last view whose starting head the replica has had in its
-/// log, and the op before the first hole. Positions are ordered by view, then by op.
+/// How far a log in memory reaches: the last view in which the log reached the head with which that
+/// view started, and the op before the first hole. Positions are ordered by view, then by op.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) view: View,
@@ -81,8 +81,8 @@ pub struct Standing {
     pub is_empty: bool,
     /// Whether its status is Normal. This is assumed for an older peer.
     pub is_normal: bool,
-    /// How far its state reaches, in the plane's own unit, or another value that the plane chose to
-    /// send. It is `None` for an older peer.
+    /// How far its state reaches, in the plane's own unit, or another value that the plane (the
+    /// application above the replica) chose to send. It is `None` for an older peer.
     pub extent: Option<u64>,
     /// Whether its release tracks the position of a log in memory. Other releases restart such a
     /// log at op 0.
@@ -139,6 +139,7 @@ impl Standing {
         }
         header.set_nonce(nonce.encode());
         header.set_group(request.group());
+        // The answer refuses the state transfer that the query seems to request.
         header.set_refusal(true);
         Some(Message::sealed(header, &[]))
     }
@@ -196,7 +197,8 @@ impl PeerQuery {
         Self::marked(random, Mark::Positions)
     }
 
-    /// Creates a query that a replica answers only if it could become primary at once.
+    /// Creates the query before a handover, which a replica answers only if it could become primary
+    /// at once.
     #[must_use]
     pub fn for_handover(random: u64) -> Self {
         Self::marked(random, Mark::Handover)
@@ -316,7 +318,7 @@ impl PeerQuery {
         }
     }
 
-    /// The peer that has reported the highest commit point, and that commit point.
+    /// Returns the peer that has reported the highest commit point, and that commit point.
     pub(crate) fn latest_commit(&self) -> Option<(ReplicaId, Op)> {
         let commits = self.answers.iter().map(|(peer, it)| (*peer, it.commit_max));
         commits.max_by_key(|(_, commit)| *commit)

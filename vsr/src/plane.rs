@@ -45,12 +45,13 @@ pub trait Plane {
     /// depend only on the prepare and the topic's fixed policy, and must be the same on every call.
     fn durability(&self, prepare: &PrepareHeader) -> Durability;
 
-    /// Lets the plane write into the body of a new prepare on the primary. The header's op,
-    /// timestamp, parent and commit are final; the checksums are computed afterwards.
+    /// Lets the plane write into the body of a new prepare on the primary, as a partition does with
+    /// a batch's offset and timestamp. The header's op, timestamp, parent and commit are final; the
+    /// checksums are computed afterwards.
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]);
 
-    /// Checks whether this prepare may enter the log. The plane updates its own counters of the log
-    /// here.
+    /// Checks whether this prepare may enter the log. If so, the plane updates what it tracks about
+    /// the log, such as the next offset.
     ///
     /// # Errors
     ///
@@ -61,7 +62,8 @@ pub trait Plane {
     /// prepares in ascending order. None of them was applied.
     fn truncated(&mut self, from: Op, removed: &[Message]);
 
-    /// Decides whether the first of the requests that wait for room in the pipeline becomes an op.
+    /// Decides whether the first of the requests that wait for capacity in the pipeline becomes an
+    /// op.
     fn promote(&mut self, request: &FrameBuffer) -> Promotion;
 
     /// Whether acknowledgements may be sent now. The replica withholds them until this is true.
@@ -75,8 +77,9 @@ pub trait Plane {
         true
     }
 
-    /// Returns the request with which a view begins if it may have lost acknowledged ops. The
-    /// view's `StartView` includes that op, so no replica becomes a member without it.
+    /// Returns the request with which a view begins if it may have lost acknowledged ops, such as
+    /// an offset jump. The view's `StartView` includes that op, so no replica becomes a member
+    /// without it.
     fn after_loss(&self, _group: GroupId) -> Option<FrameBuffer> {
         None
     }

@@ -1,7 +1,8 @@
 //! A small seeded random number generator: Xoshiro256+, initialized by SplitMix64.
 //!
-//! It supplies retransmission jitter, nonces and query ids, none of which needs cryptographic
-//! quality. What matters is that the same seed gives the same run, which the simulator relies on.
+//! It supplies retransmission jitter, nonces and the ids of peer queries, none of which needs
+//! cryptographic quality. What matters is that the same seed gives the same run, which the
+//! simulator relies on.
 
 /// A Xoshiro256+ generator.
 #[derive(Clone, Debug)]

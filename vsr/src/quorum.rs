@@ -1,9 +1,10 @@
 //! Quorum sizes, and a bit set of replicas (chapter 03 section 4).
 //!
 //! There are three quorums. A replication quorum of acknowledgements commits an op. A view-change
-//! quorum of `DoViewChange` messages starts a view. A nack quorum proves that an op was never
-//! committed. Safety rests on their overlap: every view-change quorum and every nack quorum
-//! intersects every replication quorum.
+//! quorum of `DoViewChange` messages starts a view. A nack quorum, of replicas that provably never
+//! acknowledged an op, proves that the op was never committed. Safety rests on their overlap: every
+//! view-change quorum and every nack quorum intersects every replication quorum. A replication
+//! quorum never exceeds 3, so in a large cluster the other two are more than a majority.
 
 use biplane_wire::ReplicaId;
 

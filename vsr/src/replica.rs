@@ -1,10 +1,14 @@
-//! Defines [`Replica`] and dispatches each input to its handler. A replica consists of its [`Role`]
-//! and the [parts](crate::parts) that outlive a role; the submodules contain the handlers.
+//! Defines [`Replica`] and dispatches each input to its handler. A replica consists of its
+//! [`Role`], such as primary or backup, and the [parts](crate::parts) that outlive a role; the
+//! submodules contain the handlers.
 //!
 //! A handler returns the reason if its input had no effect. A message that must wait for the disk
 //! is only marked as due, in the role or in the log, and `finish_call` sends it at the end of a
 //! call once it is allowed. So no handler runs inside another, and a condition that a handler
 //! checks at its start still holds at its end.
+//!
+//! The *plane* is the application above the replica. A *heartbeat* is the primary's `Commit`
+//! message. To *persist* is to write the superblock.
 
 /// Logs a change of role at `info`, or at `debug` for a partition with an empty log. The failure of
 /// one node can start an election in ten thousand such groups.
@@ -66,8 +70,8 @@ use crate::role::Role;
 use crate::status::{Ignored, IgnoredCounts, Status, TransferStage};
 use crate::timeout::{TimerName, TimerSet};
 
-/// How long a view change whose primary-elect is down collects its peers' messages before it moves
-/// to the next view.
+/// How long a view change whose primary-elect is down collects the peers' view change messages
+/// before it moves to the next view.
 const DOWN_PRIMARY_TICKS: u32 = ticks_from_millis(100) as u32;
 
 /// The plane and the output list of the current call.
@@ -97,7 +101,8 @@ struct Controls {
     pipeline_max: Option<u16>,
     /// An operator's pending command to lead without a quorum.
     forced_lead: Option<Box<forced_lead::ForcedLead>>,
-    /// Whether a forced lead was refused here, and the group has had no primary since.
+    /// Whether a forced lead was refused here, and the group has had no primary since. The replica
+    /// then accepts a new view that lacks committed ops which it cannot use itself.
     accepts_loss: bool,
     /// The planned transfer of the primary's role to a peer. It continues during the view change.
     handover: Option<handover::Handover>,
@@ -126,7 +131,7 @@ pub struct Replica {
     commit: CommitPoint,
     /// How far the replica has acknowledged its log.
     acknowledged: Acknowledged,
-    /// The op that must commit before the recovered state may answer clients.
+    /// The op that must commit before the state that was recovered at boot may answer clients.
     recovered_head: Op,
     /// The position and membership of the replica, if its log is kept only in memory.
     in_memory: Option<Box<InMemory>>,
@@ -134,10 +139,12 @@ pub struct Replica {
     /// The newest heartbeat sent or accepted. A new primary continues from this counter.
     heartbeat: Heartbeat,
     controls: Controls,
+    /// The progress of a state transfer into this replica.
     transfer_stage: TransferStage,
     timers: TimerSet,
     prng: Prng,
     halted: Option<HaltReason>,
+    /// The number of inputs that had no effect, for each reason.
     ignored: IgnoredCounts,
 }
 
@@ -226,7 +233,7 @@ impl Replica {
             }
         }
         self.timers.recompute_wake();
-        // Turn queued requests into prepares, as far as the pipeline has room.
+        // Turn queued requests into prepares, as far as the pipeline has capacity.
         self.promote_waiting(cx);
     }
 
@@ -247,7 +254,8 @@ impl Replica {
             // The replica has the whole log of its log view, so the commit point is valid for it.
             self.commit.on_log_complete();
         }
-        // Once a refill has reached its head, the superblock must record the commit point.
+        // Once a refill has applied all the ops that it needs, the superblock must record the
+        // commit point.
         self.record_refill();
         self.request_persist(cx);
         if self.superblock.requested().log_view == self.views.log_view() {
@@ -255,7 +263,8 @@ impl Replica {
         }
         self.send_messages_due(cx.out);
         self.acknowledge_durable(cx);
-        // Coalesced heartbeats postpone the heartbeat timeout, but not once a later view was seen.
+        // Coalesced heartbeats postpone the heartbeat timeout, but only until a frame of a later
+        // view is seen.
         self.end_postponement_if_behind();
         if let Some(tick) = self.superblock.retry_at() {
             self.timers.wake_at(tick);
@@ -318,7 +327,8 @@ impl Replica {
             // The peer may have missed the last commit while it was disconnected, so an idle
             // primary returns to frequent heartbeats.
             self.end_idle_heartbeats();
-            // If the group may be new, a peer query finds out whether the peer is blank too.
+            // If the group may be new, a peer query finds out whether the peer is blank, like this
+            // replica.
             self.ask_new_peer(replica, cx);
         }
         Ok(())

@@ -17,7 +17,8 @@
 //! disk depends on the number of shards.
 //!
 //! A `Recovery` is a job that reads the folders of partitions that are being opened. A `Replay` has
-//! the writes that were found in the redo files at the start.
+//! the writes that were found in the redo files at the start. `Input` and `Output` are those of a
+//! shard, and a *step* is the handling of one input.
 
 mod lending;
 mod partitions;
@@ -45,7 +46,8 @@ pub const SHARDS_MAX: usize = 64;
 /// it. It is a multiple of the period with which the purposes of queues (`QueueClass`) repeat, so
 /// adding it does not change the purpose of a queue.
 const QUEUE_SPAN: u64 = plane::QueueClass::PERIOD << 48;
-/// The bits of a queue's number below those that name its plane.
+/// The mask that removes the top two bits of a disk queue's number, which say whether it belongs to
+/// a partition plane.
 const QUEUE_NUMBER: u64 = u64::MAX >> 2;
 
 /// The place of one shard, with the inputs that wait for it. This is not the slot of a group.
@@ -57,7 +59,8 @@ struct Slot {
     memory_use: ShardMemory,
     /// The shard's write backlog as of the start of its last job.
     write_backlog: Arrears,
-    /// The progress of the shard's scrub as of the start of its last job, or of the last tick.
+    /// The shard's completed scrub passes (reads of all segments), as of the start of its last job,
+    /// or of the last tick.
     scrub_passes: ScrubPasses,
 }
 
@@ -92,9 +95,11 @@ pub(super) struct Shards {
     pub(super) polls: Option<PollAdmission>,
     /// The sum of the memory use of all slots.
     memory_use: ShardMemory,
+    /// Decides when a shard is lent.
     lending: Lending,
     startup: StartupPhase,
-    /// The answers so far to the core's questions that went to several shards, by token.
+    /// The answers so far to each of the core's read-only queries that went to several shards, by
+    /// token.
     partial_answers: BTreeMap<u64, PartialAnswer>,
     /// The number of scrub passes that all shards have completed.
     scrub_passes: u64,
@@ -107,6 +112,8 @@ pub(super) struct Shards {
 }
 
 impl Shards {
+    /// Creates one shard for each plane. `job_bytes_min` is the amount of work, in bytes of
+    /// batches, at which a shard is lent. `disk` is a read-only access, which blocks.
     pub(super) fn open(
         mut planes: Vec<PartitionPlane>,
         memory: Option<Shares>,
@@ -116,6 +123,8 @@ impl Shards {
         disk: &dyn DiskView,
     ) -> Self {
         let count = planes.len();
+        // With several planes, this reads the shared files, and divides the node's limits among the
+        // planes. `index_of` gives the shard of a group.
         PartitionPlane::join(&mut planes, |group| index_of(group, count), disk);
         let polls = memory.map(|shares| PollAdmission::new(shares.replies, planes[0].limits()));
         let slots = planes.into_iter().enumerate().map(|(index, plane)| Slot {
@@ -145,7 +154,8 @@ impl Shards {
         }
     }
 
-    /// Limits the bytes of the writes that only the redo files have.
+    /// Limits the bytes of the writes that only the redo files have. The group commit calls those
+    /// *deferred*.
     pub(super) fn limit_redo_bytes(&mut self, bytes: u64) {
         self.commit.limit_deferred_bytes(bytes);
     }
@@ -199,6 +209,7 @@ impl Shards {
             self.run_inline(0, Input::AllowSharedFileWrites, out);
             self.relay_inputs(out);
         }
+        // To flush the group commit is to submit what it has gathered.
         self.commit.flush(&mut self.disk_out);
         self.relay_inputs(out);
         // The driver reads the node's backpressure from the first shard, which needs current
@@ -300,6 +311,8 @@ impl Shards {
                     request.queue.0 += index as u64 * QUEUE_SPAN;
                     self.commit.submit(request, &mut self.disk_out);
                 }
+                // Changes of the shared files go to shard 0. Once it has written them, they go back
+                // to the shards that own their groups.
                 Output::SharedFileRows(rows) if index > 0 => {
                     self.relayed.push_back((0, Input::SharedFileRows(rows)))
                 }
@@ -315,6 +328,7 @@ impl Shards {
                     let next = (index + 1, Input::Export(number, task));
                     self.relayed.push_back(next);
                 }
+                // An answer leaves once all shards that were asked have given their part.
                 Output::Answer(token, answer) => out.extend(self.gather(token, answer)),
                 other => out.push(other),
             }
@@ -343,7 +357,8 @@ impl Shards {
         }
     }
 
-    /// `is_awaited` says whether a request waits for the answer with a token.
+    /// Checks the invariants. `is_awaited` says whether a request still waits for the answer to a
+    /// token.
     pub(super) fn check_invariants(&self, is_awaited: impl Fn(u64) -> bool) {
         assert!(self.slots[0].shard.is_some(), "the first shard stays");
         assert!(self.relayed.is_empty(), "a step relays all inputs");

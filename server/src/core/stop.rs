@@ -1,9 +1,10 @@
 //! The state machine of a graceful stop. The node hands over the groups that it leads, answers its
-//! clients, disconnects, and then writes and syncs everything. So the peers need no heartbeat
-//! timeout, and the next start can trust the files.
+//! clients, disconnects, and then writes and syncs everything. So the peers need not wait for a
+//! heartbeat timeout, and the next start can trust the files.
 //!
 //! Two words have a meaning of their own here. To *drain* is to answer the requests that were read
-//! and to refuse new ones. The *final flush* writes and syncs all data of all partitions.
+//! and to refuse new ones. The *final flush* writes and syncs all data of all partitions. A stop is
+//! *clean* if the next start may trust all files, and a *halt* is a fatal error.
 
 use biplane_journal::{DiskCompletion, DiskReply};
 use biplane_partition_plane::PartitionPlane;
@@ -35,7 +36,7 @@ enum Phase {
 
 /// What the core does next.
 pub(super) enum Progress {
-    /// Nothing yet.
+    /// Do nothing yet.
     Wait,
     /// Refuse new requests, and answer those that were read.
     Drain,
@@ -64,8 +65,8 @@ pub(super) struct Stop {
     phase: Phase,
     /// The tick at which the stop began.
     began: u64,
-    /// The ticks for the whole stop, of which the handover gets at most half. The flush continues
-    /// beyond them, until it has made no progress for half of the budget.
+    /// The time limit for the whole stop in ticks, of which the handover gets at most half. The
+    /// flush continues beyond them, until it has made no progress for half of the budget.
     budget: u64,
     flush_progress: Option<FlushProgress>,
     /// The tick at which the progress of the flush is next checked.
@@ -76,9 +77,9 @@ pub(super) struct Stop {
     /// The stop ended before everything was written and synced.
     has_unsaved: bool,
     has_peers: bool,
-    /// The previous process wrote and synced everything before it ended.
+    /// Whether the previous process stopped cleanly.
     started_clean: bool,
-    /// The end of the metadata log at the start.
+    /// The head of the metadata log at the start.
     first_head: Op,
 }
 
@@ -128,8 +129,8 @@ impl Stop {
         is_awaited
     }
 
-    /// Reports the first reason for a halt, a fatal error. A stop in progress then waits for
-    /// nothing more.
+    /// Reports the reason for a halt, unless one was reported before. A stop in progress then waits
+    /// for nothing more.
     pub(super) fn halt(&mut self, reason: Halt, out: &mut Vec<Output>) {
         if !std::mem::replace(&mut self.is_halted, true) {
             out.push(Output::Halt(reason));
@@ -152,6 +153,8 @@ impl Stop {
         )
     }
 
+    /// Moves to the next phase if the current one has ended or timed out, and returns what the core
+    /// must do. `sessions` are the client connections.
     pub(super) fn advance(
         &mut self,
         planes: Planes<'_>,
@@ -226,6 +229,7 @@ impl Stop {
         let now = FlushProgress {
             tick,
             unflushed_groups: planes().map(PartitionPlane::unflushed_groups).sum(),
+            // `arrears` is the write backlog, which also counts the bytes synced since the start.
             synced_bytes: planes().map(|plane| plane.arrears().synced_bytes).sum(),
         };
         let is_further = |before: FlushProgress| {
@@ -240,8 +244,8 @@ impl Stop {
     /// still treat unopened partitions as crashed. In a cluster that includes partitions that
     /// refused to open, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
-        // `Unavailable` files cannot be read now. `Unusable` files and a missing directory make a
-        // partition refuse to open.
+        // `Unready` says why a partition cannot serve. `Unavailable` files cannot be read now.
+        // `Unusable` files and a missing directory make a partition refuse to open.
         let is_unopened = |why| match why {
             Unready::Opening | Unready::Unavailable => true,
             Unready::Unusable | Unready::DirectoryMissing => self.has_peers,

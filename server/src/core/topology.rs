@@ -2,8 +2,9 @@
 //! 06 section 2.2). This is how a partition is opened, updated or closed on every node. The two
 //! planes do not know each other, and no message between nodes creates a group.
 //!
-//! The metadata plane describes a partition with a `PartitionSpec`, and the partition plane with a
-//! `Log`, which is built from a `GroupSpec`.
+//! The *topology* is the set of all partitions with their options. The metadata plane describes a
+//! partition with a `PartitionSpec`, and the partition plane with a `Log`, which is built from a
+//! `GroupSpec`.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
@@ -14,6 +15,7 @@ use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Log, TopicOptions};
 use super::setup::Policy;
 use super::shard::Input;
 
+/// Returns the inputs by which the shards follow one change.
 pub(super) fn translate(
     change: TopologyChange,
     metadata: &MetadataPlane,
@@ -30,13 +32,13 @@ pub(super) fn translate(
         // have files.
         TopologyChange::PartitionLearnt(spec) => vec![Input::OpenExisting(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
-        // A truncation deletes the messages below an offset.
+        // A truncation here deletes the messages below an offset (`deleted_up_to`).
         TopologyChange::PartitionPurged { group, .. }
         | TopologyChange::PartitionTruncated { group, .. } => update(&|spec| spec.group == group),
         TopologyChange::TopicUpdated { stream, topic, .. } => {
             update(&|spec| (spec.stream, spec.topic) == (stream, topic))
         }
-        // This is a consumer group, whose stored offsets must be dropped.
+        // The group here is a consumer group, whose stored offsets must be dropped.
         TopologyChange::GroupDeleted {
             stream,
             topic,
@@ -46,6 +48,7 @@ pub(super) fn translate(
             id.map(|id| Input::ForgetConsumerGroup { stream, topic, id })
                 .collect()
         }
+        // The whole topology may have changed, as after a state transfer.
         TopologyChange::Replaced => vec![replace(metadata, policy)],
     }
 }
@@ -57,20 +60,23 @@ pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
     Input::Replace(specs.map(|spec| log(&spec, metadata, policy)).collect())
 }
 
+/// Builds the partition plane's description of a partition.
 fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
     let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
-    // The divisor is 1 in the server. The simulator uses it to get tiny segments.
+    // `size_divisor` scales down the sizes of segments and topics. It is 1 in the server, and the
+    // simulator uses it to get tiny segments.
     let mut log = Log::from(group_spec(spec, policy.size_divisor));
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
-    // Primaries are not spread if clients reach all nodes through one load balancer.
+    // Primaries are not spread if clients reach all nodes through one load balancer
+    // (`shared_address`).
     log.is_spread = policy.shared_address.is_none()
         && topic.is_some_and(|topic| topic.options.spreads_primaries());
     // With prompt retention, segments also roll by age and by the topic's size limit.
     log.has_prompt_retention = topic.is_some_and(|topic| topic.options.has_prompt_retention());
-    // The node has lost no disk since the partition was created, if its last recovery from the
-    // peers ended before that.
+    // `refilled_revision` is the topology revision at which this node's metadata was last refilled.
+    // If the partition was created later, the node has lost no disk since.
     log.has_same_disk = spec.created_revision > metadata.refilled_revision();
     log
 }

@@ -1,6 +1,7 @@
-//! The spans that OpenTelemetry exports as traces. Each lasts until it is dropped, and the
-//! subscriber reads the clock, so the core needs none. They are never entered, so log lines do not
-//! show them. A send or a poll of the binary protocol has no span.
+//! The spans that OpenTelemetry exports as traces, so that an operator sees how long a boot, an
+//! election, a repair or a metadata operation takes. Each lasts until it is dropped, and the
+//! `tracing` subscriber reads the clock, so the core needs no clock. The spans are never entered,
+//! so log lines do not show them. A send or a poll of the binary client protocol has no span.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -20,6 +21,7 @@ macro_rules! exported {
     };
 }
 
+/// Marks a span as failed.
 fn fail(span: &Span, reason: impl Display) {
     if !span.is_disabled() {
         span.record("otel.status_description", reason.to_string());
@@ -48,6 +50,7 @@ pub(super) fn metadata_operation(operation: Operation, user_id: u32) -> Span {
     )
 }
 
+/// Records the op of a metadata operation in its span, and the error if it was refused or failed.
 pub(super) fn record_outcome(span: &Span, outcome: &Outcome) {
     let Outcome::Committed { op, code, .. } = *outcome else {
         return fail(span, format_args!("{outcome:?}"));
@@ -61,8 +64,8 @@ pub(super) fn record_outcome(span: &Span, outcome: &Outcome) {
     }
 }
 
-/// The spans of the periods in which the metadata group has no working view, or the node is not
-/// ready.
+/// The spans of the periods in which the metadata group is not in status Normal, or the node is not
+/// ready to serve clients.
 #[derive(Debug, Default)]
 pub(super) struct Phases {
     status: Option<(Status, Span)>,
@@ -90,7 +93,7 @@ impl Phases {
     }
 }
 
-/// The repairs and state transfers that ran when the node's health was last checked.
+/// The spans of the repairs and state transfers that ran when the node's health was last checked.
 #[derive(Debug, Default)]
 pub(super) struct Transfers(BTreeMap<(GroupId, &'static str, u8), Span>);
 

@@ -1,6 +1,6 @@
 //! The record of which keys have encrypted a cluster's messages, so that no node starts without a
-//! key that stored messages need. Nodes store and report the record, and the copies that `biplane
-//! backup` makes (*backups* here) keep it.
+//! key that stored messages need. Nodes store the record and send it in their node reports, and the
+//! copies that `biplane backup` makes (*backups* here) keep it.
 //!
 //! A key is named by its *fingerprint*, a hash of the key. It is *retired* once the operator has
 //! let the node start without it. `checked_json` is JSON with a checksum.
@@ -13,16 +13,18 @@ use serde::{Deserialize, Serialize};
 
 use super::checked_json;
 
-/// Retired keys that a record remembers.
+/// The most retired keys that a record remembers.
 const RETIRED_MAX: usize = 16;
 
-/// The stage of a key's use. Of two values, the greater is the later.
+/// One period in which the cluster encrypts with a key, and how far it has ended. Of two values,
+/// the greater is the later.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KeyPeriod {
-    /// Increases when the cluster goes back to the key.
+    /// The number of the period, which increases when the cluster goes back to the key.
     pub(super) number: u32,
-    /// No message under the key has a later timestamp. `None` while nodes may encrypt with it.
+    /// The end of the period: no message that the key has encrypted has a later timestamp. It is
+    /// `None` while nodes may encrypt with the key.
     pub(super) ended_at: Option<u64>,
     /// All messages up to that timestamp are gone.
     #[serde(skip_serializing_if = "Not::not")]
@@ -39,6 +41,7 @@ pub(crate) struct KeyUse {
     pub(super) is_retired: bool,
 }
 
+/// The record, by fingerprint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UsedKeys(pub(super) BTreeMap<String, KeyUse>);
 
@@ -50,8 +53,8 @@ impl UsedKeys {
         DiskPath::new(Self::FILE).expect("letters and a dot")
     }
 
-    /// Returns an empty record if the file is missing or damaged. Stored messages and the peers
-    /// then restore it.
+    /// Reads the record. Returns an empty one if the file is missing or damaged, and the node then
+    /// rebuilds it from its stored messages and its peers.
     pub(crate) fn read(disk: &dyn DiskView) -> Self {
         checked_json::read(disk, &Self::path()).unwrap_or_default()
     }
@@ -61,7 +64,7 @@ impl UsedKeys {
         (!self.is_unchanged()).then(|| checked_json::encode(self).into_bytes())
     }
 
-    /// Adds keys that other evidence names.
+    /// Adds keys that are known from elsewhere to have been used.
     pub(crate) fn with<'a>(mut self, keys: impl IntoIterator<Item = &'a String>) -> Self {
         for key in keys {
             self.0.entry(key.clone()).or_default();
@@ -73,7 +76,7 @@ impl UsedKeys {
         self.0.is_empty()
     }
 
-    /// Whether the key has never changed, so that one fingerprint says all.
+    /// Whether the key has never changed, so that one fingerprint can replace the record.
     pub(crate) fn is_unchanged(&self) -> bool {
         self.0.len() < 2
     }
@@ -92,7 +95,7 @@ impl UsedKeys {
         (self.0.get(key)).is_some_and(|usage| usage.period.ended_at.is_none())
     }
 
-    /// Returns the key to name where a format has space for only one.
+    /// Returns one required key, preferably a current one, for formats that can name only one.
     pub(crate) fn latest(&self) -> Option<String> {
         self.required()
             .max_by_key(|key| self.is_current(key))
@@ -126,7 +129,7 @@ impl UsedKeys {
     }
 }
 
-/// What a node is started with beside the key that encrypts.
+/// The keys that a node knows at its start, besides the one that encrypts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OtherKeys {
     /// The keys of the setting `encryption.previous_keys`, which only decrypt.
@@ -141,8 +144,8 @@ pub(crate) struct OtherKeys {
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct KeyReport {
     pub(super) fingerprint: String,
-    /// `encrypts`, `waits` (it is the key to encrypt with, and the node may not use it yet),
-    /// `decrypts` or `retired`.
+    /// The key's role: `encrypts`, `waits` (it is configured to encrypt, but the node may not use
+    /// it yet), `decrypts` or `retired`.
     pub(super) role: &'static str,
     pub(super) was_used: bool,
     /// A retained message may be encrypted with it.

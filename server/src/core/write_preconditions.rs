@@ -1,10 +1,13 @@
-//! Carries the preconditions of a conditional HTTP write from the listener to the core. They are
-//! the creation time of the object, a topic's number of partitions, and the incarnation of its last
-//! partition.
+//! Carries the preconditions of a conditional HTTP write from the HTTP server to the core, so that
+//! a repeated write changes nothing.
 //!
-//! They are encoded in the three context fields of the request header, whatever those fields are
-//! named, since a metadata write does not use them otherwise. A field that is 0 means no
-//! precondition.
+//! `Expected` has the preconditions: the creation time of the stream, topic or user that the write
+//! names, a topic's number of partitions, and the incarnation of its last partition. That
+//! incarnation is a number that changes when the partition is created again or purged.
+//!
+//! They travel in the three fields of the request context, which a metadata write does not use
+//! otherwise. So the names of those fields say nothing about their content here. A field that is 0
+//! means no precondition, which is why the number of partitions is sent plus 1.
 
 use biplane_metadata_plane::Expected;
 use biplane_wire::v12::Context;

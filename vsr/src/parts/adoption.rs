@@ -6,14 +6,15 @@
 //!
 //! The new log view is not written to the superblock while prepares are missing, because their
 //! headers are only in memory. A replica that restarted with the new log view and without them
-//! would win a merge with a log that ends too early, and committed ops that older logs still have
-//! would be truncated.
+//! could have its log chosen as the merged log although it ends too early, and committed ops that
+//! older logs still have would be truncated.
 
 use biplane_wire::{Op, PrepareHeader};
 
 use crate::log::Log;
 
-/// The adopted log. The default value has no headers and counts as complete.
+/// The adopted log. It is *complete* once the replica has all its uncommitted ops, verified and
+/// durable. The default value has no headers and counts as complete.
 #[derive(Debug, Default)]
 pub(crate) struct Adoption {
     head: Op,
@@ -22,8 +23,8 @@ pub(crate) struct Adoption {
     /// The op up to which all uncommitted ops are in the log, verified and durable; `None` once
     /// that is true of the whole adopted log.
     complete_through: Option<Op>,
-    /// Whether the message had no header at its commit point. No known header then anchors the hash
-    /// chain of the committed ops. This flag stays when the headers are freed.
+    /// Whether the message had no header at its commit point. The hash chain of the committed ops
+    /// then has no known header to be verified against. This flag stays when the headers are freed.
     lacks_commit_header: bool,
 }
 
@@ -39,12 +40,14 @@ impl Adoption {
         adoption
     }
 
+    /// Returns the adopted header of `op`.
     pub(crate) fn at(&self, op: Op) -> Option<&PrepareHeader> {
         let index = usize::try_from(self.head.0.checked_sub(op.0)?).ok()?;
         self.headers.get(index)?.as_ref()
     }
 
-    /// Whether the replica has every uncommitted op. Only then may the log view be recorded.
+    /// Whether the replica has every uncommitted op. Only then may the log view be written to the
+    /// superblock.
     pub(crate) fn is_complete(&self) -> bool {
         self.complete_through.is_none()
     }
@@ -59,7 +62,8 @@ impl Adoption {
         listed.filter(|it| *it > op && !log.is_verified(*it)).min()
     }
 
-    /// Advances over the ops above `commit_max` that have become verified and durable in `log`.
+    /// Advances `complete_through` over the ops above `commit_max` that have become verified and
+    /// durable in `log`.
     pub(crate) fn advance(&mut self, log: &Log, commit_max: Op) {
         let Some(covered) = &mut self.complete_through else {
             return;

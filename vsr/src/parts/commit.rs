@@ -15,8 +15,8 @@ pub(crate) struct Applied {
     pub(crate) op: Op,
     /// The identity of its prepare, if known.
     pub(crate) identity: Option<Checksum>,
-    /// Its header, if the state was installed without the prepare. The `DoViewChange` of an idle
-    /// group must include that header.
+    /// Its header, if the state was installed without the prepare, as by a state transfer. The
+    /// `DoViewChange` of an idle group must include that header.
     pub(crate) header: Option<PrepareHeader>,
 }
 
@@ -76,8 +76,8 @@ impl CommitPoint {
         self.applied.header = None;
     }
 
-    /// Records that the plane's state is the result of `applied`, although the ops were not applied
-    /// one by one.
+    /// Records that the state of the plane, the application above the replica, is the result of
+    /// `applied`, although the ops were not applied one by one.
     pub(crate) fn install(&mut self, applied: Applied) {
         self.applied = applied;
     }
@@ -125,7 +125,7 @@ impl CommitPoint {
 
     /// Returns the commit point to record with the older log view that the superblock still has.
     pub(crate) fn of_recorded_log_view(&self) -> Op {
-        // The mutation records the newer log's commit point beside the older log view.
+        // The mutation records the newer log's commit point with the older log view.
         if mutated!(LaterCommitRecorded) {
             self.logged
         } else {

@@ -6,13 +6,14 @@
 //! while it remembers all that it acknowledged: after a clean stop, or once its log reaches the
 //! head of a `StartView` that is newer than its crash.
 //!
-//! Its *position* is the last view whose starting head it has had in its log, and the last op
-//! before the first hole. It acknowledges only ops that its position covers, so the highest
-//! position in any quorum of members covers every committed op.
+//! Its *position* is a view and an op. The view is the last one in which its log reached the head
+//! with which that view started. The op is the last one before the first hole. It acknowledges only
+//! ops that its position covers, so the highest position in any quorum of members covers every
+//! committed op.
 //!
-//! A replica is *detached* while its plane's state is not the result of its log: the group has
-//! continued without ops that it applied, or it is unknown which ops produced that state. It then
-//! accepts no prepare until the primary's state is installed.
+//! A replica is *detached* while the state of its plane, the application above it, is not the
+//! result of its log: the group has continued without ops that it applied, or it is unknown which
+//! ops produced that state. It then accepts no prepare until the primary's state is installed.
 //!
 //! `Applied` is the highest applied op with its identity, and `Views` has the replica's current
 //! view and the head with which it started. *Answers* are those of peers to a query for their
@@ -71,15 +72,15 @@ pub(crate) struct InMemory {
     linked_elsewhere: ReplicaSet,
     /// The *outranked* peers: those whose position is below that of another connected peer, so that
     /// this replica must not help to elect them. The number is the tick until which that applies.
-    /// They stay outranked across a view whose head this replica did not reach, because its own
-    /// position does not outrank them.
+    /// They stay outranked after a view whose head this replica did not reach, because its own
+    /// position does not yet show that they are behind.
     outranked: (ReplicaSet, u64),
     /// The tick at which the replica last left status Normal.
     normal_until: u64,
-    /// The tick since which it has had a quorum of answers and no primary.
+    /// The tick since which the replica has had a quorum of answers and no primary.
     quorum_since: Option<u64>,
-    /// The tick from which it may again pass on its turn as primary-elect, by moving to a better
-    /// replica's view.
+    /// The tick from which the replica may again give up its turn as primary-elect, by moving to a
+    /// view whose primary has a higher position.
     may_pass_at: u64,
     /// The peers that the caller knows to track positions too.
     pub(crate) peers_with_positions: ReplicaSet,
@@ -181,7 +182,7 @@ impl InMemory {
     }
 
     /// Records that the replica leaves status Normal. Outranked peers stay so for another
-    /// `ranking_ticks`, in which the replica ranks them again.
+    /// `ranking_ticks`, in which the replica compares their positions again.
     pub(crate) fn end_normal(&mut self, now: u64, ranking_ticks: u64) {
         self.normal_until = now;
         self.outranked.1 = now + ranking_ticks;
@@ -207,8 +208,9 @@ impl InMemory {
         }
     }
 
-    /// Returns for how many ticks the replica was last Normal while neither it nor a connected peer
-    /// had a link to any of `peers`. Those peers acknowledged none of the ops committed then.
+    /// Returns for how many ticks, at the end of its last period in status Normal, neither the
+    /// replica nor a connected peer had a link to any of `peers`. Those peers acknowledged none of
+    /// the ops committed then.
     pub(crate) fn ticks_normal_without(&self, peers: ReplicaSet) -> u64 {
         let without = |peer| {
             let link = self.disconnected.iter().find(|link| link.peer == peer);
@@ -242,7 +244,7 @@ impl InMemory {
         now - *self.quorum_since.get_or_insert(now)
     }
 
-    /// Whether the primary-elect may pass on its turn now. It may do so once in `interval` ticks.
+    /// Whether the primary-elect may give up its turn now. It may do so once in `interval` ticks.
     pub(crate) fn try_pass_turn(&mut self, now: u64, interval: u64) -> bool {
         let may_pass = now >= self.may_pass_at;
         if may_pass {

@@ -6,7 +6,7 @@
 //!
 //! To *bypass* a slow backup is to send a prepare also directly to the replica after it. That costs
 //! a second copy, so it is decided separately for small and large prepares (`SizeClass`). A backup
-//! is *unreliable* if all prepares bypass it, and it does not yet acknowledge in time again.
+//! is *unreliable* if all prepares bypass it, until it acknowledges in time again.
 
 use biplane_wire::{ReplicaId, View};
 
@@ -24,8 +24,8 @@ pub(crate) struct Peers {
     /// The peers that are disconnected from a quorum, not just from this replica. None of them is
     /// in `connected`.
     down_for_quorum: ReplicaSet,
-    /// The backups to which the primary also sends each prepare directly, because the ring is slow
-    /// before them.
+    /// The backups to which the primary also sends each prepare directly, because the ring reaches
+    /// them slowly.
     shortcuts: ReplicaSet,
     /// The slow backups. The primary also sends prepares directly to the replica after each of
     /// them.
@@ -68,7 +68,7 @@ impl Peers {
     }
 
     /// Records that a quorum has lost its links to `peer`, provided that this replica has too.
-    /// Returns whether it has.
+    /// Returns whether this replica has lost its link.
     pub(crate) fn mark_down_for_quorum(&mut self, peer: ReplicaId) -> bool {
         let agrees = peer.0 < self.replica_count && !self.connected.contains(peer);
         if agrees {
@@ -105,18 +105,18 @@ impl Peers {
         })
     }
 
-    /// Replaces the shortcuts, and returns the new ones.
+    /// Replaces the shortcuts, and returns those that were added.
     pub(crate) fn set_shortcuts(&mut self, shortcuts: ReplicaSet) -> ReplicaSet {
         shortcuts.minus(std::mem::replace(&mut self.shortcuts, shortcuts))
     }
 
-    /// Returns the ticks in which the fastest `backups` acknowledge a prepare of this replica, on
-    /// its current routes. If too few backups are reliable, any of them may be needed, so it
-    /// returns the delay of the slowest.
+    /// Returns the ticks until as many as `backups` backups have acknowledged a prepare of this
+    /// replica, on its current routes. If too few backups are reliable, any of them may be needed,
+    /// so it returns the delay of the slowest.
     ///
     /// `delays` has the host's measurements: for each peer the `straight` round trip and the extra
-    /// time if it is `relayed`, or else the `live` round trip for all. Nothing arrives from its
-    /// `silent` peers.
+    /// time if it is `relayed`, or else one round trip for all peers (`live`). Its `silent` peers
+    /// are those from which nothing arrives.
     pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
         let unreliable = self.bypass.unreliable().union(delays.silent);
         let mut hops = self.next_hops(self.own, SizeClass::Large).peekable();

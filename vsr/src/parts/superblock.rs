@@ -1,6 +1,10 @@
 //! Tracks what the superblock has on disk (view, log view and commit point), and decides when to
 //! request a write or retry a failed one. A replica may send the frames of a view only after that
 //! view is durable, so it consults this state before it sends them.
+//!
+//! To *persist* is to write the superblock. A *truncation* removes the journal's entries from an op
+//! on. The *plane*, the application above the replica, may also write the superblock, as for a
+//! checkpoint.
 
 use biplane_wire::{Op, View};
 
@@ -72,7 +76,7 @@ impl Superblock {
     /// log.
     pub(crate) fn take_persist_request(&mut self, wanted: SuperblockRecord, now: u64) -> bool {
         // The superblock may already have a higher commit point, from the plane's checkpoint or
-        // from before a restart. It would stay, so another write would change nothing.
+        // from before a restart. That one would stay, so another write would change nothing.
         if wanted.has_views_of(&self.durable) && wanted.commit <= self.durable.commit {
             self.persist = Persist::Idle;
             self.failures = 0;
@@ -122,8 +126,8 @@ impl Superblock {
         }
     }
 
-    /// Records that a write failed at tick `now`. The retry comes after 1, 2, 4 ... ticks, and at
-    /// most a second.
+    /// Records that a write failed at tick `now`. The retry comes after 1, 2, 4 ... ticks, and
+    /// after at most a second.
     pub(crate) fn persist_failed(&mut self, now: u64) {
         if self.persist == Persist::Idle {
             return;

@@ -2,8 +2,8 @@
 //! the view.
 //!
 //! It also tracks the highest view seen in a peer's frame, which shows that the replica is behind,
-//! and whether the replica has been Normal since its boot, because its first election has extra
-//! rules.
+//! and whether the replica has been Normal since its boot, because its first election may have to
+//! wait for peers with newer data.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -17,7 +17,8 @@ pub(crate) struct Views {
     log_view: View,
     /// Whether the log of `log_view` was lost in a restart.
     is_log_lost: bool,
-    /// The highest view of the frames that were ignored for being ahead.
+    /// The highest view of the frames that were ignored because their view is later than this
+    /// replica's.
     highest_seen: View,
     since_boot: SinceBoot,
 }
@@ -26,8 +27,8 @@ pub(crate) struct Views {
 enum SinceBoot {
     /// The replica has not been Normal yet. Its peers may have started from data of different ages.
     NeverNormal {
-        /// Whether an election waits one probe interval for every connected peer, so that the
-        /// newest data wins.
+        /// Whether an election waits for an answer of every connected peer, for the time between
+        /// two probes, so that the newest data wins.
         hears_all_first: bool,
         /// The peers with newer data. Such an election waits for them without a time limit.
         awaited: ReplicaSet,
@@ -37,6 +38,7 @@ enum SinceBoot {
 }
 
 impl Views {
+    /// Starts from `boot`, the state that was recovered from disk.
     pub(crate) fn new(boot: &Boot) -> Self {
         Self {
             view: boot.view,
@@ -127,7 +129,7 @@ impl Views {
     }
 
     /// Whether the first election must still wait for `peer`, which has not answered. `has_waited`
-    /// says whether a probe interval has passed.
+    /// says whether the time between two probes has passed.
     pub(crate) fn first_election_awaits(&self, peer: ReplicaId, has_waited: bool) -> bool {
         match self.since_boot {
             SinceBoot::NeverNormal {

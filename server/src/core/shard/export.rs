@@ -1,7 +1,7 @@
 //! The queries of `biplane backup`, their replies, and the part of them that a shard answers. A
 //! backup run first surveys the nodes, to find each partition's primary and committed range, and
 //! then reads the batches from that primary. *Backup* in this file means such a copy of the data,
-//! and not a replica's role.
+//! and not a replica's role. *Export* in a name means the same.
 
 use std::ops::Range;
 
@@ -28,7 +28,7 @@ pub(crate) enum Query {
 
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// The payload of a snapshot without sessions.
+    /// The payload of a metadata snapshot, without its sessions.
     Metadata(Vec<u8>),
     Survey(Box<Survey>),
     /// The stored batches, as the buffers of a poll's reply.
@@ -36,6 +36,7 @@ pub(crate) enum Reply {
 }
 
 /// Identifies a partition from one purge to the next. Its ids are not enough, as they are reused.
+/// Unlike an incarnation elsewhere, this one also ends with a purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Incarnation {
     pub(crate) group: u64,
@@ -54,7 +55,8 @@ pub(crate) struct SurveyQuery {
     pub(crate) sync: Vec<SyncGoal>,
 }
 
-/// What a primary had committed when a backup run fixed the end of its partition.
+/// What a primary had committed when a backup run chose the offset up to which it copies the
+/// partition: the view, the applied op and that offset.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct SyncGoal {
     view: u32,
@@ -72,7 +74,7 @@ impl SyncGoal {
     }
 }
 
-/// How far a replica is with a [`SyncGoal`].
+/// How far a replica has synced its files towards a [`SyncGoal`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SyncState {
@@ -107,7 +109,8 @@ pub(crate) struct Survey {
     /// The id of the cluster's history, once it is confirmed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) history: Option<u64>,
-    /// A digest of the hash that root's password had when this node was set up.
+    /// A checksum of the password hash that root had when this node was set up. Each node salts
+    /// that hash differently, so a backup run must not take the difference for a changed password.
     pub(crate) first_root: Option<u64>,
     /// The id of the freeze that this node is under, once it knows the freeze to be complete:
     /// nothing more is acknowledged to any application, and all that was admitted is committed. An
@@ -115,8 +118,8 @@ pub(crate) struct Survey {
     ///
     /// A backup run is *final*, and so has every acknowledged write, if any node gave an id before
     /// the run took the metadata, and a majority of the nodes gives the same id after the run's
-    /// last copy. A minority proves nothing then, since it may have missed an undo; no node serves
-    /// again before a majority has stored that. The metadata must be as current as in any run,
+    /// last copy. A minority is not enough, since it may have missed an undo, while no node serves
+    /// again before a majority has stored the undo. The metadata must be as current as in any run,
     /// because a node that gives the id may lag. Sessions and the cluster's own work, such as
     /// retention, still add ops under a freeze.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -135,10 +138,11 @@ pub(crate) struct Survey {
 pub(crate) enum SurveyStatus {
     /// The replica is not open, or may have forgotten a view.
     Unknown,
-    /// The partition was deleted or purged since.
+    /// The partition was deleted or purged after the metadata op of the query.
     Superseded,
     /// The replica has taken part in no later view than this.
     InView(u32),
+    /// The replica is the primary.
     Leads(PrimaryState),
 }
 
@@ -183,7 +187,7 @@ impl PrimaryState {
     }
 }
 
-/// Consumer offsets by id.
+/// Consumer offsets, by the id of the consumer or consumer group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offsets {
     consumers: Vec<(u32, u64)>,
@@ -241,7 +245,7 @@ impl ExportTask {
     }
 
     /// Runs the task on one shard. A survey is returned, for the next shard. The answer to a read
-    /// comes later, as a poll reply.
+    /// comes later, as a poll reply whose token has the query's `number`.
     pub(in crate::core) fn run(
         mut self: Box<Self>,
         number: u64,

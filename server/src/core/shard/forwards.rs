@@ -1,5 +1,5 @@
 //! Buffers the prepares that a backup forwards to the last node of a ring of three, so that several
-//! leave together.
+//! are sent together.
 //!
 //! The backup's own acknowledgement completes the quorum, so no client waits for the last node.
 //! Waking that node for each small prepare, and the primary for each of its acknowledgements, would
@@ -32,8 +32,8 @@ pub(super) fn is_acknowledgement(output: &Output) -> bool {
 
 impl ForwardBuffer {
     /// Moves the forwarded prepares from `outputs` into the buffer, if `outputs` also has an
-    /// acknowledgement. A backup that must sync first has none yet. It forwards at once, because
-    /// the last node may then be the faster one.
+    /// acknowledgement. A backup that must sync before it acknowledges has none yet. It forwards at
+    /// once, because the last node may then acknowledge first.
     pub(super) fn buffer(&mut self, outputs: &mut Vec<Output>) {
         if !outputs.iter().any(is_acknowledgement) {
             return self.release(outputs);
@@ -47,8 +47,9 @@ impl ForwardBuffer {
         }
     }
 
-    /// Puts the buffered prepares in front of the `outputs` of any other input. So they wait for a
-    /// tick at most, and no frame of a later view overtakes them.
+    /// Puts the buffered prepares in front of `outputs`. The shard calls this for every input that
+    /// does not go through `buffer`. So the prepares wait for a tick at most, and no frame of a
+    /// later view overtakes them.
     #[inline]
     pub(super) fn release(&mut self, outputs: &mut Vec<Output>) {
         if !self.waiting.is_empty() {
@@ -77,8 +78,8 @@ mod tests {
 
     use super::*;
 
-    /// Forwards a prepare with a body of `bytes`, and returns the body sizes of those that are
-    /// sent.
+    /// Forwards a prepare with a body of `bytes`, and returns the body sizes of the prepares that
+    /// are sent.
     fn sent_sizes(forwards: &mut ForwardBuffer, bytes: usize, is_acknowledged: bool) -> Vec<usize> {
         let prepare = Message::from_parts(PrepareHeader::new(Command::Prepare), &vec![0; bytes]);
         let ok = Message::sealed(PrepareOkHeader::new(Command::PrepareOk), &[]);

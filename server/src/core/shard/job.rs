@@ -1,6 +1,7 @@
-//! The values in which a shard is lent to another thread and comes back. `ShardJob` owns the shard
-//! and its queued inputs, and `ShardDone` returns the shard with its outputs. A shard has one owner
-//! at a time, so it needs no lock.
+//! The values in which a shard is lent to another thread and comes back, so that a busy node can
+//! use several CPUs for its partitions. `ShardJob` owns the shard and its queued inputs, and
+//! `ShardDone` returns the shard with its outputs. A shard has one owner at a time, so it needs no
+//! lock.
 
 use std::fmt;
 
@@ -24,18 +25,19 @@ pub struct ShardDone {
 }
 
 impl ShardJob {
-    /// Returns the thread that should run the job. It is above 0, which is the core's own thread,
-    /// and below the number of the last [`Input::Threads`](crate::core::Input::Threads).
+    /// Returns the thread that should run the job. Its index is above 0, which is the core's own
+    /// thread, and below the thread count that the driver last reported with
+    /// [`Input::Threads`](crate::core::Input::Threads).
     pub fn thread(&self) -> usize {
         self.thread
     }
 
-    /// Returns the groups of the shard, for inspection.
+    /// Returns the shard's partition plane, for inspection.
     pub fn partitions(&self) -> &PartitionPlane {
         self.shard.plane()
     }
 
-    /// Steps the shard with each input. It never blocks.
+    /// Passes each input to the shard, and collects the outputs. It never blocks.
     pub fn run(self) -> ShardDone {
         let (mut shard, mut outputs) = (self.shard, Vec::new());
         for input in self.inputs {

@@ -12,7 +12,10 @@
 //! Each shard measures its own groups, and adds the last reported use of the other shards.
 //!
 //! Prepares are *pending* while they are uncommitted or unflushed. "The share" alone means their
-//! share of the memory budget. To *evict* is to drop a flushed prepare from memory.
+//! share of the memory budget. To *evict* is to drop a flushed prepare from memory. To *release* is
+//! to free one of the three kinds above: by a checkpoint or a flush, by committing a no-op after
+//! the last batch, or by dropping what polls keep. To *admit* here is to let a request or a frame
+//! reach the plane.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -26,16 +29,16 @@ use super::{Input, Output};
 use crate::core::budget::{MemoryReport, Shares};
 use crate::core::invariants::Leak;
 
-/// How often the groups are measured while prepares of the size of the pending share arrive.
+/// The number of measurements in the time in which one pending share's worth of prepares arrives.
 const MEASUREMENTS: usize = 16;
 /// The longest time for which producers are throttled without a break. A disk that does not catch
 /// up in this time may be stuck, and clients need a refusal to move to another node.
 const THROTTLE_TICKS_MAX: u64 = ticks_from_secs(1);
 /// A node that receives little for this long shrinks its cache to a quarter.
 const QUIET_TICKS: u64 = ticks_from_secs(3);
-/// The longest time for which one group's repair may exceed the share.
+/// The longest *repair turn*: the time for which one group's repair may exceed the share.
 const REPAIR_TURN_TICKS: u64 = ticks_from_secs(10);
-/// The longest pipeline of a primary.
+/// An upper bound on the number of prepares in a primary's pipeline.
 const PIPELINE_MAX: u64 = 128;
 /// The interval between measurements while a part of the cache is, or may become, too large.
 const RELEASE_TICKS: u64 = ticks_from_millis(200);
@@ -139,19 +142,20 @@ pub(in crate::core) struct PrepareBudget {
     pub(in crate::core) other_shards: ShardMemory,
     /// The groups that may keep prepares in memory.
     tracked_groups: BTreeSet<GroupId>,
-    /// Bytes at the last measurement.
+    /// The bytes of this shard at the last measurement, as in `ShardMemory`.
     uncommitted: usize,
     unflushed: usize,
     cached: usize,
     kept: [usize; CACHE_PARTS.len()],
-    /// What the last measurement has chosen to release.
+    /// The groups whose memory the last measurement has chosen to release, each with the kind.
     surplus: Vec<(GroupId, Kept)>,
     /// Bytes admitted since the last measurement, and in this period of [`QUIET_TICKS`].
     unmeasured: usize,
     recent: usize,
     /// The last measurement has evicted prepares, which a prepare log may still keep.
     has_evicted: bool,
-    /// Ticks for which the disk has been behind.
+    /// The ticks for which the disk has been *behind*: so much is unflushed that producers should
+    /// be throttled.
     behind_ticks: u64,
     is_disk_full: bool,
     /// The group whose repair may exceed the share, and the tick at which its turn ends at the
@@ -253,8 +257,8 @@ impl PrepareBudget {
         self.is_behind() && self.behind_ticks < THROTTLE_TICKS_MAX && !self.is_disk_full
     }
 
-    /// Admits a request unless it is a send and the share is full. Offsets are small, and are
-    /// stored even then.
+    /// Admits a request unless it is a send and the share is full. Consumer offsets are small, and
+    /// are stored even then.
     fn admits_request(
         &mut self,
         group: GroupId,
@@ -268,6 +272,7 @@ impl PrepareBudget {
     }
 
     fn admits_frame(&mut self, frame: &ReplicaFrame, plane: &mut PartitionPlane) -> bool {
+        // A *live* prepare is one from normal replication, and not from repair.
         let (header, is_live) = match frame {
             ReplicaFrame::Prepare(it) => (it.header(), true),
             ReplicaFrame::RepairPrepare(it) => (it.header(), false),
@@ -294,8 +299,8 @@ impl PrepareBudget {
     }
 
     /// Returns whether `group` may repair beyond the share. One group at a time may, so that
-    /// unfinished repairs cannot fill the share for good. Its turn ends when it has applied the
-    /// prepares that it has.
+    /// unfinished repairs cannot fill the share permanently. Its turn ends when it has applied all
+    /// prepares in its memory.
     fn has_repair_turn(&mut self, group: GroupId) -> bool {
         let turn = self.repair_turn.filter(|(_, end)| self.tick < *end);
         if turn.is_none() && self.other_shards.repair_turns > 0 {
@@ -387,8 +392,8 @@ impl PrepareBudget {
             if self.total().kept[at] <= limit {
                 continue;
             }
-            // Only its primary can free a last batch, and each node would choose different groups.
-            // So all are chosen.
+            // Only a group's primary can free its last batch, and each node would choose different
+            // groups. So every group is chosen.
             let most = if part.kept == Kept::Last {
                 0
             } else {
@@ -406,6 +411,7 @@ impl PrepareBudget {
         }
     }
 
+    /// Releases the memory that the last measurement has chosen.
     #[inline]
     pub(in crate::core) fn release(
         &mut self,
@@ -463,6 +469,7 @@ impl PrepareBudget {
         }
     }
 
+    /// Adds this shard's counters and current memory use to the node's report.
     pub(in crate::core) fn add_to(&self, report: &mut MemoryReport, plane: &PartitionPlane) {
         report.writes_refused += self.refused;
         report.evictions += self.evictions;

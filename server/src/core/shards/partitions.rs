@@ -3,7 +3,9 @@
 //! combines the shards' scrub passes into passes of the node.
 //!
 //! A *pass* is one read of all segments by the scrub. A *slot* here is the entry of one shard,
-//! which has the shard unless it is lent. `Unready` is the reason why a group cannot serve.
+//! which has the shard unless it is lent. A group is *unready* while it lacks data or a primary,
+//! and `Unready` says why. `Damage` describes a damaged file, and `index_of` gives the shard of a
+//! group.
 
 use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals};
 use biplane_vsr::Unready;
@@ -15,11 +17,12 @@ use super::{Shards, index_of};
 #[derive(Clone, Copy)]
 pub(crate) struct Partitions<'a>(&'a Shards);
 
-/// How far the scrub of one shard is.
+/// The progress of one shard's scrub.
 #[derive(Default)]
 pub(super) struct ScrubPasses {
     pub(super) is_scrubbing: bool,
-    /// The shard has no groups, or the previous process had verified them all.
+    /// Whether a pass of the node need not wait for this shard: it has no groups, or the previous
+    /// process had verified them all.
     needs_no_pass: bool,
     /// The passes that the shard has completed.
     done: u64,

@@ -2,9 +2,9 @@
 //! size of a reply is known only afterwards. So a poll reserves the largest possible one, and waits
 //! while that does not fit beside the replies that clients have not read.
 //!
-//! To *admit* a poll here is to let it run, and a *reservation* is memory that is set aside for it.
-//! `Input` and `Output` are those of a shard. `PollSource` says where a poll would find its
-//! messages now.
+//! To *admit* a poll here is to let it run, and a *reservation* is the memory that is counted for
+//! it until it is answered. `Input` and `Output` are those of a shard. `PollSource` says where a
+//! poll would find its messages now.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,6 +18,7 @@ use crate::core::shard::{Input, Output};
 /// How long a poll waits for memory before it is refused. Clients then try again.
 const WAIT_TICKS: u64 = ticks_from_secs(5);
 
+/// A poll that waits for memory, until the tick `deadline`.
 struct Waiting {
     token: u64,
     group: GroupId,
@@ -26,6 +27,7 @@ struct Waiting {
 }
 
 pub(in crate::core) struct PollAdmission {
+    /// The share of the memory budget for replies, in bytes.
     capacity: usize,
     reply_max: usize,
     /// What one poll may need: a reply, and the disk reads that reach beyond both its ends.
@@ -33,7 +35,7 @@ pub(in crate::core) struct PollAdmission {
     /// The plane answers a poll within this many ticks, unless its group is still opening. Such a
     /// poll uses no memory, so its reservation expires and does not block other polls.
     run_ticks: u64,
-    /// Polls with a reservation, and the tick at which it ends.
+    /// The tokens of the polls with a reservation, each with the tick at which it ends.
     running: BTreeMap<u64, u64>,
     waiting: VecDeque<Waiting>,
     /// The bytes of unread replies: what the driver last reported, plus the replies since.
@@ -61,6 +63,8 @@ impl PollAdmission {
         }
     }
 
+    /// Whether this many more reservations fit. If no memory is in use they always do, so that a
+    /// small budget cannot block all polls.
     fn has_capacity(&self, reservations: usize) -> bool {
         let used = self.unread_reply_bytes + self.running.len() * self.reservation;
         used == 0 || used + reservations * self.reservation <= self.capacity
@@ -76,7 +80,7 @@ impl PollAdmission {
         }
     }
 
-    /// Returns the input if its shard may process it now. Refusals go to `out`.
+    /// Returns the input if its shard may process it now. Refusals go to `out`, as `OutOfMemory`.
     pub(in crate::core) fn admit_input(
         &mut self,
         input: Input,
@@ -110,7 +114,7 @@ impl PollAdmission {
     }
 
     /// Returns whether an input may run on another thread, where `admit_input` cannot see it. A
-    /// poll needs a reservation for that, which this makes if it fits.
+    /// poll needs a reservation for that, and gets one here if it fits.
     pub(in crate::core) fn reserve_for_lending(&mut self, input: &Input) -> bool {
         let Input::Request {
             token,
@@ -171,6 +175,7 @@ impl PollAdmission {
         self.running.insert(token, self.tick + self.run_ticks);
     }
 
+    /// Returns the oldest waiting poll with a new reservation, if that fits now.
     pub(in crate::core) fn next(&mut self) -> Option<Input> {
         if self.waiting.is_empty() || !self.has_capacity(2) {
             return None;
@@ -210,7 +215,8 @@ impl PollAdmission {
         !self.waiting.is_empty()
     }
 
-    /// `is_awaited` says whether a client's request still waits for the answer to a token.
+    /// Checks the invariants. `is_awaited` says whether a client's request still waits for the
+    /// answer to a token.
     pub(super) fn check_invariants(&self, is_awaited: impl Fn(u64) -> bool) {
         assert!(
             self.running.len() <= (self.capacity / self.reservation).max(1),

@@ -1,10 +1,11 @@
 //! Routes each input to the shards that it concerns. Most inputs name one group and go to its
-//! shard, and node-wide events go to all. A question about many groups is split, and the shards'
-//! answers are joined.
+//! shard, and node-wide events go to all. A *question* is a read-only query of the core. One about
+//! many groups is split, and the shards' answers are joined.
 //!
 //! `slots` has one entry for each shard, `polls` limits the memory of polls, and `commit` gathers
 //! the synced writes of all groups into the redo files. A `log` is the description of one
-//! partition. These inputs and questions are not obvious from their names:
+//! partition, and `index_of` gives the shard of a group. These inputs and questions are not obvious
+//! from their names:
 //!
 //! - `TopologyConfirmed`: the node's metadata is known to be current.
 //! - `SharedRevision`: only groups created up to this topology revision may exchange frames with
@@ -13,8 +14,15 @@
 //! - `PeerGone`: a quorum has lost its links to the peer.
 //! - `BeginStop`: a graceful stop begins, and `lead` says which node should take over.
 //! - `Replace`: these are all groups that exist.
+//! - `RemoveUnknownFolders`: remove or quarantine the folders of partitions that do not exist at
+//!   this topology revision.
+//! - `FlushAll`, `SyncAll`: write and sync all committed data now, for a stop and on a node that
+//!   keeps running.
+//! - `ForgetOffset`, `ForgetConsumerGroup`: delete the stored offsets of a consumer or consumer
+//!   group that is gone.
+//! - `CancelWrites`: the client of these writes is gone.
 //! - `Recovered`: what a job has read in a shard's partition folders.
-//! - `Export`: a query of `biplane backup`.
+//! - `Export`: a survey or a read of `biplane backup`.
 //! - `PurgeCommitted`: whether each partition has committed the op of its last purge.
 //! - `Route`: a partition's view and primary.
 //! - `SealedEnd`: the offset at which a given number of sealed segments end.
@@ -27,6 +35,7 @@ use crate::core::shard::{Answer, Input, Output, Question};
 
 /// The answers so far to a question that went to several shards.
 pub(super) struct PartialAnswer {
+    /// The number of shards that have yet to answer.
     missing: usize,
     answer: Option<Answer>,
 }
@@ -154,7 +163,8 @@ impl Shards {
         }
         // Deliver the inputs that `commit` and the shards have produced for other shards.
         self.relay_inputs(out);
-        // File records say which files must exist, and depend on the feature level.
+        // If the feature level allows it, `commit` records which of its files must exist, so that a
+        // restart notices a missing one.
         self.commit
             .set_file_records(conditions.features.file_records);
         self.commit.tick(&mut self.disk_out);
