@@ -1,5 +1,5 @@
 //! Purges a partition: removes its messages and consumer offsets, and restarts its offsets at 0
-//! (spec chapter 06 section 15.3).
+//! (chapter 06 section 15.3).
 //!
 //! A purge commits in the metadata group, and each replica learns of it at a different time. But
 //! all replicas must purge at the same op. So the primary stops assigning offsets and puts a marker
@@ -12,8 +12,9 @@
 //! `purge.floor` records a purge before anything is removed, and again when it has finished.
 //! Startup finishes a purge that was interrupted (see [`crate::recovery`]).
 //!
-//! `purge.gen` stores the purge generation of the files. An `IoSequence` is a list of disk
-//! operations that run in order. A *round* is one execution of the metadata's read index.
+//! `purge.gen` stores the purge generation of the files. `Storage` has the state machines that
+//! write a partition's files, and an `IoSequence` is a list of disk operations that run in order. A
+//! *round* is one execution of the metadata's read index.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -67,7 +68,8 @@ enum Stage {
     Idle,
     /// The superblock is being written with the offset frontier 0.
     ResettingFrontier(PurgeTarget),
-    /// Waiting until the prepare log has dropped a replaced record at the purge's op.
+    /// The purge waits until the prepare log on disk has dropped a replaced record at the purge's
+    /// op. A restart would take that record for the applied one.
     AwaitingLog(PurgeTarget),
     /// The old files are being removed, and the empty segment created.
     ReplacingFiles(PurgeTarget, IoSequence),
@@ -83,7 +85,7 @@ pub(crate) enum PurgeEvent {
     /// The partition is now empty in memory. Tell the other state machines, then call
     /// [`Purge::retry`].
     Emptied,
-    /// No marker has come for a heartbeat timeout. Fetch the primary's state.
+    /// No marker has come for a heartbeat timeout, so the group must fetch the primary's state.
     NeedsTransfer,
     /// The files name a purge that the cluster's metadata lacks, so they would ignore the next one:
     /// call [`Purge::lower_generation`], unless files are being written.
@@ -154,6 +156,7 @@ impl Purge {
     /// Whether the primary may assign offsets. It may not while a purge is pending, because the
     /// next offset is then undecided.
     pub(crate) fn allows_offsets(&self, part: &Partition) -> bool {
+        // `unapplied` tracks the logged ops that are not applied yet and will move the next offset.
         !self.is_due() && !part.state.unapplied.has_purge()
     }
 
@@ -181,7 +184,8 @@ impl Purge {
         self.reached_marker = Some(PurgeTarget { op, generation });
     }
 
-    /// Records that the next op to apply is a batch at offset 0 with no marker before it.
+    /// Records that the next op to apply is a batch at offset 0 with no marker before it, as an
+    /// Apache Iggy primary writes it. The purge then takes effect at the op before it.
     pub(crate) fn reach_batch(&mut self, op: Op) {
         self.reach_marker(Op(op.0 - 1), self.committed);
     }
@@ -235,7 +239,7 @@ impl Purge {
     }
 
     /// Finds out why the files are ahead of the metadata. Usually the marker has arrived first. But
-    /// `purge.gen` may be damaged, or `recover force-lead` has discarded the purge from metadata.
+    /// `purge.gen` may be damaged, or a forced lead has discarded the purge from metadata.
     fn check_generation(&mut self, cx: &mut Context) -> Option<PurgeEvent> {
         // A mistake would purge twice. So a generation that a checksummed file proves is lowered
         // only if the host guarantees that, after a round, the plane knows every committed purge.
@@ -257,7 +261,7 @@ impl Purge {
         tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
         (self.applied, self.is_unverified, self.confirming_round) = (self.committed, false, None);
         storage.checkpoints.set_generation(self.applied, part, cx);
-        // Asks for a sync round at once.
+        // The `syncer` runs the partition's sync rounds, and now starts one at once.
         storage.syncer.schedule_now(cx);
         let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
         let steps = part.paths.record_purge(self.applied, op, revision);
@@ -342,6 +346,7 @@ impl Purge {
                 .begin_purge(generation, op, part.spec.created_revision),
         );
         part.manifest.purge_floor = op;
+        // These are the consumer offsets that may have a file.
         let keys = part.take_offset_files();
         let Partition {
             paths,
@@ -360,17 +365,18 @@ impl Purge {
 
         *segments = Segments::fresh(0, spec.options.segment_size);
         state.offsets.clear();
-        // No later batch can repeat one that the segments already have.
+        // After a restart, batches may commit again that the segments already have. That overlap
+        // ends here, because the segments are empty.
         state.segment_overlap = SegmentOverlap::Ended;
         state.reset(0, op);
         // The receipts of idempotent producers refer to the purged batches.
         state.receipts.forget_producers();
-        // The prepares that stay in memory for journal repair contain purged messages, so polls and
-        // flushes must not use them.
+        // The prepares that stay in memory for the repair of peers contain purged messages, so
+        // polls and flushes must not use them.
         state.clear_resident_offsets(0);
         part.stats = PartitionStats::default();
-        // Without a prepare log, a checkpoint of the new generation precedes all other steps. It
-        // tells startup that this purge has begun.
+        // If the log is only in memory, a checkpoint of the new generation precedes all other
+        // steps. It tells startup that this purge has begun.
         if part.state.has_memory_log() {
             let marker = part.replica.log().header(op).copied();
             steps.insert(

@@ -1,5 +1,5 @@
 //! Crash recovery of one partition: reads its folder at startup, and decides how to make the files
-//! consistent (spec chapter 06 section 16, chapter 04 section 5.3).
+//! consistent (chapter 06 section 16, chapter 04 section 5.3).
 //!
 //! [`recover`] only reads. It returns the state that it found, and the *fixups*: disk ops that
 //! bring the files in line with that state. The plane runs them before the replica takes part in
@@ -10,6 +10,9 @@
 //! partition with the same ids), `Unavailable` (it cannot be read now), `Refused` (it can be
 //! neither used nor replaced), or `Quarantine` (the replica moves it away and starts empty). A
 //! *foreign* folder here is one of another incarnation or history.
+//!
+//! In the code, `found` is the result so far, and `Unreadable` is the error of a step.
+//! `node.journal()` is the node's identity as its superblocks must record it.
 
 mod batch_ids;
 mod checkpoint;
@@ -62,8 +65,8 @@ const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// The maximum number of bytes that are read from a file with one small record.
 const RECORD_BYTES_MAX: u64 = 4096;
 
-/// Reads the folder of the partition that `spec` names. It blocks on the disk, and may run on any
-/// thread.
+/// Reads the folder of the partition that `spec` names, through the read-only `disk`. It blocks on
+/// the disk, and may run on any thread.
 pub fn recover(
     node: NodeIdentity,
     limits: &Limits,
@@ -88,6 +91,7 @@ pub(crate) fn recover_with(
     owner: Option<OwnerRecord>,
     disk: &dyn DiskView,
 ) -> Recovered {
+    // The key consists of the stream, topic and partition ids.
     let Some(key) = spec.group.unpack() else {
         let reason = format!("{} is not a partition", spec.group);
         return Recovered::empty(RecoveryOutcome::Refused { reason });
@@ -104,8 +108,8 @@ pub(crate) fn recover_with(
         key,
     };
     let mut found = folder.recover();
-    // If the folder names no partition, only the registry can tell later whether it is foreign.
-    // This records whether it is then removed or quarantined.
+    // If the folder's files name no partition, only the registry can tell later whether it is
+    // foreign. Its *disposal* says whether it is then removed or quarantined.
     found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
     found
 }
@@ -133,7 +137,8 @@ impl Folder<'_> {
             Ok(entries) => entries,
             Err(error) => return self.unavailable(error.to_string()),
         };
-        // The successor is an empty folder with the same views, which replaces a quarantined one.
+        // The successor is a folder that replaces a quarantined one. It has the same views, but no
+        // data.
         let successor = self.paths.replacement_dir();
         let has_successor = match self.disk.list(&successor) {
             Ok(entries) => !entries.is_empty(),
@@ -173,8 +178,9 @@ impl Folder<'_> {
         }
     }
 
-    /// Falls back to the newest intact copy of a damaged superblock. It passes on an error that is
-    /// not damage, such as the superblock of another replica.
+    /// Salvages a damaged superblock: falls back to its newest intact copy. A medium error, a read
+    /// that fails because the storage is bad, counts as damage. Other errors are passed on, such as
+    /// that for the superblock of another replica.
     fn salvage(
         &self,
         error: SuperblockError,
@@ -288,6 +294,7 @@ impl Folder<'_> {
         let is_in_memory = self.node.replica_count > 1 && !self.has_prepare_log();
         let checkpoints = is_in_memory.then(|| self.read_checkpoints()).transpose()?;
         let checkpoint = checkpoints.as_ref().and_then(|it| it.last());
+        // `Data::Kept` says that no unfinished purge removes the messages and consumer offsets.
         let mut gap_runs = None;
         if self.recover_purge(checkpoint.filter(|_| !found.is_install_unfinished), found)?
             == Data::Kept
@@ -336,10 +343,10 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Returns the offset from which on the prepare log has every message that was not known to be
-    /// in synced segments. Whatever a power cut left of those messages in the last segment is
-    /// written again. A damaged record counts as present, because it is repaired before any later
-    /// op is applied.
+    /// Returns the offset from which the prepare log has every message that was not known to be in
+    /// synced segments. Whatever a power cut left of those messages in the last segment is written
+    /// again. A damaged record counts as present, because it is repaired before any later op is
+    /// applied.
     fn written_again_from(&self, found: &Recovered) -> Option<u64> {
         let prepares = found.log.prepares_above(found.applied_op());
         let first = prepares

@@ -1,11 +1,12 @@
-//! Opens groups without blocking the plane. It hands out jobs that read partition folders, and the
-//! host runs them on a thread that may block.
+//! Opens groups without blocking the plane. The plane hands out *recovery jobs* that read partition
+//! folders, and the host runs them on a thread that may block.
 //!
 //! A job reads only the folders of groups that are not running, so no write can race with it. The
 //! plane starts no disk work on such a folder until the result is back, not even its removal.
 //!
 //! A group's slot is `Reading` until then, and `Recovered` is what the job has found in its folder.
-//! The plane's random `seed` differs at every boot, and so identifies the plane that made a job.
+//! A group is *refused* if that folder cannot be used. The plane's random `seed` differs at every
+//! boot, and so identifies the plane that made a job.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -37,7 +38,8 @@ pub struct RecoveryJob {
     limits: Limits,
     options: RecoveryOptions,
     reads_shared_files: bool,
-    /// Each group, with the cluster history and creation time that its folder must name.
+    /// Each group, with the cluster history and creation time that the `owner` file in its folder
+    /// must name.
     specs: Vec<(GroupSpec, Option<OwnerRecord>)>,
     /// A search for folders that belong to no partition.
     sweep: Option<Sweep>,
@@ -50,7 +52,7 @@ pub struct RecoveryResult {
     seed: u64,
     shared_files: Option<Box<SharedFiles>>,
     folders: Vec<(GroupSpec, Recovered)>,
-    /// The orphaned folders, if the job searched for them.
+    /// The folders that belong to no partition, if the job searched for them.
     sweep_result: Option<SweepResult>,
 }
 
@@ -66,10 +68,12 @@ impl RecoveryJob {
         let read = |(spec, owner): (GroupSpec, _)| {
             let settings = (&self.limits, &self.options);
             let mut recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
+            // `unpack` returns the stream, topic and partition ids, if the group is a partition.
             if let Some(key) = spec.group.unpack()
                 && recovered.outcome == RecoveryOutcome::Usable
             {
-                // Segments that were quarantined after a torn write, and are yet to be removed.
+                // These folders have the data that was quarantined after a torn write, and that is
+                // yet to be removed.
                 recovered.torn_folders = scanner.torn_folders(key, &recovered, view);
             }
             (spec, recovered)
@@ -95,6 +99,7 @@ pub(super) enum PendingCommand {
 }
 
 impl PartitionPlane {
+    /// Opens a group, after a recovery job if its folder has to be read.
     pub(super) fn queue_open(&mut self, spec: GroupSpec, out: &mut Outputs) {
         let group = spec.group;
         if self.slots.contains_key(&group) || group.unpack().is_none() {
@@ -105,12 +110,13 @@ impl PartitionPlane {
         self.queue_reading(spec);
     }
 
+    /// Gives a group a `Reading` slot, and queues it for the next job.
     pub(super) fn queue_reading(&mut self, spec: GroupSpec) {
         let group = spec.group;
         let reading = Reading {
             spec: Some(spec.clone()),
             is_closed: false,
-            // Whether the partition is being created right now.
+            // A partition is new if it is being created right now.
             is_new: spec.is_new,
             began: self.cx.now,
             // Partitions created up to this revision may have run here before a loss of data.
@@ -151,7 +157,8 @@ impl PartitionPlane {
         if let Some(files) = result.shared_files {
             self.loss_detector.load_shared_files(*files, &mut self.cx);
         }
-        // One step, so that the groups share their writes of the shared files.
+        // `with_outputs` starts the writes of the shared files when it ends, so all groups of the
+        // job share those writes.
         self.with_outputs(out, |plane| {
             for (spec, recovered) in result.folders {
                 plane.finish_reading(spec, recovered);
@@ -174,16 +181,16 @@ impl PartitionPlane {
         };
         if reading.is_closed {
             // The partition was closed during the job. A folder that the registry lacks may be left
-            // from an interrupted removal, and is marked so that it is removed or quarantined, as
-            // its `disposal` says.
+            // from an interrupted removal, and is then marked as *stale*: it is not this
+            // partition's. Its `disposal` says whether it is removed or quarantined.
             self.cx.files.mark_leftovers_stale(&spec, &mut recovered);
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.outcome == RecoveryOutcome::Absent;
             self.begin_closing(group, (None, is_absent), reading.spec, None);
             return self.set_disposal(group, recovered.disposal);
         }
-        // Keep parked requests aside until the update is applied. Otherwise a purge in the update
-        // would remove messages that were sent after it.
+        // The spec may have changed during the job. Parked requests wait until that update is
+        // applied, because a purge in it would remove messages that were sent after it.
         let (parked, commands_kept) = (
             self.parking.take(group),
             self.pending_commands.remove(&group),
@@ -212,6 +219,7 @@ impl PartitionPlane {
         self.release_parked(group);
     }
 
+    /// Rejects the requests that were parked for a group, and drops its pending commands.
     pub(super) fn refuse_waiting(&mut self, group: GroupId) {
         for parked in self.parking.take(group) {
             parked.refuse(&mut self.cx.out);

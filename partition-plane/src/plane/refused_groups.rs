@@ -23,8 +23,9 @@ use crate::recovery::{Recovered, RecoveryOutcome};
 /// The interval between two attempts to read the unavailable folders.
 const RETRY_TICKS: u64 = ticks_from_secs(2);
 
-/// Whether refused folders are read again. That needs a host that calls `retry_unavailable` after
-/// its ticks, and so also runs recovery jobs at other times than when it opens a group.
+/// Whether refused folders are read again. The plane does so only if the host calls
+/// `retry_unavailable` after its ticks, because other hosts run recovery jobs only when they open a
+/// group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RereadPolicy {
     Never,
@@ -32,6 +33,7 @@ pub(super) enum RereadPolicy {
 }
 
 impl PartitionPlane {
+    /// Gives a group a `Refused` slot, in which it stays closed. `refusal` says why.
     pub(super) fn refuse(&mut self, spec: GroupSpec, refusal: Refusal) {
         let group = spec.group;
         self.slots.insert(
@@ -44,7 +46,7 @@ impl PartitionPlane {
             })),
         );
         self.refused_groups.insert(group);
-        // Refuses the requests that were parked for the group.
+        // The requests that were parked for the group cannot be served either.
         self.refuse_waiting(group);
     }
 
@@ -60,6 +62,7 @@ impl PartitionPlane {
         let spec = &refused.spec;
         let cx = &mut self.cx;
         match frame {
+            // If this frame is a peer query, the answer says that the folder is missing.
             ReplicaFrame::RequestStateTransfer(request) => {
                 if let Some(answer) =
                     PeerQuery::answer_as_missing(request.header(), cx.identity.replica)
@@ -68,8 +71,8 @@ impl PartitionPlane {
                 }
             }
             ReplicaFrame::Commit(_) | ReplicaFrame::Prepare(_) | ReplicaFrame::StartView(_) => {
-                // Wait, because the primary may be about to restart with its folder missing too, by
-                // the same operator error, and must not trigger a refill.
+                // The refill waits, because the same operator error may be about to restart the
+                // primary without its folder too.
                 let timeout = u64::from(cx.timers.heartbeat);
                 // `primary_heard` has the first and the last tick of an uninterrupted series of
                 // frames from a primary.
@@ -123,8 +126,8 @@ impl PartitionPlane {
             })
     }
 
-    /// Returns the path and the error of the first group that is
-    /// [`biplane_vsr::Unready::Unavailable`].
+    /// Returns the path and the error of the first group whose files cannot be accessed. Operators
+    /// see such a group as not ready, with the reason [`biplane_vsr::Unready::Unavailable`].
     pub fn unavailable_cause(&self) -> Option<&str> {
         self.unavailable().next().map(|(_, cause)| cause)
     }

@@ -15,8 +15,8 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::storage::retention::rule::{self, RetentionPass};
 
-/// A consumer offset that pins segments which retention or a delete request would otherwise have
-/// removed.
+/// A *hold*: a consumer offset that pins segments which retention or a delete request would
+/// otherwise have removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hold {
@@ -24,7 +24,7 @@ pub struct Hold {
     pub group: GroupId,
     /// The consumer or consumer group.
     pub key: ConsumerKey,
-    /// Its offset. It is also 0 if the consumer has read nothing yet.
+    /// The stored offset. It is also 0 if the consumer has read nothing yet.
     pub offset: u64,
     /// The size of the pinned segments.
     pub bytes: u64,
@@ -68,13 +68,13 @@ impl PartitionPlane {
         gaps
     }
 
-    /// Returns the consumer offsets that block retention. It visits every group.
+    /// Returns the consumer offsets that block retention. This method visits every group.
     pub fn holds(&self) -> Vec<Hold> {
         let mut holds = Vec::new();
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
-            // A group that rolls by age or by its topic's size limit may also lose its only
-            // segment.
+            // A group *rolls early* if it seals a segment that is not full, by age or by its
+            // topic's size limit. Retention may then remove even its only segment.
             if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
                 add_pinning_offsets(part, &self.cx, &mut holds);
             }
@@ -86,12 +86,13 @@ impl PartitionPlane {
 fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
-        // The first offset that this consumer has not read, if it pins anything.
+        // `holds_from` returns the first offset that this consumer has not read, if it pins
+        // anything.
         let Some(first) = key.holds_from(offset) else {
             continue;
         };
         let read = part.segments.count_below(first).min(due);
-        // Gap batches do not count.
+        // These are the bytes that count towards retention's size limit, so without gap batches.
         let bytes = part.segments.bytes_toward_limit(due) - part.segments.bytes_toward_limit(read);
         if bytes > 0 {
             holds.push(Hold {
@@ -109,7 +110,8 @@ fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 /// Returns how many of the oldest segments would be deleted if no consumer offset were stored.
 fn count_due(part: &Partition, cx: &Context) -> usize {
     let expired = if cx.limits.retention_enabled {
-        // What a retention run would delete now, by age or size.
+        // A `RetentionPass` is one run of retention. It would now delete the segments below this
+        // offset, by age or size.
         RetentionPass::of(part, cx).due_below(&part.segments)
     } else {
         0

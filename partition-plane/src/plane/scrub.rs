@@ -10,6 +10,8 @@
 //! that of a log), or as an `Extra` check of a small group that is not due, which records no
 //! progress. A `ScrubStep` is the result of one visit: bytes were read, the group must wait, or it
 //! is done.
+//!
+//! A node may have several planes (shards). Those that scrub at the same time share the rate.
 
 use std::cmp::Reverse;
 
@@ -30,18 +32,19 @@ const MICROS_PER_TICK: u64 = 10_000;
 const FIRST_TICK: u64 = ticks_from_secs(1);
 /// How long a pass waits for groups that are being opened.
 const OPENING_TICKS: u64 = ticks_from_secs(60);
-/// Groups visited in one tick at most.
+/// The maximum number of groups that a pass visits in one tick.
 const VISITS_MAX: usize = 64;
 /// Every read counts as at least this many bytes, so many small files are paced too.
 const READ_BYTES_MIN: u64 = 16 << 10;
 
+/// The progress of the current pass, and the schedule of the next one.
 #[derive(Debug, Default)]
 pub(super) struct Scrub {
     /// The groups that the pass has yet to finish, the current one last.
     pass: Option<Vec<GroupId>>,
     /// How the current group is scrubbed.
     mode: Option<ScrubMode>,
-    /// Tick at which the next pass begins, once the first has.
+    /// The tick at which the next pass begins, or `None` before the first pass.
     due: Option<u64>,
     /// When the last pass began, in microseconds since the Unix epoch.
     began: u64,
@@ -51,7 +54,7 @@ pub(super) struct Scrub {
     /// The bytes read ahead of the rate, multiplied by the ticks per second. Each tick subtracts
     /// the rate, and the next read waits for 0.
     bytes_ahead: u64,
-    /// Other planes of the node with a pass under way.
+    /// The number of the node's other planes that have a pass under way.
     others: u64,
     coverage: Coverage,
 }
@@ -88,7 +91,8 @@ impl Scrub {
 
     /// Decides where the scrub of a group starts. Returns `None` to skip the group.
     fn mode_for(&mut self, part: &Partition, cx: &Context) -> Option<ScrubMode> {
-        // A position is the time at which a pass began, and the offset below which it has verified.
+        // A `ScrubPosition` has the time at which a pass began, and the offset below which that
+        // pass has verified the segments.
         let from_start = ScrubPosition {
             began: self.began,
             below: 0,
@@ -101,6 +105,8 @@ impl Scrub {
             .wall_micros
             .checked_sub(position.began)
             .filter(|_| position.began > 0);
+        // `left` is the ticks until the group is due, or `None` if it is overdue or has no valid
+        // time of its last pass.
         let left = age.and_then(|age| {
             cx.options
                 .scrub_interval_ticks
@@ -113,9 +119,11 @@ impl Scrub {
         let lacks_sum = passed.any(|segment| {
             part.segments.sums.of(segment).is_none() && !part.faults.affects(segment.start)
         });
+        // `rest` is what the allowance would be after this group, or `None` if the group is too
+        // large for it.
         let rest = allowance.checked_sub(part.segments.bytes().max(READ_BYTES_MIN));
         let (mode, coverage) = match (left, rest) {
-            // State transfers need each segment's checksum sum, which the scrub computes.
+            // State transfers need each segment's sum, which the scrub computes.
             _ if lacks_sum => (Some(ScrubMode::From(from_start)), Coverage::DueCompleted),
             (_, None) if !position.is_finished() => {
                 let began = left.map_or(self.began, |_| position.began);
@@ -140,7 +148,8 @@ impl Scrub {
 }
 
 impl PartitionPlane {
-    /// Returns the damage that is known and not repaired yet. It does not visit idle groups.
+    /// Returns the damage that is known and not repaired yet. This method does not visit idle
+    /// groups.
     pub fn damage(&self) -> impl Iterator<Item = Damage> + '_ {
         // `active` has the running groups that were not idle at their last call.
         let groups = self.active.iter().filter_map(|id| self.running(*id));
@@ -157,7 +166,7 @@ impl PartitionPlane {
         self.scrub.pass.is_some()
     }
 
-    /// Whether the scrub has done what was due, and waits for its next pass.
+    /// Whether the scrub *rests*: it has done what was due, and waits for its next pass.
     pub fn is_scrub_resting(&self) -> bool {
         self.scrub.due.is_some() && !self.is_scrubbing()
     }

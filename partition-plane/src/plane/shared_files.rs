@@ -7,7 +7,11 @@
 //!
 //! `recovered` is what recovery has found in a partition's folder. Its outcome is `Refused` if the
 //! folder must not be used, and `Unavailable` if it cannot be read now. A spec `is_new` if its
-//! partition is being created right now.
+//! partition is being created right now. A *row* is a partition's entry in a shared file.
+//!
+//! A single node has no peer that could refill it. It skips the offsets that it may have lost, and
+//! records a `Loss` for the operator. If a folder is missing, that partition waits for the
+//! operator's `force_lead` option, which accepts the loss.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{Op, View};
@@ -31,7 +35,8 @@ pub(super) struct LossDetector {
     /// Whether this start found a shared file damaged. A partition may then have run here although
     /// the registry has no row for it.
     may_lack_rows: bool,
-    /// No partition that was created after this revision has run here before this start.
+    /// The topology revision that bounds this node's earlier runs: no partition that was created
+    /// after it has run here before this start.
     pub(super) past_revision: Option<u64>,
     /// Whether the file of views was damaged, and the registry does not yet durably say that all
     /// partitions are amnesic.
@@ -60,6 +65,7 @@ impl LossDetector {
         if cx.files.is_loaded() {
             return;
         }
+        // The context stores what was read, and the tail log reports its damaged files.
         cx.files.take_over(files);
         cx.files.tail_log.report(&mut cx.findings);
         if let Some(reason) = cx.files.registry.discard_damage() {
@@ -67,22 +73,26 @@ impl LossDetector {
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
             self.may_lack_rows = true;
         }
+        // `is_replicated`, here and below, says that the node has peers. It is unrelated to the
+        // durability policy.
         if let Some(reason) = cx.files.views.discard_damage() {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
             self.may_lack_rows = true;
             if cx.is_replicated() {
-                // Mark all partitions in one write, even those that the host has not opened yet.
+                // One write marks all partitions as amnesic, even those that the host has not
+                // opened yet.
                 cx.files
                     .registry
                     .amend_all(|registry_row| registry_row.is_amnesic = true);
                 self.has_unsynced_amnesia = true;
             }
         }
-        // A single node has no peer that knows those views, so it waits for an operator command.
+        // A single node has no peer that knows the views of dormant partitions, so it discards
+        // their damaged file only on an operator's command.
         if (cx.is_replicated() || !matches!(cx.options.force_lead, ForceLead::None))
             && let Some(reason) = cx.files.dormant.discard_damage()
         {
-            // The registry still shows which partitions have lost their state by this.
+            // The registry still shows which partitions had their views in this file.
             tracing::error!(%reason, "partitions without files have lost their state");
         }
     }
@@ -92,13 +102,17 @@ impl LossDetector {
     /// partition amnesic again.
     pub(super) fn on_registered(&mut self, change: &Change<RegistryRow>, cx: &mut Context) {
         if std::mem::take(&mut self.has_unsynced_amnesia) {
+            // A forced removal causes a write of the file, even if the group has no row in it.
             cx.files.views.force_remove(change.group, change.revision);
         }
     }
 
+    /// Whether a partition that was created at `revision` may have run here without having a row in
+    /// the registry.
     fn may_lack_row(&self, revision: u64) -> bool {
         let is_from_before_start = self.past_revision.is_none_or(|past| revision <= past);
-        // The mutation lets the damage affect partitions that were created after it was repaired.
+        // The mutation lets damage that was already repaired ("healed") affect partitions that were
+        // created later.
         self.may_lack_rows && (is_from_before_start || biplane_vsr::mutated!(HealedDamageCounts))
     }
 
@@ -222,9 +236,11 @@ fn skip_lost_offsets(
             || recovered.segments.iter().any(|it| it.size > 0))
         && registry_row.is_some_and(|registry_row| registry_row.may_have_lost_writes(&cx.options));
     let end = recovered.segments.last().map_or(0, |segment| segment.next);
-    // `lost_messages_end` is set if the files show that messages up to that offset are gone.
+    // `end` is the offset after the last stored message. `lost_messages_end` is set if the files
+    // show that messages up to that offset are gone.
     if is_uncertain || recovered.lost_messages_end.is_some() {
-        // Skip to the end of the reserved offsets if the registry has it, or else by one lease.
+        // The node skips to the end of its lease if the registry has it, or else by the configured
+        // length of a lease.
         let leased = registry_row.and_then(|registry_row| registry_row.lease_end());
         let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
         recovered.offset_floor = leased.max(recovered.lost_messages_end.unwrap_or(0));
@@ -252,7 +268,8 @@ fn add_views(spec: &GroupSpec, recovered: &mut Recovered, cx: &mut Context) {
         return;
     };
     if has_lost_log {
-        // Keep the view, but claim no log view or commit point for a log that is lost.
+        // The replica keeps its view, but claims no log view or commit point for a log that it has
+        // lost.
         record.view = record.view.max(row.view);
         (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
         cx.files.views.put(spec.group, row);
@@ -264,7 +281,8 @@ fn add_views(spec: &GroupSpec, recovered: &mut Recovered, cx: &mut Context) {
 
 impl PartitionPlane {
     /// Checks that the files which all partitions share can be read. Call it before a plane opens,
-    /// because the plane treats an unreadable one as damaged and replaces it. Blocks on the disk.
+    /// because the plane treats an unreadable one as damaged and replaces it. This function blocks
+    /// on the disk, which it reads through `view`.
     ///
     /// # Errors
     ///
@@ -272,6 +290,7 @@ impl PartitionPlane {
     pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
         let of_rows = [DormantViews::NAME, RegistryRow::NAME, Views::NAME].map(row_file::path);
         for path in of_rows.into_iter().chain(tail_log::paths(view)?) {
+            // A medium error means damaged storage, and not a lack of permissions or resources.
             match view.read(&path, 0, &mut [0]) {
                 Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {
                     return Err(error);

@@ -2,9 +2,10 @@
 //!
 //! There are three such files: the registry of the partitions that have run on this node, the views
 //! of partitions with files, and the views of dormant ones. A group may open, vote or create its
-//! own files only once its row is durable.
+//! own files only once its *row*, its entry in such a file, is durable.
 //!
-//! A `Change` is a partition's row that has become durable, or `None` as its row for a removal.
+//! A `Change` reports that a partition's row has become durable. Its `row` is `None` if the row was
+//! removed.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -21,6 +22,7 @@ impl PartitionPlane {
     /// Handles a completed write of a shared file, and resumes the groups that waited for it.
     pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
         let now = self.cx.now;
+        // Each file has its own disk queue, so the queue tells which one was written.
         if done.queue == RegistryRow::QUEUE {
             for change in self.cx.files.registry.complete(done, now, &self.cx.limits) {
                 self.on_registry_written(change);
@@ -46,6 +48,7 @@ impl PartitionPlane {
         slot.filter(|slot| slot.revision() == Some(change.revision))
     }
 
+    /// Tells the replica of a group with files that its view and log view are durable.
     pub(super) fn on_views_written(&mut self, change: Change<Views>) {
         if let Some(views) = change.row.filter(|_| self.slot_of(&change).is_some()) {
             self.call_group(change.group, |group, cx| {
@@ -54,6 +57,7 @@ impl PartitionPlane {
         }
     }
 
+    /// Continues the group that waited for this row of the registry.
     pub(super) fn on_registry_written(&mut self, change: Change<RegistryRow>) {
         // The loss detector finds the replicas that may have lost data.
         self.loss_detector.on_registered(&change, &mut self.cx);
@@ -66,7 +70,8 @@ impl PartitionPlane {
                     self.begin_opening(marking.0, marking.1);
                 }
             }
-            // The group's files were unusable. Now that it is amnesic, it can open and refill.
+            // The group was refused, and so kept closed, because its folder was missing. Now that
+            // it is amnesic, it can open and refill.
             (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
             // The group's files are ready, and it waited only for its row.
             (Some(Slot::Registering(_)), Some(_)) => self.start_running(group),
@@ -79,6 +84,7 @@ impl PartitionPlane {
         }
     }
 
+    /// Continues the group that waited for the write or the removal of its dormant views.
     pub(super) fn on_dormant_written(&mut self, change: Change<DormantViews>) {
         let group = change.group;
         match (self.slot_of(&change), change.row) {
@@ -95,6 +101,8 @@ impl PartitionPlane {
                 };
                 self.call_group(group, |group, cx| group.step(persisted, cx));
             }
+            // The group is no longer dormant. Once it has its own files, it handles the frames and
+            // requests that were parked for it.
             (Some(Slot::Running(_)), None) => {
                 let has_files = self.call_group(group, Group::on_dormant_row_removed);
                 if has_files == Some(true) {

@@ -1,9 +1,10 @@
-//! The *sweep* finds orphaned partition folders, which belong to no partition (`Log`) that the host
-//! has given the plane, and removes or quarantines them. A crash during a deletion leaves such
-//! folders, and so does a start from an old copy of the data folder.
+//! The *sweep* finds orphaned partition folders, which belong to no partition that the host has
+//! given the plane, and removes or quarantines them. A crash during a deletion leaves such folders,
+//! and so does a start from an old copy of the data folder.
 //!
 //! Only a folder of this cluster's history may be removed, so this file also writes the history id
-//! into the folders that lack it.
+//! into the folders that lack it. The public API calls the description of a partition a `Log`, and
+//! a `DiskView` is read-only access to the disk.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,8 +29,8 @@ use crate::recovery::torn_folders;
 const HISTORY_IDS_PER_TICK: usize = 4;
 
 /// The search for orphaned folders. It runs in a recovery job, which reads folders on a thread that
-/// may block. `known` has the plane's groups, and `is_own` selects the ids that belong to this
-/// plane.
+/// may block. `known` has the plane's groups at the topology revision `revision`. A node may have
+/// several planes (shards), and `is_own` selects the ids that belong to this one.
 pub(super) struct Sweep {
     history_id: Option<u64>,
     revision: u64,
@@ -58,6 +59,7 @@ impl Sweep {
             // The recovery of a partition has already dealt with its quarantined directories.
             let is_handled = self.known.contains(group) && listing.groups.contains(group);
             if (self.is_own)(*group) && !is_handled {
+                // This warns the operator that the node will not delete the quarantined folder.
                 torn_folders::log_kept(path);
             }
         }
@@ -77,9 +79,9 @@ impl Sweep {
 }
 
 impl PartitionPlane {
-    /// Sets the cluster history of the host's topology. A log with a
-    /// [`created_at`](crate::Log::created_at) records it in its folder, and opens no folder of
-    /// another history.
+    /// Sets the history to which the host's partitions belong. A partition with a creation time
+    /// ([`created_at`](crate::Log::created_at)) records the history in its folder, and opens no
+    /// folder of another history.
     pub fn set_history(&mut self, history: History) {
         self.cx.folder_owners.set_history_id(history.id);
     }
@@ -98,7 +100,8 @@ impl PartitionPlane {
             match self.slots.get(&group) {
                 Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
                     let part = running.part();
-                    // The `owner` file of a folder has the history id.
+                    // The `owner` file of a folder names its partition's creation and the history
+                    // id.
                     if let Some(owner) = cx.folder_owners.owner(&part.spec) {
                         cx.submit(part.queues.files(), owner.write_unsynced(&part.paths));
                     }
@@ -114,13 +117,13 @@ impl PartitionPlane {
         }
     }
 
-    /// Makes the next [recovery](Self::recover) clear away the folders without a log, among the
-    /// groups for which `is_own` holds. The plane removes a folder that its
+    /// Makes the next [recovery](Self::recover) clear away the folders that belong to no partition,
+    /// among the groups for which `is_own` holds. The plane removes a folder that its
     /// [history](Self::set_history) created before `revision`, and quarantines any other. It also
     /// finishes the removals that a crash has interrupted.
     ///
-    /// The host must have given the plane all logs of that revision, and must know that the node
-    /// has never been at a later one.
+    /// The host must have given the plane all partitions of that topology revision, and must know
+    /// that the node has never been at a later one.
     pub fn sweep(
         &mut self,
         revision: u64,
@@ -154,7 +157,8 @@ impl PartitionPlane {
         let removals = deleted
             .into_iter()
             .map(|it| RemovalReason::Deleted.remove_tree(it));
-        // An `IoSequence` runs disk requests in order. A new slot number gives it its own queues.
+        // An `IoSequence` runs disk requests in order. Disk queues are assigned by slot number, so
+        // a new number gives the removal its own.
         self.next_slot += 1;
         let (queues, steps) = (Queues::of_slot(self.next_slot), syncs.chain(removals));
         self.resumed_removal = Some(IoSequence::start_removal(
@@ -164,7 +168,8 @@ impl PartitionPlane {
         ));
     }
 
-    /// Handles a disk completion that belongs to no group, and so may be of a resumed removal.
+    /// Handles a disk completion that belongs to no group, and so may belong to a removal that the
+    /// sweep has resumed.
     pub(super) fn on_resumed_removal(&mut self, done: &DiskCompletion) {
         let cx = &mut self.cx;
         self.resumed_removal

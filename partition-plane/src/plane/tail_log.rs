@@ -1,6 +1,9 @@
 //! Connects the node's tail log to the plane's groups. When that log fails, the groups flush the
 //! ops that they had deferred. When a partition is deleted, its records are released so that the
 //! log can drop them.
+//!
+//! `recovered_records` has the records that were found in the log at this start, and so are
+//! *inherited* from the previous process.
 
 use biplane_vsr::mutated;
 
@@ -11,8 +14,9 @@ use crate::node::disk::write_backlog::PlaneBacklog;
 use crate::node::shared_files::tail_log::{Intake, Relayed, TailContext, TailLog};
 
 impl PartitionPlane {
-    /// Runs a step of the tail log. Every step must go through here, so that the deferring groups
-    /// flush if the log fails.
+    /// Runs a step of the tail log. Every step must go through here, so that the groups with
+    /// deferred ops flush if the log fails. The step gets the parts of the plane's context that the
+    /// log needs (`TailContext`), and the write backlog of all groups (`PlaneBacklog`).
     pub(super) fn step_tail_log(
         &mut self,
         step: impl FnOnce(&mut TailLog, &mut TailContext<'_>, &mut PlaneBacklog),
@@ -27,8 +31,8 @@ impl PartitionPlane {
         }
     }
 
-    /// Passes on the messages between the plane that writes the tail log and the node's other
-    /// planes (shards).
+    /// Handles the tail log's messages from the node's other planes (shards). Only one plane writes
+    /// the log, so the host relays the others' requests to it, and its status to them.
     pub(super) fn receive_for_tail_log(&mut self, all: Vec<Relayed>) {
         for relayed in all {
             self.step_tail_log(|tail, context, _| tail.receive(relayed, context));
@@ -37,10 +41,10 @@ impl PartitionPlane {
 
     pub(super) fn tick_tail_log(&mut self) {
         let tail = &mut self.cx.files.tail_log;
-        // `recovered_records` has the records from before this start. Those of deleted partitions
-        // count as covered, up to the serial number of the last one.
+        // The inherited records of a deleted partition count as covered, up to the serial number of
+        // the last one.
         for incarnation @ (group, _) in tail.recovered_records.deleted() {
-            // A closing group may still copy its records into its quarantined folder.
+            // A group that is being closed may still copy its records into its quarantined folder.
             if !self.closing.contains(&group)
                 && let Some(serial) = tail.recovered_records.take(incarnation)
             {
@@ -50,8 +54,9 @@ impl PartitionPlane {
         self.step_tail_log(TailLog::tick);
     }
 
-    /// Marks the records of deleted partitions. After the [search for orphaned
-    /// folders](Self::sweep), those are all records that have no group.
+    /// Marks the inherited records of deleted partitions. It runs after the [sweep](Self::sweep),
+    /// the search for folders that belong to no partition, when every existing partition has a
+    /// slot.
     pub(super) fn sweep_tail_log(&mut self) {
         let inherited = &mut self.cx.files.tail_log.recovered_records;
         for incarnation @ (group, revision) in inherited.incarnations() {

@@ -1,10 +1,10 @@
 //! The node-wide part of serving state transfers: it runs the provider's tick, and hashes segments
 //! in advance.
 //!
-//! An offer to a peer of an older release needs a digest of each segment, which means reading it
-//! once. A peer that is down may come back with little or no data. So while the node is idle, it
-//! hashes the segments of the groups that it leads, one group at a time. The peer's first request
-//! can then be answered at once.
+//! An offer to a peer that cannot compare segments by their sums needs a digest of each segment,
+//! which means reading all of it. A peer that is down may come back with little or no data. So
+//! while the node is idle, it hashes the segments of the groups that it leads, one group at a time.
+//! The peer's first request can then be answered at once.
 
 use std::ops::Bound;
 
@@ -17,14 +17,14 @@ use crate::group::Group;
 use crate::log::partition::Partition;
 use crate::node::io::Output;
 
-/// Groups checked in one tick.
+/// The maximum number of groups that a scan checks in one tick.
 const CHECKED_MAX: usize = 64;
 /// The pause between two scans of all groups.
 const SCAN_PAUSE_TICKS: u64 = ticks_from_secs(30);
 /// How long a peer that came back still counts as down. By then it has asked for what it lacks.
 const RECONNECT_GRACE_TICKS: u64 = ticks_from_secs(10);
 
-/// The scan for groups with segments whose digests are not known.
+/// The progress of the scan for groups whose segments are to be hashed in advance ("ahead").
 #[derive(Debug, Default)]
 pub(super) struct HashScan {
     /// The scan continues after this group.
@@ -50,8 +50,8 @@ impl PartitionPlane {
     /// Runs one tick of the state transfer provider, and of hashing in advance.
     pub(super) fn tick_transfer_provider(&mut self) {
         let mut effects = Vec::new();
-        // Whether the node has other work. Any value that is passed to the provider's tick pauses
-        // its hashing in advance.
+        // `load` measures whether the node has other work. The provider pauses its hashing in
+        // advance if its tick gets `Some`, whatever the number.
         let is_busy = self.load.sample(self.cx.now);
         self.cx
             .transfer_provider
@@ -63,6 +63,8 @@ impl PartitionPlane {
                 ProvideOutput::Send { to, message } => {
                     self.cx.out.push(Output::Send { to, message })
                 }
+                // The provider needs data from the disk. The group's `offers`, its serving side of
+                // state transfer, read it.
                 ProvideOutput::Read { group, .. } => {
                     self.call_group(group, |group, cx| {
                         group.with_offers(|offers, part| offers.carry_out(vec![effect], part, cx));
@@ -79,7 +81,8 @@ impl PartitionPlane {
     fn hash_ahead(&mut self, is_busy: bool) {
         let now = self.cx.now;
         let are_all_here = self.cx.peers.disconnected().is_empty() && now >= self.hash_scan.until;
-        // Peers that compare segments by sums need no digests.
+        // No digests are needed if all peers are connected and past their grace period, or if they
+        // all compare segments by sums.
         if are_all_here || self.cx.peers.all_support_sums {
             return self.cx.transfer_provider.stop_hashing_ahead();
         }

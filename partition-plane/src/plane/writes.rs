@@ -1,6 +1,9 @@
-//! The methods for a host that lets writes [wait](Terms::wait_ticks) in a queue, or makes them
-//! [follow](Terms::follows) each other to keep a connection's order. Such a host must learn when
-//! waiting is pointless, and must report its own refusals and closed connections.
+//! Lets a host manage the client writes that wait in the plane.
+//!
+//! A host may let a write [wait](Terms::wait_ticks) in a queue. To keep a connection's order, it
+//! may also make a write [follow](Terms::follows) an earlier one, so that it is admitted only if
+//! that one is. Such a host must learn when waiting is pointless, and must report its own refusals
+//! and closed connections.
 
 use biplane_wire::GroupId;
 
@@ -17,7 +20,8 @@ impl PartitionPlane {
     pub fn turns_sends_away(&self, group: GroupId) -> bool {
         match self.slots.get(&group) {
             Some(Slot::Running(running)) => {
-                // The group refuses requests now, or does not expect its queue to take sends again.
+                // The group refuses requests now, or does not expect to have capacity for sends
+                // again.
                 running.refusal(&Terms::default(), &self.cx).is_some()
                     || !running.expects_capacity(WriteKind::Sends, &self.cx)
             }
@@ -26,15 +30,15 @@ impl PartitionPlane {
         }
     }
 
-    /// Records that the host itself has refused this write, so that the plane refuses the writes
-    /// that follow it.
+    /// Records that the host itself has refused the write with this token, so that the plane
+    /// refuses the writes that follow it.
     pub fn note_refused(&mut self, token: u64) {
         self.cx.refused_writes.record(token);
     }
 
     /// Withdraws the writes of a client that has disconnected, because the host no longer bounds
-    /// their memory. They are refused, unless they are already admitted or fit the parking limits
-    /// of a group that is opening.
+    /// their memory. They are refused, unless they are already admitted, or their group is still
+    /// opening and they fit the limits on parked requests.
     pub fn withdraw(&mut self, group: GroupId, tokens: &[u64], out: &mut Outputs) {
         let is_selected = |token| tokens.contains(&token);
         self.with_outputs(out, |plane| {

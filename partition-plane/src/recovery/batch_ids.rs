@@ -3,9 +3,10 @@
 //!
 //! Only the end of the newest segments is read, from the last entry of the index on.
 //!
-//! `Folder` reads a partition's folder at startup, and `Recovered` is what it has found. An index
-//! entry gives the offset and the byte position of a batch, and `INDEX_STRIDE` is the usual
-//! distance in bytes between two entries. A segment's `next` is the offset after its last message.
+//! `Folder` reads a partition's folder at startup, `Recovered` is what it has found, and
+//! `Unreadable` is its error. An index entry gives the offset and the byte position of a batch, and
+//! `INDEX_STRIDE` is the usual distance in bytes between two entries. A segment's `start` is its
+//! first offset, and `next` the offset after its last message.
 
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
@@ -27,7 +28,7 @@ impl Folder<'_> {
             else {
                 break;
             };
-            // The walk starts after the part of the segment that lies before the last index entry.
+            // The segment walk skips `before`, the part of the segment up to the last index entry.
             let (mut before, mut batch_ids) = (Segment::empty(segment.start), Vec::new());
             (before.size, before.next) = (position, offset);
             let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);
@@ -40,6 +41,8 @@ impl Folder<'_> {
                 },
             )?;
             let (walked, holes) = walk.finish();
+            // If the walk has reached the end of the segment, the batches after its last hole
+            // count.
             let is_whole = walked.size == segment.size;
             if is_whole {
                 let good_from = holes.last().map_or(0, |hole| hole.offsets.end);
@@ -52,6 +55,8 @@ impl Folder<'_> {
             }
             segment.digest = walked.digest.or(segment.digest);
             bytes += segment.size - position;
+            // A short segment that was read from its start has few batches, so the previous one is
+            // read too.
             if position > 0 || bytes >= INDEX_STRIDE {
                 break;
             }

@@ -10,9 +10,10 @@
 //! roll the messages and consumer offsets back to an earlier op, so the replica keeps its files and
 //! has no position.
 //!
-//! `Folder` has the inputs of one partition's recovery, and `found` is its result so far. A segment
-//! covers the offsets from `start` up to `next`. `manifest.synced` is the synced part of a segment;
-//! all earlier segments are completely synced.
+//! `Folder` has the inputs of one partition's recovery, `found` is its result so far, and
+//! `Unreadable` is its error. A `RemovalReason` labels each removal of messages for the server's
+//! log. A segment covers the offsets from `start` up to `next`. In the segment manifest, `synced`
+//! is the synced part of a segment; all earlier segments are completely synced.
 
 use biplane_journal::{Chunk, DiskOp};
 
@@ -63,6 +64,8 @@ impl Folder<'_> {
     ) -> Result<(), Unreadable> {
         let (len, mut entries) = (checkpoints.len, checkpoints.entries);
         (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
+        // The segment manifest's `checkpoint_op` says that an entry for this op, or a later one,
+        // was synced.
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
         let lacks_synced = ops.max().unwrap_or_default() < found.manifest.checkpoint_op;
         // If the operating system's page cache has survived the last process, no write can have
@@ -70,7 +73,8 @@ impl Folder<'_> {
         let is_corrupt = checkpoints.has_bad_entry && found.page_cache_survived;
         if !found.is_install_unfinished && (lacks_synced || is_corrupt) {
             // A clean stop has written every applied op to the segments and the offset files, so
-            // the damage is reported as costing no data (`redundant_files`).
+            // the damage is reported as costing no data (`redundant_files`). Otherwise it may have
+            // cost some (`lost_files`).
             if self.options.stopped_cleanly {
                 found.redundant_files.push(CHECKPOINTS_FILE);
             } else {
@@ -80,8 +84,9 @@ impl Folder<'_> {
         }
         let first = found.segments.first().map_or(0, |segment| segment.start);
         let end = found.segments.last().map_or(0, |segment| segment.next);
-        // A full entry has the whole state. Unless the first entry is one, the file continues from
-        // op 0, which is then a checkpoint too.
+        // A full entry has the whole state, and any other only the changes since the previous one.
+        // Unless the first entry is full, the file continues from op 0, which is then a checkpoint
+        // too.
         let starts_empty = match entries.first() {
             Some(entry) => !entry.is_full,
             None => len.map_or(end == 0, |len| len == 0),
@@ -94,6 +99,7 @@ impl Folder<'_> {
         }
         let (kept, is_empty) = (entries.last().map_or(0, |it| it.end), entries.is_empty());
         let mut checkpoint = Checkpoint::from_entries(entries);
+        // Op 0 is a valid position only if the partition has never had a message or a purge.
         let is_valid = !found.is_install_unfinished
             && (starts_empty || !is_empty)
             && checkpoint.is_valid_position()
@@ -104,8 +110,8 @@ impl Folder<'_> {
         }
         let mut truncations = Vec::new();
         if len > Some(kept) {
-            // Drop the later entries first. New messages will reuse their offsets, which would make
-            // those entries appear valid again.
+            // The later entries are truncated ("trimmed") first. New messages will reuse their
+            // offsets, which would make those entries appear valid again.
             let path = self.paths.file(CHECKPOINTS_FILE);
             truncations.push(removal::trim(path, kept));
         }
@@ -124,9 +130,9 @@ impl Folder<'_> {
         Ok(())
     }
 
-    /// Removes an empty last segment that began before its predecessor was full, and has lost its
-    /// first batch. The group may have lost that batch too, and would then continue the previous
-    /// segment.
+    /// Undoes an *early roll*, one before the segment was full, if the new segment has lost its
+    /// first batch and is empty. The group may have lost that batch too, and would then continue
+    /// the previous segment.
     fn undo_early_roll(&self, found: &mut Recovered) {
         if let [.., before, last] = &mut found.segments[..]
             && last.size == 0
@@ -158,13 +164,15 @@ impl Folder<'_> {
             (Segment::empty(start), Some(0))
         };
         let size = found.segments[count - 1].size;
-        // Walk on from the known part up to `next`. `added` is the sum of the batches on the way.
+        // A segment walk continues from the known part up to `next`. `added` is the sum of the
+        // batches on the way.
         let (mut last, added) = self.scan_to(known.clone(), size, next)?;
         if last.next != next {
             return Ok(false);
         }
         if self.options.is_tail_log_damaged {
-            // The log may have lost its synced copy of these messages, and so may the peers' logs.
+            // The tail log may have lost its synced copy of these messages, and so may the peers'
+            // tail logs. So they are copied to quarantine before they are removed.
             let later = found.segments[count..]
                 .iter()
                 .map(|it| (it.start, 0..it.size));

@@ -1,6 +1,10 @@
 //! What a replica knows about its files: how far they are synced (the segment manifest), and where
 //! they are damaged (the faults). Recovery computes both, and the running replica keeps them
 //! current.
+//!
+//! A `Segment` describes a segment, or a prefix of one: `start` is its first offset, and `size` its
+//! length in bytes. A `ConsumerKey` names a consumer or consumer group, which has one *offset file*
+//! for its consumer offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,6 +23,7 @@ use crate::format::walk::Hole;
 pub(crate) struct SegmentManifest {
     /// The synced part of a segment. All earlier segments are completely synced.
     pub(crate) synced: Segment,
+    /// The sum of that part, if it is known.
     pub(crate) synced_sum: Option<u64>,
     /// The segments that start below this offset have a synced index. On a single node, a flush
     /// advances `synced` without syncing the index.
@@ -27,9 +32,11 @@ pub(crate) struct SegmentManifest {
     pub(crate) scrub_position: ScrubPosition,
     /// The sequence number of the last write of `segments.end`.
     pub(crate) sequence: u64,
-    /// In a cluster: that write had no sync of its own, and no background sync has followed yet.
+    /// In a cluster: whether that write had no sync of its own, and no background sync has followed
+    /// yet.
     pub(crate) is_end_unsynced: bool,
-    /// On a single node: that write had no sync, so a stop has to write and sync the file.
+    /// On a single node: whether that write had no sync, so that a stop has to write and sync the
+    /// file.
     pub(crate) needs_end_sync_at_stop: bool,
     /// The offset after the last message that was submitted to the disk.
     pub(crate) written_end: u64,
@@ -52,8 +59,8 @@ pub(crate) struct SegmentManifest {
     pub(crate) epoch: u64,
     /// The op in `purge.floor`.
     pub(crate) purge_floor: Op,
-    /// An op for which the file `checkpoints` has a synced entry, or a later one. Zero if that is
-    /// unknown.
+    /// The file `checkpoints` has a synced entry for this op or a later one. It is zero if no such
+    /// entry is known.
     pub(crate) checkpoint_op: Op,
     /// The consumer offsets whose file was written, and whose removal has not begun.
     pub(crate) offset_files: BTreeSet<ConsumerKey>,
@@ -87,7 +94,7 @@ impl SegmentManifest {
         }
     }
 
-    /// Forgets what was synced. It accompanies the disk ops that clear the two manifest files.
+    /// Forgets what was synced. The caller must also clear the two manifest files on disk.
     pub(crate) fn reset(&mut self) {
         *self = Self {
             epoch: self.epoch + 1,
@@ -142,14 +149,14 @@ pub(crate) struct Faults {
     /// Segments without a sign of damage that are verified at once, for example to rebuild an
     /// index.
     pub(crate) to_verify: BTreeSet<u64>,
-    /// Segments whose index has lost entries. The first poll that needs such an index triggers a
-    /// verification.
+    /// Segments whose index is sparser than it should be, because it has lost entries. The first
+    /// poll that needs such an index triggers a verification.
     pub(crate) sparse_indexes: BTreeSet<u64>,
     /// Segments whose end is lost and was not recorded. Their size is an estimate, and their
     /// offsets may include those of further missing segments.
     pub(crate) estimated_sizes: BTreeSet<u64>,
-    /// The segment and byte position at which a peer's request for a segment repair last found no
-    /// batch.
+    /// The segment and byte position of the last *miss*: a peer's request for a segment repair that
+    /// found no batch there.
     last_peer_miss: Option<(u64, u64)>,
     /// Consumer offsets whose file is damaged or missing.
     pub(crate) lost_consumer_offsets: BTreeSet<ConsumerKey>,
@@ -246,6 +253,7 @@ impl Faults {
         }
     }
 
+    /// Lists the holes and the lost consumer offsets, for the host's reports.
     pub(crate) fn damage(&self, group: GroupId) -> impl Iterator<Item = Damage> {
         let offsets = self.lost_consumer_offsets.iter();
         let holes = self.holes.iter().map(move |it| Damage::of_hole(group, it));
@@ -263,7 +271,7 @@ pub struct Damage {
     pub file: String,
     /// The messages that cannot be read; `None` for a file without messages.
     pub offsets: Option<Range<u64>>,
-    /// Whether other files have all that this one had, so that no data is missing.
+    /// Whether other files have all the content of this one, so that no data is missing.
     pub is_redundant: bool,
 }
 

@@ -1,9 +1,9 @@
 //! Restores, at startup, the list of gap batches in a partition's segments. Retention needs it,
 //! because gap batches do not count towards a size limit.
 //!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. A full gap batch stands for `GapSegment::COUNT` offsets. `estimated_sizes` lists the
-//! segments whose end is lost, so that their size is an estimate.
+//! `Folder` has the inputs for the recovery of one partition folder, `found` collects the result,
+//! and `Unreadable` is its error. A segment is identified by `start`, its first offset. A full gap
+//! batch stands for `GapSegment::COUNT` offsets.
 
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};
@@ -12,9 +12,9 @@ use crate::format::gap::{self, GapSegment};
 use crate::format::gap_runs::GapRun;
 
 impl Folder<'_> {
-    /// Uses the runs of consecutive gap batches that `segments.table` lists. An older build lists
-    /// none, but may have stored gap batches for skipped offsets. Those always begin a segment, so
-    /// reading one header detects them. The scrub finds all other runs.
+    /// Restores the gap runs from `listed`, the list in `segments.table`. An older release wrote no
+    /// such list, but may have stored gap batches for skipped offsets. Those always begin a
+    /// segment, so reading one header detects them. The scrub finds all other runs.
     pub(super) fn find_gaps(
         &self,
         listed: Option<&[GapRun]>,
@@ -23,9 +23,9 @@ impl Folder<'_> {
         for segment in found.segments.iter().filter(|segment| segment.size > 0) {
             if let Some(runs) = listed {
                 found.gap_runs.set(segment, runs);
-                // The segment may have unknown runs: it is too small for its messages to have
-                // payloads, or has enough of them for a full gap batch and may begin with one.
-                // Retention then counts it as 0 bytes until it is verified.
+                // Without a list, a segment may have gap runs if it is too small for its messages
+                // to have payloads, or if it has enough messages for a full gap batch and may begin
+                // with one. Retention then counts it as 0 bytes until it is verified.
             } else if gap::is_too_small_for_payloads(segment.size, segment.messages)
                 || segment.messages >= GapSegment::COUNT
                     && self.may_begin_with_gap_batches(segment.start)?
@@ -34,11 +34,12 @@ impl Folder<'_> {
                 found.faults.to_verify.insert(segment.start);
             }
         }
-        // Missing offsets may be a gap. Their estimated size must not make retention remove
-        // messages.
+        // These segments have lost their end, so their size is an estimate. The missing offsets may
+        // be a gap, and so must not make retention remove messages.
         for start in &found.faults.estimated_sizes {
             found.gap_runs.mark_runs_unknown(*start);
         }
+        // This records that `segments.table` should have the list and does not.
         found.lacks_gap_runs = listed.is_none() && found.segments.len() > 1;
         Ok(())
     }

@@ -8,9 +8,10 @@
 //!   entries: path length 8 | path | data length 8 | data | offset 8;  then XXH3 8
 //! ```
 //!
-//! Each file has a flag file at the top of the data folder, here called its *marker*, which
-//! contains the path of one of its prepare logs. The marker is written after the file and removed
-//! before it, so that startup notices a missing file.
+//! Each file has a *flag file* at the top of the data folder, which contains the path of one of the
+//! partition's prepare logs. The flag file is written after the file and removed before it, so that
+//! startup notices a missing file. In the names of methods and variables, `marker` means this flag
+//! file and not an op.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +33,8 @@ pub struct KeptWrites {
     pub damaged: Vec<DiskPath>,
     /// The disk ops to run in order, before the redo files are emptied and before any plane opens.
     pub steps: Vec<DiskOp>,
-    /// The writes of the marker files. They follow the steps if the host has enabled [the
-    /// feature](crate::Features::file_records) that records which files must exist.
+    /// The disk ops that write the flag files. The host runs them after the steps, if it has
+    /// enabled [the feature](crate::Features::file_records) that records which files must exist.
     pub records: Vec<DiskOp>,
 }
 
@@ -57,11 +58,11 @@ impl KeptWrites {
 }
 
 /// Plans to apply kept writes to the folders that have returned, and to keep the writes from the
-/// redo files (`replay`) whose folders are missing. It blocks on the disk.
+/// redo files (`replay`) whose folders are missing. It only reads `disk`, and blocks on it.
 ///
 /// # Errors
 ///
-/// If the kept writes cannot be read.
+/// Fails if the kept writes cannot be read.
 pub fn kept_writes(replay: &Replay, disk: &dyn DiskView) -> Result<KeptWrites, DiskError> {
     let mut plan = KeptWrites::default();
     for entry in disk.list(&DiskPath::root())? {
@@ -110,8 +111,9 @@ fn missing_folder(path: &DiskPath, disk: &dyn DiskView) -> Result<Option<DiskPat
     Ok(disk.list(&folder)?.is_empty().then_some(folder))
 }
 
-/// Handles a marker whose `file` is missing. That is a loss only once the prepare log has returned:
-/// a deleted partition no longer needs the writes, and the log of its successor has another path.
+/// Handles a flag file whose `file` is missing. That is a loss only once the prepare log has
+/// returned: a deleted partition no longer needs the writes, and the log of a later partition with
+/// the same ids has another path.
 fn check_missing(
     file: &DiskPath,
     disk: &dyn DiskView,
@@ -165,14 +167,15 @@ fn put_back(file: DiskPath, disk: &dyn DiskView, plan: &mut KeptWrites) -> Resul
     Ok(())
 }
 
-/// Moves a damaged file out of its folder, in which older builds would read it again under any
-/// name.
+/// Plans to quarantine a damaged file. The file must leave its folder, because older releases read
+/// every file there, whatever its name.
 fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     let name = format!("{}.{:016x}.fenced", file.name(), xxh3(bytes));
     plan.add_damaged(&file);
     plan.remove_marker(&file);
     plan.steps.extend([
         match DiskPath::new(&name) {
+            // The `RemovalReason` labels the rename for the server's log.
             Ok(fenced) => RemovalReason::Damaged.move_away(file, fenced),
             // The name is too long, so no node can have written this file.
             Err(_) => removal::discard(file),

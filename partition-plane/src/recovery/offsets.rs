@@ -3,9 +3,9 @@
 //! that the running replica can fetch it from a peer. A deleted file stays under another name, as a
 //! *tombstone*, until the table no longer lists it.
 //!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. A `ConsumerKey` names a consumer or a consumer group, whose files are in the folders
-//! `CONSUMERS` and `GROUPS`.
+//! `Folder` has the inputs for the recovery of one partition folder, `found` collects the result,
+//! and `Unreadable` is its error. A `ConsumerKey` names a consumer or a consumer group, whose files
+//! are in the folders `CONSUMERS` and `GROUPS`. In this file, `Group` means a consumer group.
 
 use std::collections::BTreeSet;
 
@@ -17,6 +17,7 @@ use crate::format::removal;
 use crate::format::segment_manifest::SegmentTable;
 
 impl Folder<'_> {
+    /// Reads all consumer offsets into `found`. `table` is the content of `segments.table`.
     pub(super) fn read_offsets(
         &self,
         table: &SegmentTable,
@@ -70,6 +71,7 @@ impl Folder<'_> {
         Ok(files)
     }
 
+    /// Reads one offset file. `is_listed` says whether `segments.table` lists it.
     fn read_offset(
         &self,
         key: ConsumerKey,
@@ -78,7 +80,8 @@ impl Folder<'_> {
     ) -> Result<(), Unreadable> {
         let path = self.paths.offset(key);
         let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
-        // A `persisted` offset file gets its name only after its sync, so it is never empty.
+        // A crash may leave a new file empty. That cannot happen under the `persisted` policy,
+        // which needs a prepare log: there a file gets its name only after its sync.
         let may_be_unwritten =
             !is_listed && !self.options.stopped_cleanly && !self.spec.options.needs_prepare_log();
         if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
@@ -92,7 +95,8 @@ impl Folder<'_> {
             // The crash came between the creation of the file and its first write or sync.
             found.fixups.push(removal::discard(path));
         } else {
-            // The file stays until the replica has repaired it, or has reported its loss.
+            // A copy goes to quarantine. The damaged file stays until the replica has repaired it,
+            // or has reported its loss.
             self.quarantine_copy(&key.file(), 0..RECORD_BYTES_MAX, found)?;
             found.faults.lost_consumer_offsets.insert(key);
         }

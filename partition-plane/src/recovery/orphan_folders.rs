@@ -1,9 +1,13 @@
-//! Finds partition folders that belong to no current partition, and decides whether to remove or
+//! Finds *orphan* folders, which belong to no current partition, and decides whether to remove or
 //! quarantine them. They appear when a node misses or does not finish a deletion, and partition ids
 //! are reused.
 //!
 //! A folder is removed only if metadata proves that its partition was deleted, or if it has no
-//! data. The folder's `owner` file names the creation of its partition and the cluster's history.
+//! data. The folder's `owner` file (`OwnerRecord`) names its *owner*: it has the revision and time
+//! at which the partition was created, and the history id.
+//!
+//! `Folder` has the inputs for the recovery of one partition's folder, and `Recovered` is the
+//! result. A `DiskView` is read-only access to the disk.
 
 use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_superblock};
 use biplane_wire::GroupId;
@@ -24,10 +28,11 @@ pub(crate) enum Disposal {
     Quarantine(u64),
 }
 
-/// A folder for whose ids metadata has no partition.
+/// A folder whose ids name no partition in the metadata.
 #[derive(Debug)]
 pub(crate) struct OrphanFolder {
     pub(crate) group: GroupId,
+    /// The revision that created the folder's partition, if its files record it.
     pub(crate) revision: Option<u64>,
     pub(crate) disposal: Disposal,
 }
@@ -41,6 +46,8 @@ impl OrphanFolder {
         node: NodeIdentity,
         disk: &dyn DiskView,
     ) -> Option<Self> {
+        // `unpack` returns the stream, topic and partition ids, and `node.journal()` the node's
+        // identity as its superblocks record it.
         let paths = Paths::new(group.unpack()?);
         let owner = read_owner(&paths, disk).ok()?;
         let superblock = load_superblock(disk, paths.dir(), &node.journal());
@@ -62,8 +69,9 @@ impl OrphanFolder {
     }
 }
 
-/// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. It
-/// must be of the same history (`Kinship::Same`), and newer than the owner's creation.
+/// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. The
+/// metadata must be newer than the owner's creation, and of the same history. `Kinship` is the
+/// result of comparing two histories.
 fn was_deleted(owner: Option<OwnerRecord>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
         owner.revision < revision && owner.compare_history(history_id) == Kinship::Same
@@ -132,6 +140,7 @@ pub(crate) struct Listing {
     pub(crate) deleted: Vec<(GroupId, DiskPath)>,
 }
 
+/// Lists the partition folders of all streams and topics. It skips what it cannot read.
 pub(crate) fn list(disk: &dyn DiskView) -> Listing {
     let names = |folder: &str| {
         let entries = DiskPath::new(folder)
@@ -153,8 +162,8 @@ pub(crate) fn list(disk: &dyn DiskView) -> Listing {
                 };
                 listing
                     .quarantined
-                    // This returns the partition of a name that has the form of a quarantine
-                    // folder.
+                    // `partition_of` returns the partition id if the name is that of a quarantine
+                    // folder, whether or not a torn write caused it.
                     .extend(entry(torn_folders::partition_of(&name)));
                 (listing.deleted).extend(entry(removal::deleted_partition(&name)));
             }
@@ -171,8 +180,8 @@ pub(super) fn read_owner(
     Ok(OwnerRecord::decode(&bytes))
 }
 
-/// Returns the created revision that a partition's superblock records. It is kept in a field that
-/// otherwise only the metadata group uses.
+/// Returns the revision that created a partition, as its superblock records it. It is kept in a
+/// field that otherwise only the metadata group uses.
 pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u64> {
     let field = record?.checkpoint_checksum;
     (!field.is_zero()).then_some(field.0 as u64)
@@ -180,7 +189,7 @@ pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u6
 
 impl Folder<'_> {
     /// Returns the result that replaces `found`, what recovery has read, if the folder belongs to
-    /// another partition. Such a folder is called stale.
+    /// another partition. Such a folder is called *foreign*, and its outcome is `Stale`.
     pub(super) fn stale_if_foreign(&self, found: &Recovered) -> Option<Recovered> {
         let revision = self.spec.created_revision;
         let recorded_revision = superblock_revision(found.superblock.record);
@@ -206,9 +215,9 @@ impl Folder<'_> {
         Some(Recovered::stale(&self.paths, self.disposal(is_deleted)))
     }
 
-    /// For a folder with neither an `owner` file nor a superblock, returns the disposal that
-    /// applies if it belongs to another partition. Only the partition registry can tell whether it
-    /// is this partition's folder, and has lost both.
+    /// For an *unnamed* folder, which has neither an `owner` file nor a superblock, returns the
+    /// disposal that applies if it belongs to another partition. It may also be this partition's
+    /// folder and have lost those files; only the registry can tell.
     pub(super) fn disposal_if_unnamed(&self, found: &Recovered) -> Option<Disposal> {
         let is_absent = |name: &&str| self.disk.len(&self.paths.file(name)) == Ok(None);
         let is_unnamed = found.owner.is_none()
