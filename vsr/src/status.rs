@@ -1,5 +1,5 @@
-//! Read-only descriptions of a replica: its status, its transfer stage, a snapshot of its counters,
-//! and the counts of ignored inputs.
+//! Read-only descriptions of a replica: its status, the stage of its state transfer, a copy of its
+//! counters, and the counts of ignored inputs.
 //!
 //! Callers, log messages and the simulator's checks read these types. [`TransferStage`] lists its
 //! legal transitions here, because two crates change the stage.
@@ -12,19 +12,20 @@ use crate::io::HaltReason;
 /// section 3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Acts as the primary or as a backup in its view.
+    /// The replica acts as the primary or as a backup in its view.
     Normal,
-    /// Takes part in choosing the log of its view.
+    /// The replica takes part in choosing the log of its view.
     ViewChange,
-    /// Probes for the current view, and neither acknowledges nor answers.
+    /// The replica probes for the current view, and neither acknowledges nor answers.
     Recovering,
 }
 
-/// An activity that a tick may start and that involves all replicas of a group.
+/// What a tick *begins*: an activity that involves all replicas of a group. A host of many groups
+/// may delay such a tick to limit its load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begins {
-    /// The first probe for the current view. The primary answers; if there is none and all replicas
-    /// probe, they start a view change.
+    /// The first probe, which asks for the current view. The primary answers; if there is none and
+    /// all replicas probe, they start a view change.
     Question,
     /// An election.
     Election,
@@ -35,7 +36,7 @@ pub enum Begins {
 pub enum TransferStage {
     /// No transfer is needed.
     Idle,
-    /// A transfer is needed, and no peer has offered its state yet.
+    /// A transfer is needed, and no peer has yet sent its offer, the *target* of the transfer.
     AwaitingTarget,
     /// The replica is fetching chunks.
     Fetching,
@@ -58,7 +59,8 @@ impl TransferStage {
     }
 }
 
-/// A snapshot of a replica's status and counters.
+/// A copy of a replica's status and counters. The "view" in this name is not a view of the
+/// protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StatusView {
     /// The status.
@@ -81,11 +83,11 @@ pub struct StatusView {
     pub primary: ReplicaId,
     /// Whether this replica acts as that primary.
     pub is_primary: bool,
-    /// Whether the replica has not been in status Normal since it started. It then does not act as
-    /// primary, even if the view number names it.
+    /// Whether the replica has not been in status Normal since it started. It has then *ceded* the
+    /// primary's role: it does not act as primary, even if the view number names it.
     pub ceded: bool,
     /// The op that must commit before the state that was recovered at the start may answer clients,
-    /// or zero.
+    /// or zero. It is unrelated to the barrier frame.
     pub recovery_barrier: Op,
     /// The progress of state transfer.
     pub transfer_stage: TransferStage,
@@ -93,7 +95,7 @@ pub struct StatusView {
     pub prepares_in_flight: usize,
     /// The number of queued requests.
     pub requests_queued: usize,
-    /// The reason why the replica stopped, if it did.
+    /// Why the replica has *halted*, if it has: it cannot continue safely, and ignores all input.
     pub halted: Option<HaltReason>,
 }
 
@@ -126,7 +128,7 @@ pub enum Ignored {
     OwnPrepare,
     /// The op is already applied.
     Applied,
-    /// The op does not follow the log directly.
+    /// The op does not follow the log directly, because ops before it are missing.
     Gap,
     /// The log has a different prepare at this op.
     Differs,
@@ -150,7 +152,7 @@ pub enum Ignored {
     BadSuffix,
     /// A disk completion refers to a write that has since been superseded.
     StaleCompletion,
-    /// The replica has stopped.
+    /// The replica has halted.
     Halted,
 }
 

@@ -1,5 +1,6 @@
-//! Merges the `DoViewChange` messages ([`Vote`]) of a view change into the log of the new view. It
-//! is a pure function (chapter 03 section 8.5.1).
+//! Merges the `DoViewChange` messages ([`Vote`]) of a view change into the log of the new view,
+//! which must have every op that may have been committed. The merge is a pure function (chapter 03
+//! section 8.5.1).
 //!
 //! For each op above the commit point there are three outcomes. The op is discarded if a nack
 //! quorum proves that too few replicas can have acknowledged it. It is kept if a voter can serve
@@ -9,7 +10,9 @@
 //! a lower log view that has another prepare at an op counts as a nack. Two canonical votes that
 //! disagree do not: that can only be corruption, and the merge does not decide.
 //!
-//! A *nack quorum* is so many replicas that the others cannot form a replication quorum.
+//! A *nack quorum* is so many replicas that the others cannot form a replication quorum. To
+//! *resolve* an op is to find out which prepare the new log has there, and the *child* of a prepare
+//! is the next one, which names it as its parent.
 
 use biplane_wire::{Checksum, DoViewChangeHeader, Op, PrepareHeader, ReplicaId, Suffix, View};
 
@@ -22,13 +25,13 @@ use crate::quorum::Quorums;
 pub struct Vote {
     /// The sender.
     pub replica: ReplicaId,
-    /// The last view in which its status was Normal.
+    /// The last view in which the sender's status was Normal.
     pub log_view: View,
-    /// The highest op of its log, which `entries[0]` describes.
+    /// The highest op of the sender's log, which `entries[0]` describes.
     pub op: Op,
-    /// Its commit point, at most `op`.
+    /// The sender's commit point, at most `op`.
     pub commit: Op,
-    /// The suffix of its log, descending from `op`.
+    /// The suffix of the sender's log, descending from `op`.
     pub entries: Vec<VoteEntry>,
 }
 
@@ -68,8 +71,9 @@ impl Vote {
         self.entries.get(usize::try_from(index).ok()?)
     }
 
-    /// Returns the highest commit point that this vote proves. The lowest op of the suffix proves
-    /// nothing.
+    /// Returns the highest commit point that this vote proves: by its own field, by the commit
+    /// point in its head's header, or by the height of its head. The op at which the suffix ends is
+    /// no such evidence.
     fn commit_evidence(&self) -> Op {
         let head = self.entries.first().and_then(|entry| entry.header.as_ref());
         let embedded = head.map_or(Op::ZERO, PrepareHeader::commit);
@@ -272,8 +276,8 @@ impl<'a> Merger<'a> {
         self.drop_unchained_fallbacks();
     }
 
-    /// Drops each header that came from a non-canonical vote and does not chain to the header below
-    /// it. Such a header is not part of the canonical log.
+    /// Drops each *fallback*, a header that came from a non-canonical vote, if it does not chain to
+    /// the header below it. Such a header is not part of the canonical log.
     fn drop_unchained_fallbacks(&mut self) {
         for op in (self.low.0..=self.top().0).map(Op) {
             let Resolution::One { header, log_view } = self.resolved(op) else {
@@ -420,6 +424,8 @@ impl<'a> Merger<'a> {
         Ok(top)
     }
 
+    /// Returns the result for an op that the votes do not decide: wait, unless all replicas have
+    /// voted.
     fn undecided(&self, op: Op) -> Merge {
         if self.is_complete() {
             Merge::Deadlock { op }
@@ -466,7 +472,7 @@ impl<'a> Merger<'a> {
                 && !mutated!(NameIsNoDenial)
             {
                 // The voter adopted the header and never had the body, so it never acknowledged the
-                // op. The mutation fails to count that as a nack.
+                // op. The mutation fails to count such a header ("name") as a nack ("denial").
                 nacks += 1;
             } else if vote.log_view < log_view && agrees == Some(false) {
                 // The voter has another prepare from an older view, so it never acknowledged this

@@ -3,6 +3,9 @@
 //! Thousands of idle groups share one processor, so a tick must be cheap. Deadlines are absolute
 //! ticks and the earliest is cached, so a tick on which nothing is due costs one comparison. An
 //! expired timer stays expired on every later tick until it is restarted or stopped.
+//!
+//! A timer *backs off* after a retransmission. It is *postponed* when coalesced heartbeats stand in
+//! for the group's own, and *delayed* while a link is congested.
 
 use crate::constants::BACKOFF_EXPONENT_MAX;
 use crate::prng::Prng;
@@ -12,15 +15,15 @@ use crate::prng::Prng;
 pub(crate) enum TimerName {
     /// A backup has received no heartbeat from the primary.
     HeartbeatTimeout,
-    /// Retransmit `StartViewChange`.
+    /// The replica retransmits `StartViewChange`.
     StartViewChange,
-    /// Retransmit `DoViewChange`.
+    /// The replica retransmits `DoViewChange`.
     DoViewChange,
-    /// Retransmit unacknowledged prepares.
+    /// The primary retransmits unacknowledged prepares.
     RetransmitPrepares,
-    /// Broadcast the commit point, as the primary's heartbeat.
+    /// The primary broadcasts the commit point, as its heartbeat.
     SendHeartbeat,
-    /// Probe for the current view.
+    /// The replica probes for the current view.
     Probe,
     /// The view change has timed out.
     ViewChangeTimeout,
@@ -111,7 +114,7 @@ impl TimerSet {
         self.now += count;
     }
 
-    /// The number of ticks so far.
+    /// Returns the number of ticks so far.
     pub(crate) fn now(&self) -> u64 {
         self.now
     }
@@ -149,7 +152,8 @@ impl TimerSet {
         self.wake_at(deadline);
     }
 
-    /// Moves the deadline of a running timer to a tick within the next interval, chosen by `seed`.
+    /// Moves the deadline of a running timer to a tick within the next interval, chosen by `seed`,
+    /// so that the timers of many groups do not expire together.
     pub(crate) fn stagger(&mut self, name: TimerName, seed: u64) {
         if self.is_running(name) {
             let deadline = self.now + 1 + seed % u64::from(self.timer(name).interval);
@@ -176,7 +180,6 @@ impl TimerSet {
     }
 
     /// Adds `ticks` to a timer that would expire on the next tick, at most once after each start.
-    /// Coalesced heartbeats use this.
     pub(crate) fn postpone(&mut self, name: TimerName, ticks: u64) {
         if self.is_due_next(name) && self.timer(name).attempts == 0 {
             let timer = self.timer_mut(name);
@@ -315,8 +318,8 @@ mod tests {
         assert_eq!(ticks_until_due(&mut set, TimerName::HeartbeatTimeout), 2);
     }
 
-    /// Test vector 17.15 of the specification: with an interval of 25 ticks, each backoff waits
-    /// between b and 2b ticks, with b = 50, 100, 200, 400.
+    /// This is test vector 17.15 of Apache Iggy's specification: with an interval of 25 ticks, each
+    /// backoff waits between b and 2b ticks, with b = 50, 100, 200, 400.
     #[test]
     fn backoff_doubles_four_times_with_jitter() {
         let mut prng = Prng::new(3);

@@ -9,7 +9,7 @@ use std::fmt;
 pub enum Unready {
     /// The replica may have lost data, and too few peers have answered to tell the group's state.
     AwaitingPeers,
-    /// The replica may have lost data, and so may so many others that no primary can be elected.
+    /// So many replicas, including this one, may have lost data that no primary can be elected.
     QuorumLost,
     /// The replica may have lost data, and has not fetched all of the group's data yet.
     Refilling,
@@ -19,25 +19,25 @@ pub enum Unready {
     NoQuorum,
     /// A state transfer is under way.
     Transferring,
-    /// The replica lacks committed operations.
+    /// The replica lacks committed ops.
     Lagging,
-    /// Its files are being opened or removed.
+    /// The replica's files are being opened or removed.
     Opening,
     /// The replica has messages that the group has lost, and waits for the group's state.
     Diverged,
-    /// Its files cannot be used.
+    /// The replica's files cannot be used.
     Unusable,
-    /// Its directory is gone, and there is no peer to refill it from.
+    /// The replica's directory is gone, and there is no peer to refill it from.
     DirectoryMissing,
-    /// Its disk has no space.
+    /// The node's disk has no space.
     DiskFull,
-    /// Some of its stored data is damaged, and is being verified or repaired.
+    /// Some of the replica's stored data is damaged, and is being verified or repaired.
     Damaged,
-    /// Some of its stored messages are damaged, and no replica has a good copy.
+    /// Some of the replica's stored messages are damaged, and no replica has a good copy.
     DamageUnrepaired,
-    /// Its files cannot be read or written now. Nothing says that they are damaged.
+    /// The replica's files cannot be read or written now. Nothing says that they are damaged.
     Unavailable,
-    /// Its disk hangs or fails, and lacks data that the replica has acknowledged.
+    /// The node's disk hangs or fails, and lacks data that the replica has acknowledged.
     DiskStalled,
 }
 
@@ -48,7 +48,7 @@ impl Unready {
         self.names().0
     }
 
-    /// Whether the condition ends only when an operator accepts a loss of data.
+    /// Whether this state ends only when an operator accepts a loss of data.
     #[must_use]
     pub const fn needs_operator(self) -> bool {
         matches!(
@@ -57,6 +57,7 @@ impl Unready {
         )
     }
 
+    /// Returns the name for programs, and the text for operators.
     const fn names(self) -> (&'static str, &'static str) {
         match self {
             Self::AwaitingPeers => (

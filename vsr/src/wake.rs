@@ -6,10 +6,11 @@
 //! groups. Before the next call it accounts for the ticks in between with
 //! [`Replica::skip_ticks`](crate::Replica::skip_ticks).
 //!
-//! The wheel has one slot for each tick of the near future, and an ordered map for later ticks. A
-//! tick on which nothing is due reads one slot, however many groups wait. There is no index by key,
-//! because with tens of thousands of groups each lookup would be a cache miss. So an entry cannot
-//! be canceled: the wheel returns it once, and the caller remembers each key's real deadline.
+//! The wheel stores *keys*, such as group ids. It has one bucket (`SLOTS` in all) for each tick of
+//! the near future, and an ordered map for later ticks. A tick on which nothing is due reads one
+//! bucket, however many groups wait. There is no index by key, because with tens of thousands of
+//! groups each lookup would be a cache miss. So an entry cannot be canceled: the wheel returns it
+//! once, and the caller remembers each key's real deadline.
 //!
 //! - If a deadline moves later, as each heartbeat does on a backup, the caller does nothing. The
 //!   key is returned at the old tick, and the caller schedules it again then.
@@ -27,7 +28,9 @@ const SLOTS: u64 = 1024;
 pub struct WakeWheel<K> {
     /// All keys scheduled up to this tick have been returned.
     now: u64,
+    /// The keys for the next `SLOTS` ticks, indexed by the tick modulo `SLOTS`.
     near: Vec<Vec<K>>,
+    /// The keys for later ticks.
     far: BTreeMap<u64, Vec<K>>,
 }
 

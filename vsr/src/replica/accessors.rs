@@ -1,5 +1,8 @@
-//! The getters of a replica, and the calls with which a host of many groups skips idle ticks and
-//! spreads out heartbeats and elections.
+//! Lets the caller read a replica's state. This file also has the calls with which a host of many
+//! groups skips idle ticks, and spreads out heartbeats and elections so that they do not all come
+//! at once.
+//!
+//! A replica *halts* when it cannot continue safely, and then ignores all input.
 
 use biplane_wire::{Checksum, Op, ReplicaId, View};
 
@@ -102,7 +105,8 @@ impl Replica {
             && self.commit_max() >= self.recovered_head
     }
 
-    /// Always returns `false`. [`Replica::take_election`] reports a possible loss.
+    /// Always returns `false`. [`Replica::take_election`] tells whether an election may have lost
+    /// acknowledged ops.
     #[doc(hidden)]
     #[deprecated(note = "use `Replica::take_election`")]
     #[must_use]
@@ -116,7 +120,7 @@ impl Replica {
         &self.log
     }
 
-    /// Returns a handle for evicting applied entries from the log.
+    /// Returns a handle with which the caller drops applied entries from the log in memory.
     pub fn log_mut(&mut self) -> LogMut<'_> {
         LogMut {
             commit_min: self.commit_min(),
@@ -124,7 +128,8 @@ impl Replica {
         }
     }
 
-    /// Returns the view and counter of the newest heartbeat that this replica sent or accepted.
+    /// Returns the view and counter of the newest heartbeat that this replica sent or accepted. The
+    /// counter orders the heartbeats within a view.
     #[must_use]
     pub fn heartbeat(&self) -> (View, u64) {
         (self.heartbeat.view, self.heartbeat.counter)
@@ -136,7 +141,7 @@ impl Replica {
         self.transfer_stage
     }
 
-    /// Returns why the replica stopped, if it did.
+    /// Returns why the replica has halted, if it has.
     #[must_use]
     pub fn halted(&self) -> Option<HaltReason> {
         self.halted
@@ -169,8 +174,8 @@ impl Replica {
         self.timers.stagger(TimerName::SendHeartbeat, seed);
     }
 
-    /// Returns the probe or election that the next tick would start, if any. A host of thousands of
-    /// groups cannot run all their elections at once, so it may delay that tick.
+    /// Returns what the next tick *begins*, if anything: a first probe or an election. A host of
+    /// thousands of groups cannot run all their elections at once, so it may delay that tick.
     #[must_use]
     pub fn begins_next_tick(&self) -> Option<Begins> {
         let is_due = |timer| self.halted.is_none() && self.timers.is_due_next(timer);
@@ -188,13 +193,14 @@ impl Replica {
     ///
     /// # Panics
     ///
-    /// When one of them would have had an effect.
+    /// Panics if one of them would have had an effect.
     #[inline]
     pub fn skip_ticks(&mut self, count: u64) {
         self.timers.skip(count);
     }
 
-    /// Returns a snapshot of the status and all counters.
+    /// Returns a copy of the status and all counters. The "view" in `StatusView` is not a view of
+    /// the protocol.
     #[must_use]
     #[inline]
     pub fn status(&self) -> StatusView {
@@ -211,7 +217,8 @@ impl Replica {
             is_primary: self.is_primary(),
             // A replica has *ceded* its role while it has not been Normal since its start.
             ceded: self.views.head_at_view_start().is_none(),
-            // The op that must commit before the state recovered at the start may answer clients.
+            // This op must commit before the state recovered at the start may answer clients. It is
+            // unrelated to the barrier frame.
             recovery_barrier: self.recovered_head,
             transfer_stage: self.transfer_stage,
             prepares_in_flight: self.role.primary().map_or(0, |it| it.pipeline.len()),

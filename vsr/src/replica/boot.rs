@@ -2,13 +2,14 @@
 //! trust (chapter 03 section 9.3).
 //!
 //! The journal may have holes, because prepares are written as they arrive and not in order. It may
-//! have *strays*: prepares written for a view that was never recorded as the log view, which show
-//! by a view above the recorded one. Below the commit point it may have entries left over from
-//! older views. There the hash chain shows which prepares were committed. An entry that was not
-//! verified when it was written has the reserved view `VIEW_UNVERIFIED`.
+//! have *strays*: prepares written for a view that was never recorded as the log view. Their view
+//! is above the recorded one. Below the commit point it may have entries left over from older
+//! views. There the hash chain shows which prepares were committed. An entry that was not verified
+//! when it was written has the reserved view `VIEW_UNVERIFIED`.
 //!
 //! `Boot` is the recovered state. Its `Start` is `Fresh` if the group has never run on this node,
-//! `Used` if it has, and `Single` in a cluster of one node.
+//! `Used` if it has, and `Single` in a cluster of one node. An entry's `Trust` says whether it is
+//! verified, suspect or stray; *sure* in a name means verified.
 
 use biplane_wire::{Message, Op, View};
 
@@ -40,7 +41,7 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// A configuration that is out of bounds, or a log that contradicts itself.
+    /// Fails if the configuration is out of bounds, or if the log contradicts itself.
     pub fn open(config: Config, boot: Boot) -> Result<Self, OpenError> {
         config.validate()?;
         if boot.log_view > boot.view {
@@ -81,6 +82,7 @@ impl Replica {
         Ok(replica)
     }
 
+    /// Creates a replica in status Recovering, whose log is not verified yet.
     fn with_log(config: Config, boot: &Boot, log: Log) -> Self {
         // A damaged entry at the top may have been acknowledged, so it counts for the head.
         let op_head = log.highest_entry().unwrap_or_default().max(boot.commit_min);
@@ -92,6 +94,7 @@ impl Replica {
             quorums: quorums(config.replica_count),
             role: Role::Recovering {
                 probe: Probe::new(&config, boot.view),
+                // Only an amnesic replica has this state.
                 amnesia: None,
             },
             views: Views::new(boot),
@@ -104,17 +107,21 @@ impl Replica {
             log,
             op_head,
             last_timestamp,
+            // This will have the headers of an adopted `StartView`.
             adoption: Adoption::default(),
             commit: CommitPoint::new(boot),
             acknowledged: Acknowledged::default(),
             recovered_head: Op::ZERO,
+            // Only a replica whose log is kept in memory has this state.
             in_memory: None,
             peers: Peers::new(&config),
             heartbeat: Heartbeat::default(),
+            // These are the caller's settings and commands, which apply in every role.
             controls: Controls::default(),
             transfer_stage: TransferStage::Idle,
             timers: TimerSet::new(config.timers.intervals()),
             prng: Prng::new(config.seed),
+            // A replica halts after a fatal error. It also counts the inputs that it ignores.
             halted: None,
             ignored: IgnoredCounts::new(),
             config,
@@ -178,7 +185,8 @@ impl Replica {
         self.commit
             .set_applied_identity(sure.map(PrepareEntry::checksum));
         if self.commit.applied().identity.is_none() {
-            // The entries cannot be verified. The view's log will supply the identity later.
+            // The applied entries cannot be verified, so they are dropped from memory. The log of
+            // the view that this replica joins will supply the identity.
             self.log.evict_through(self.commit_min());
         }
     }
@@ -251,7 +259,8 @@ impl Replica {
             }
             let is_above_sure = above.is_some_and(|above| above.trust == Trust::Verified);
             let is_verified_parent = is_linked && is_above_sure;
-            // The verified entry above belongs to a later log, and has another parent.
+            // An entry is *refuted* if the verified entry above it belongs to a later log, and has
+            // another parent.
             let is_refuted = link == Some(false) && is_above_sure;
             let (log_view, commit_max) = (self.views.log_view(), self.commit_max());
             let stored = self
@@ -310,6 +319,7 @@ impl Replica {
             self.role = Role::Primary(Primary::new(&self.config.limits));
             self.timers.start(TimerName::SendHeartbeat);
         } else {
+            // The replica becomes a backup.
             self.role.follow();
             self.timers.start(TimerName::HeartbeatTimeout);
         }
@@ -327,7 +337,7 @@ impl Replica {
             self.recovered_head = self.op_head;
         }
         if await_transfer {
-            // A transfer is needed, and no peer has offered its state yet.
+            // In this stage a transfer is needed, and no peer has offered its state yet.
             self.transfer_stage = TransferStage::AwaitingTarget;
         }
         self.timers.start(TimerName::Probe);
@@ -335,6 +345,7 @@ impl Replica {
     }
 }
 
+/// Returns the quorum sizes for a cluster of this size.
 fn quorums(replica_count: u8) -> Quorums {
     let mut quorums = Quorums::new(replica_count);
     // Each mutation makes one quorum too small by one replica.

@@ -1,11 +1,14 @@
-//! Applying committed ops, and installing transferred state in their place.
+//! Hands committed ops to the caller in order, and records what the caller has applied or
+//! installed, so that only verified ops take effect, each once.
 //!
-//! `commit_max` is the highest op known to be committed, and `commit_min` is the highest op applied
-//! here. The caller raises `commit_min` by one for each op that it applies. It skips ahead when
-//! transferred state, or data that the disk already has, replaces a range of ops.
+//! The caller raises `commit_min` by one for each op that it applies. `commit_min` skips ahead to
+//! an op called the *floor* when transferred state, or data that the disk already has, replaces a
+//! range of ops.
 //!
 //! The *view's log* is the merged log on a primary-elect, and otherwise the headers that the
-//! replica has adopted from a `StartView`. `view_log_header` looks an op up in it.
+//! replica has adopted from a `StartView`. `view_log_header` looks an op up in it. `adoption` keeps
+//! those adopted headers. An entry's `Trust` says whether it is verified, and an *evicted* entry is
+//! an applied one that was dropped from the log in memory.
 
 use biplane_wire::{Checksum, Message, Op};
 
@@ -42,7 +45,7 @@ impl Replica {
     ///
     /// # Panics
     ///
-    /// When `op` is not the next one to be applied.
+    /// Panics if `op` is not the next one to be applied.
     pub fn applied(&mut self, op: Op) -> Option<u64> {
         let stored = self.log.entry(op);
         self.commit.apply(op, stored.map(PrepareEntry::checksum));
@@ -65,7 +68,7 @@ impl Replica {
     ///
     /// # Panics
     ///
-    /// When the transition is not in the table of [`TransferStage::may_become`].
+    /// Panics if the transition is not in the table of [`TransferStage::may_become`].
     pub fn set_transfer_stage(&mut self, stage: TransferStage) {
         assert!(
             self.transfer_stage.may_become(stage),
@@ -87,6 +90,7 @@ impl Replica {
     /// Reports that the local state now includes every op up to the op `floor`, although they were
     /// not applied one by one: transferred state was installed, or the disk turned out to have
     /// their effects. If `floor` is not above the applied op, only `commit_max` is updated.
+    /// `head_checksum` is the identity of the prepare at `floor`, if the caller knows it.
     ///
     /// Entries up to `floor` are dropped from the log, except the one at `floor` if it is the
     /// committed prepare. Entries above it stay if they chain to it or are part of the view's log.
@@ -135,6 +139,7 @@ impl Replica {
         self.finish_call(&mut cx);
     }
 
+    /// Truncates the log above the floor, unless the next entry is verified or chains to the floor.
     fn truncate_unchained_above_floor<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         let above = self.commit_min().next();
         let stays = match self.log.entry(above) {
@@ -181,7 +186,8 @@ impl Replica {
             .release_if_fetched(&self.log, self.commit_min());
     }
 
-    /// Handles the caller's confirmation that the journal has been truncated at `from`.
+    /// Handles the caller's confirmation that the journal has been truncated at `from`. The error
+    /// says that the confirmation was ignored, because it is stale.
     pub(super) fn on_truncated(&mut self, from: Op) -> Handled {
         if self.superblock.truncation_done(from) {
             Ok(())

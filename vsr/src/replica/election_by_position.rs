@@ -91,7 +91,8 @@ const PROBING_TIMEOUTS: u64 = 2;
 const ASSIGNED_OP_MIN: Op = Op(2);
 
 impl Replica {
-    /// Returns the result of the election by position that made this replica primary, once.
+    /// Returns the result of the election by position that made this replica primary. Later calls
+    /// return `None`.
     pub fn take_election(&mut self) -> Option<ElectedByPosition> {
         self.in_memory.as_mut()?.election_result.take()
     }
@@ -141,6 +142,7 @@ impl Replica {
         }
     }
 
+    /// Returns `RANKING_TIMEOUTS` in ticks.
     pub(super) fn ranking_ticks(&self) -> u64 {
         RANKING_TIMEOUTS * u64::from(self.config.timers.view_change_status)
     }
@@ -167,7 +169,8 @@ impl Replica {
         }
     }
 
-    /// Handles a peer's answer to the query for positions.
+    /// Handles a peer's answer to the query for positions. That is a peer query, so the answer
+    /// arrives in a `StateTransferTarget` frame.
     pub(super) fn on_position_answer<P: Plane>(
         &mut self,
         header: &StateTransferTargetHeader,
@@ -210,6 +213,7 @@ impl Replica {
         }
     }
 
+    /// Converts a peer's answer to a `Candidate`, an entry of the census.
     fn candidate(
         &self,
         header: &StateTransferTargetHeader,
@@ -263,6 +267,7 @@ impl Replica {
         let (age, all) = (census.age(now), census.with(own));
         let counted: Vec<_> = all.iter().copied().filter(|it| it.is_in_view).collect();
         let quorum = self.quorums.view_change;
+        // A replica must not start a view while it installs transferred state.
         if counted.len() < quorum.into() || self.is_installing_in_memory() {
             return;
         }
@@ -273,6 +278,7 @@ impl Replica {
         let Some(in_memory) = &mut self.in_memory else {
             return;
         };
+        // `waited` is the ticks for which this replica has had a quorum of answers.
         let waited = in_memory.wait_with_quorum(now);
         let timeouts = |count: u64| count * u64::from(timers.view_change_status);
         let others = |is_wanted: fn(&Candidate) -> bool| {
@@ -282,8 +288,8 @@ impl Replica {
         };
         // An amnesic replica has nothing to contribute, so it is not waited for.
         let missing = others(|it| it.is_in_view || it.is_amnesic);
-        // A nack quorum intersects every replication quorum, so one of these members has every
-        // committed op.
+        // A nack quorum, the number of nacks that discard an op, intersects every replication
+        // quorum. So one of these members has every committed op.
         let has_members =
             counted.iter().filter(|it| it.is_member).count() >= self.quorums.nack.into();
         let may_lead = if !has_members {
@@ -350,9 +356,9 @@ impl Replica {
         }
     }
 
-    /// Makes the replica's own log, up to its position, the log of this view. State without a
-    /// position is assigned one above the op `highest`, which the outcome reports as
-    /// `has_new_base`.
+    /// Makes the replica's own log, up to its position, the log of this view. If the state has no
+    /// position, the replica invents an applied op for it, its *base*, above the op `highest`. The
+    /// outcome then says `has_new_base`.
     pub(super) fn lead_with_own_log<P: Plane>(
         &mut self,
         highest: Op,
@@ -362,7 +368,8 @@ impl Replica {
         let Some(in_memory) = &mut self.in_memory else {
             return;
         };
-        // End a detachment, and go back to the op that was applied when it began.
+        // A detached replica *attaches* again: it goes back to the op that it had applied when it
+        // detached.
         let detached = in_memory.attach();
         if let Some(applied) = detached {
             self.commit.install(applied);
@@ -383,8 +390,9 @@ impl Replica {
             .log
             .header(head)
             .map_or(Op::ZERO, PrepareHeader::commit);
-        // The uncommitted ops must fit the pipeline, with one slot left for the op that follows a
-        // loss. The oldest ops that do not fit count as committed.
+        // The uncommitted ops must fit the pipeline, whose capacity is `prepare_queue`, with space
+        // left for the offset jump that follows a loss. The oldest ops that do not fit count as
+        // committed.
         let slots = self.config.limits.prepare_queue - u16::from(outcome.may_have_lost);
         let beyond_queue = head.0.saturating_sub(slots.into());
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));

@@ -3,8 +3,9 @@
 //! A restarted blank replica must assume that it lost data as soon as a peer is a member or has a
 //! log. Without these calls, such a cluster could be left with too few members to elect a primary.
 //!
-//! A replica is *empty* if it has neither log nor state. `Amnesia` is the state of an amnesic
-//! replica, and a blank one starts as such.
+//! A replica is *empty* if it has neither log nor state. A blank replica starts as amnesic, and
+//! `Amnesia` is what an amnesic replica keeps track of. The *first primary*, or *founder*, is
+//! replica 0, which leads the first view.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -16,15 +17,16 @@ use crate::role::amnesia::Amnesia;
 
 impl Replica {
     /// Returns the blank peers with which this replica waits to form a new group by majority. The
-    /// caller stores them with its amnesia marker (its durable record that the replica is amnesic),
-    /// and passes them to [`Replica::recall_cofounders`] after a restart.
+    /// caller stores them with its amnesia marker, and passes them to
+    /// [`Replica::recall_cofounders`] after a restart.
     #[must_use]
     pub fn cofounders(&self) -> ReplicaSet {
         let amnesia = self.role.amnesia();
         amnesia.map_or(ReplicaSet::EMPTY, Amnesia::blank_peers)
     }
 
-    /// Counts these peers as blank even if they have become members, as long as they are empty.
+    /// Restores the cofounders from before a restart. These peers count as blank even if they have
+    /// become members, as long as they are empty.
     pub fn recall_cofounders(&mut self, peers: ReplicaSet) {
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.recall_blank_peers(peers);
@@ -32,7 +34,7 @@ impl Replica {
     }
 
     /// Whether this replica is empty, shows no sign of having run before, and needs a primary to
-    /// become a member. The *founder* is replica 0, the primary of the first view.
+    /// become a member.
     #[must_use]
     pub fn awaits_founder(&self) -> bool {
         self.role
@@ -61,6 +63,7 @@ impl Replica {
             && self.commit_max() == Op::ZERO
             && head.is_some_and(|header| header.commit() == Op::ZERO)
             && self.verified_durable_head() == self.op_head;
+        // A halted replica has stopped after a fatal error.
         if !is_first_primary || self.is_normal() || self.halted.is_some() {
             return;
         }
@@ -69,9 +72,11 @@ impl Replica {
         };
         tracing::info!(view = view.0, "resuming an interrupted first boot");
         let mut cx = Context { plane, out };
-        // Start a view change, and make this replica's log that of the new view, without a merge.
+        // The replica starts a view change, and makes its own log that of the new view, without a
+        // merge.
         self.elect_after_probing(view, &mut cx);
         self.elect_with_own_log(self.op_head, &mut cx);
+        // Every call ends by sending the frames and writes that have become possible.
         self.finish_call(&mut cx);
     }
 }

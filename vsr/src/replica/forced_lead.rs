@@ -36,6 +36,8 @@ pub(super) struct ForcedLead {
 }
 
 impl ForcedLead {
+    /// Records a peer's answer to the peer query. The answer arrives in a `StateTransferTarget`
+    /// frame, and `standing` is the status that it reports.
     pub(super) fn on_answer(&mut self, config: &Config, header: &StateTransferTargetHeader) {
         if let Some(standing) = self.query.read(config, header) {
             self.query.note(header.frame.replica(), standing);
@@ -78,6 +80,7 @@ impl Replica {
             return false;
         };
         let answered = forced.query.answered();
+        // `silent` here means the connected peers that have not answered yet.
         let silent = self.peers.reachable().minus(answered);
         if !silent.is_empty() || answered.len() + 1 < self.quorums.replication {
             for to in silent.iter() {
@@ -94,8 +97,8 @@ impl Replica {
             || self.controls.has_partial_state
             || self.is_installing_in_memory()
         {
-            // The group may still recover without a loss, or this replica's state is incomplete.
-            // Start the wait again.
+            // The group may still recover without a loss, or this replica's state is incomplete, so
+            // the wait starts again.
             self.force_lead();
             return false;
         }
@@ -128,7 +131,7 @@ impl Replica {
         true
     }
 
-    /// The commit point that this replica reports to a peer's query.
+    /// Returns the commit point that this replica reports to a peer's query.
     pub(super) fn reported_commit(&self) -> Op {
         if self.controls.accepts_loss {
             self.usable_commit()
@@ -154,7 +157,7 @@ impl Replica {
         }
     }
 
-    /// The group has a primary again, so the operator's command has served its purpose.
+    /// Ends the operator's command, because the group has a primary again.
     pub(super) fn end_forced_lead(&mut self) {
         (self.controls.forced_lead, self.controls.accepts_loss) = (None, false);
     }
@@ -163,7 +166,7 @@ impl Replica {
         self.commit_max().min(self.usable_head())
     }
 
-    /// The last op of the log with which this replica could lead.
+    /// Returns the last op of the log with which this replica could lead.
     fn usable_head(&self) -> Op {
         match self.in_memory {
             Some(_) => self.position().op,
@@ -172,7 +175,7 @@ impl Replica {
     }
 
     /// Returns the end of the unbroken run of verified and durable ops above the applied op, at
-    /// most one pipeline above the commit point.
+    /// most the pipeline's capacity (`prepare_queue`) above the commit point.
     pub(super) fn verified_durable_head(&self) -> Op {
         let most = Op(self.commit_max().0 + u64::from(self.config.limits.prepare_queue));
         let mut head = self.commit_min();
@@ -188,11 +191,13 @@ impl Replica {
             op = head.0,
             "force-lead: leading with this replica's log; later acknowledged writes are lost"
         );
+        // The operator has accepted the loss, so the replica no longer counts as amnesic.
         self.role.take_amnesia();
         self.enter_view_change(view, cx);
         if self.in_memory.is_some() {
-            // Report this like an election by position in which not all replicas answered.
-            // `has_new_base` is set later, if the state has no position and must be given one.
+            // The outcome is that of an election by position in which not all replicas answered.
+            // `has_new_base` is set later, if the state has no position and the replica must invent
+            // an applied op, a *base*, for it.
             let outcome = ElectedByPosition {
                 may_have_lost: true,
                 was_complete: false,
@@ -200,6 +205,7 @@ impl Replica {
             };
             return self.lead_with_own_log(head, outcome, cx);
         }
+        // The commit point must not be above the log that remains.
         self.commit.cap(head);
         self.elect_with_own_log(head, cx);
     }

@@ -15,12 +15,13 @@ impl Replica {
     ///
     /// # Panics
     ///
-    /// On the first invariant that does not hold.
+    /// Panics on the first invariant that does not hold.
     pub fn check_invariants(&self) {
         self.check_counters();
         self.check_log();
         let limits = &self.config.limits;
         match &self.role {
+            // A halted primary has stopped after a fatal error, so its pipeline is not checked.
             Role::Primary(primary) if self.halted.is_none() => self.check_primary(primary),
             Role::Backup { backup, .. } => {
                 // Early prepares are those that a backup buffers because an op before them is
@@ -30,6 +31,7 @@ impl Replica {
             }
             _ => {}
         }
+        // `request_queue` limits the requests that wait for space in the pipeline.
         assert!(self.requests_queued() <= usize::from(limits.request_queue));
         if let Some(elect) = self.role.primary_elect() {
             assert!(
@@ -45,7 +47,7 @@ impl Replica {
 
     /// Checks the order of the views and ops, and that the role fits the view.
     fn check_counters(&self) {
-        // The messages call the superblock's content the record.
+        // In the assertions, "the record" is the content of the superblock.
         let durable = self.superblock.durable();
         assert!(
             durable.view <= self.view(),
@@ -68,6 +70,8 @@ impl Replica {
             "applied ops are part of the log"
         );
         assert!(self.is_member() || !self.leads(), "a primary is a member");
+        // `leads` says that the replica acts as primary, and `is_primary_by_view_number` only that
+        // the view names it.
         if self.is_normal() {
             assert!(
                 self.views.log_view() == self.view(),
@@ -80,6 +84,8 @@ impl Replica {
         }
     }
 
+    /// Checks that the entries belong to this cluster, ascend, and chain where they are verified
+    /// ("sure"). An entry's `trust` says whether it is verified.
     fn check_log(&self) {
         let entries: Vec<_> = self
             .log
@@ -121,6 +127,8 @@ impl Replica {
         }
     }
 
+    /// Checks that a primary has all its unapplied ops, and that the uncommitted ones are in the
+    /// pipeline, whose capacity is `prepare_queue`.
     fn check_primary(&self, primary: &Primary) {
         assert!(
             self.commit_max() <= self.op_head,

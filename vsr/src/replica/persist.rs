@@ -5,6 +5,7 @@
 //! write is in progress. It may be in another view or role when the write completes, so the pending
 //! messages are stored in the role and dropped with it.
 //!
+//! A *record* here is the content of the superblock: the view, the log view and a commit point.
 //! `adoption` tracks the log of an adopted `StartView` until all its uncommitted prepares are here.
 //! `acknowledged` tracks how far the replica has acknowledged its log, and which commit point the
 //! superblock needs to cover the holes below that. `Handled` is the result of a handler, whose
@@ -98,6 +99,7 @@ impl Replica {
         }
     }
 
+    /// Handles a completed superblock write. A primary then sends what waited for its view.
     pub(super) fn on_persisted<P: Plane>(
         &mut self,
         record: SuperblockRecord,
@@ -117,6 +119,7 @@ impl Replica {
         Ok(())
     }
 
+    /// Schedules another attempt after a failed superblock write.
     pub(super) fn on_persist_failed(&mut self) -> Handled {
         if !mutated!(NoPersistRetry) {
             self.superblock.persist_failed(self.timers.now());
@@ -154,9 +157,9 @@ impl Replica {
             }
         } else if let Some(primary) = self.role.primary_mut() {
             let due = primary.take_messages_due();
-            // Apache Iggy accepts no prepare at or below the head that it has adopted. So the first
-            // `StartView` leaves out the ops that were admitted during the superblock write, none
-            // of which has been sent yet.
+            // An Apache Iggy backup accepts no prepare at or below the head that it has adopted. So
+            // the first `StartView` leaves out the ops that were admitted during the superblock
+            // write, none of which has been sent yet.
             let start_head = self.views.head_at_view_start().filter(|_| due.is_first);
             let head = start_head.map_or(self.op_head, |head| head.min(self.op_head));
             if due.to_all {

@@ -1,13 +1,14 @@
 //! Probing: a replica that has restarted or fallen behind asks for the current view with
 //! `RequestStartView`, and the primary answers with `StartView`. This file also handles the timeout
-//! for a silent primary.
+//! for a primary that sends no heartbeats.
 //!
 //! A probing replica acknowledges nothing until a primary answers. If none does, all replicas may
 //! have restarted at once, so it starts a view change with the log that it has. It does that when
 //! its probes have timed out, or as soon as all peers probe too.
 //!
 //! `transition!` logs a change of role. A handler returns `Handled`, whose error says why the input
-//! was ignored.
+//! was ignored. A role's `amnesia` is set if the replica is amnesic. `is_primary_by_view_number`
+//! says that the view names this replica as primary, whatever its status.
 
 use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
@@ -71,6 +72,8 @@ impl Replica {
         }
     }
 
+    /// Handles the probe timer. A recovering replica probes again, or gives up and starts a view
+    /// change. A replica in a view change checks whether the view has started without it.
     pub(super) fn on_probe_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if self.try_forced_lead(cx) {
             return;
@@ -107,7 +110,8 @@ impl Replica {
 
     /// Starts a view change with the replica's own log, because no primary has answered.
     pub(super) fn elect_after_probing<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
-        // No peer has offered its state yet, so the transfer is given up.
+        // In the stage `AwaitingTarget`, no peer has offered its state yet, so the replica gives up
+        // the state transfer.
         if self.transfer_stage == TransferStage::AwaitingTarget {
             self.abandon_transfer(cx);
         }
@@ -135,8 +139,8 @@ impl Replica {
     }
 
     /// Joins the change to `view` that `from` starts, if all peers have probed. If the replicas
-    /// stopped in different views, only the primary of the highest one can tell that it has no
-    /// primary, so the others must follow its lead.
+    /// stopped in different views, only the replica that the highest view names as primary can tell
+    /// that this view has no working primary, so the others must join its view change.
     pub(super) fn join_election_of_probers<P>(
         &mut self,
         from: ReplicaId,
@@ -155,6 +159,8 @@ impl Replica {
         }
     }
 
+    /// Handles a peer's probe. The primary queues a `StartView` as the answer, and a replica that
+    /// probes itself records that this peer does too.
     pub(super) fn on_request_start_view<P: Plane>(
         &mut self,
         header: &RequestStartViewHeader,

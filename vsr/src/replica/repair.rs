@@ -1,15 +1,17 @@
-//! The replica's side of journal repair: it reports which ops are missing, and verifies the
-//! prepares that peers send for them (chapter 03 section 6.9, chapter 04 sections 2.2, 2.6, 2.7).
+//! The replica's side of repair: it reports which ops are missing, and verifies the prepares that
+//! peers send for them (chapter 03 section 6.9, chapter 04 sections 2.2, 2.6, 2.7).
 //!
-//! A repaired prepare comes from a peer's journal, not from the primary, and its frame identifies
-//! no repair session. So only its content can prove it right: the adopted or merged log lists it,
-//! it is the parent of a verified prepare, or its op is committed and it chains to a verified one.
-//! A committed prepare that cannot be proven yet enters the log as `Trust::FromPeer`. The *repair
-//! window* is the range of ops above the applied one that the log accepts.
+//! A repaired prepare comes from a peer's journal, not from the primary, and its frame does not say
+//! which request it answers. So only its content can prove it right: the adopted or merged log
+//! lists it, it is the parent of a verified prepare, or its op is committed and it chains to a
+//! verified one. An entry's `Trust` says how far it is proven, and a committed prepare that cannot
+//! be proven yet enters the log as `FromPeer`. The *repair window* is the range of ops above the
+//! applied one that the log accepts.
 //!
-//! The *view's log* is that adopted or merged log. A `NeedKind` says which ops are missing:
-//! committed ones (`Gap`), uncommitted ones of the adopted log (`Suffix`), or those that a
-//! primary-elect needs to start its view (`Elect`).
+//! The *view's log* is that adopted or merged log, and `adoption` keeps the adopted headers. A
+//! `RepairNeed` is a range of missing ops, with the peers to ask (`sources`) if that matters. Its
+//! `NeedKind` says which ops are missing: committed ones (`Gap`), uncommitted ones of the adopted
+//! log (`Suffix`), or those that a primary-elect needs to start its view (`Elect`).
 
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
@@ -28,6 +30,7 @@ impl Replica {
     /// the replica is neither Normal nor a primary-elect that has decided on its log.
     #[must_use]
     pub fn repair_need(&self) -> Option<RepairNeed> {
+        // A halted replica has stopped after a fatal error.
         if self.is_transferring() || self.is_detached() || self.halted.is_some() {
             return None;
         }
@@ -40,7 +43,7 @@ impl Replica {
         }
     }
 
-    /// Returns the ops that a Normal replica lacks, whether it is the primary or a backup.
+    /// Returns the ops that a Normal replica lacks. *Follower* here includes the primary.
     fn need_of_follower(&self) -> Option<RepairNeed> {
         let view = self.view();
         let need = |kind, from, to| RepairNeed {
@@ -113,6 +116,7 @@ impl Replica {
         Some((first, to))
     }
 
+    /// Returns the ops of the merged log that a primary-elect lacks.
     fn need_of_elect(&self, elect: &PrimaryElect, votes: &[Vote]) -> Option<RepairNeed> {
         let low = elect.first_unchecked(self.commit_min());
         let (from, to) = self.missing_between(low, elect.merged().head)?;
@@ -165,8 +169,10 @@ impl Replica {
         self.verified_header_above(op).map(PrepareHeader::parent)
     }
 
-    /// Verifies a prepare from a peer's journal and adds it to the log. The caller must have
-    /// changed its command back to `Prepare`; all other checks happen here.
+    /// Verifies a prepare from a peer's journal and adds it to the log. It arrives as a
+    /// `RepairPrepare`, and the caller must have changed its command back to `Prepare`; all other
+    /// checks happen here. The result, `Ingest`, says whether the prepare was added (`Journaled`),
+    /// was already there, or was dropped.
     pub fn ingest_repaired<P: Plane>(
         &mut self,
         prepare: Message,
@@ -192,19 +198,21 @@ impl Replica {
         outcome
     }
 
+    /// Decides what to do with a repaired prepare. The error says why it is dropped.
     fn check_repaired(&self, prepare: &Message) -> Result<RepairDecision, IngestRefusal> {
         if prepare.command() != Command::Prepare {
             return Err(IngestRefusal::Corrupt);
         }
         let header = prepare.header::<PrepareHeader>();
         let is_own_group = header.group() == self.config.group
-            // Old metadata logs carry no group.
+            // The prepares in old metadata logs have 0 as their group.
             || (self.config.group.is_metadata()
                 && header.group().0 == 0
                 && header.operation().is_metadata_plane());
         if header.frame.cluster() != self.config.cluster || !is_own_group {
             return Err(IngestRefusal::Corrupt);
         }
+        // This verifies the checksums of the header and the body.
         if prepare::verify_ingest(header, prepare.body()).is_err() {
             return Err(IngestRefusal::Corrupt);
         }
@@ -240,7 +248,8 @@ impl Replica {
             .view_log_header(op)
             .is_some_and(|listed| !has_same_identity(listed, header))
         {
-            // `NotNamed`: the view's log has another prepare here, or nothing identifies this one.
+            // `NotNamed` means that the view's log has another prepare at this op, as here, or that
+            // nothing identifies this one.
             return Err(IngestRefusal::NotNamed);
         }
         let is_here = |stored: &PrepareEntry| {
@@ -269,6 +278,7 @@ impl Replica {
         Ok(RepairDecision::Enter(Trust::FromPeer))
     }
 
+    /// Whether a prepare breaks the hash chain to a verified neighbour, and so is `Unchained`.
     fn contradicts_neighbours(&self, header: &PrepareHeader) -> bool {
         let identity = header.frame.checksum();
         let above = self.verified_header_above(header.op());
@@ -306,6 +316,8 @@ impl Replica {
         if let Err(reason) = cx.plane.accept(&prepare, Source::Repair) {
             return Ingest::Ignored(IngestRefusal::Plane(reason));
         }
+        // A primary-elect records what it fetches, and whether that replaces a damaged entry,
+        // because these prepares must not count as its own if the view never starts.
         let fills_damage = self.log.is_damaged(op);
         self.add_to_log(prepare, trust, false, cx);
         match self

@@ -1,10 +1,11 @@
-//! Repair by identity, for a primary-elect that ordinary repair cannot help.
+//! Lets a primary-elect request a prepare by its identity, when ordinary repair cannot supply it.
 //!
-//! A replica cannot verify an intact record that lies below a damaged one, so it does not serve it.
-//! If all replicas' logs are damaged at different ops, each may have what another lacks, and the
-//! election would never end. But the primary-elect knows the identity of the highest op that it
-//! lacks, from the parent checksum of the next op. It asks all peers for just that op, with the
-//! identity as the nonce, and any peer that has the prepare answers.
+//! A replica cannot verify an intact journal record that lies below a damaged one, so it doubts
+//! that record and does not serve it. If all replicas' logs are damaged at different ops, each may
+//! have what another lacks, and the election would never end. But the primary-elect knows the
+//! identity of the highest op that it lacks, from the parent checksum of the next op. It asks all
+//! peers for just that op, with the identity in the nonce field of `RequestPrepares`, and any peer
+//! that has the prepare answers.
 
 use biplane_wire::{Command, Message, Op, PrepareHeader, RequestPreparesHeader};
 
@@ -60,8 +61,9 @@ impl Replica {
             .is_some_and(|elect| elect.requested_identity == Some(prepare.frame.checksum()))
     }
 
-    /// Returns the `RepairPrepare` for a request whose nonce is the identity of a prepare in the
-    /// log, verified or not. The caller sends it in place of an ordinary answer.
+    /// Returns the answer to a request whose nonce is the identity of a prepare in the log,
+    /// verified or not. The answer is a `RepairPrepare`, the frame in which repair sends a prepare.
+    /// The caller sends it in place of the ordinary answer.
     #[must_use]
     pub fn answer_by_identity(&self, request: &RequestPreparesHeader) -> Option<Message> {
         let stored = self.log.entry(request.from_op())?;

@@ -5,10 +5,11 @@
 //! contradict the new log are truncated before anything is acknowledged, and the superblock records
 //! the new log view only after the journal has confirmed the truncation.
 //!
-//! An `Adoption` has the headers of the new log, and `Ignored` is the reason why a message had no
-//! effect. Each mutation here adopts a message that must be ignored: one that ends below the commit
-//! point (`AdoptsBelowCommit`), a duplicate (`ViewAdoptedAgain`), or one that is older than a
-//! prepare in the log (`OvertakenIsAdopted`).
+//! An `Adoption` has the headers of the new log. The handler returns `Handled`, whose error
+//! (`Ignored`) says why a message had no effect, and `transition!` logs a change of role. Each
+//! mutation here adopts a message that must be ignored: one that ends below the commit point
+//! (`AdoptsBelowCommit`), a duplicate (`ViewAdoptedAgain`), or one that is older than a prepare in
+//! the log (`OvertakenIsAdopted`).
 
 use biplane_wire::{Op, StartViewHeader, Suffix, SuffixError, Typed};
 
@@ -31,6 +32,7 @@ impl Replica {
         self.check_sender(&header.frame, header.group())?;
         let suffix = match Suffix::of_start_view(frame) {
             Ok(suffix) => Some(suffix),
+            // The body does not match its checksum.
             Err(SuffixError::BodySeal) => return Err(Ignored::Corrupt),
             Err(error) => {
                 tracing::warn!(group = %self.config.group, %error, "undecodable StartView suffix");
@@ -44,8 +46,8 @@ impl Replica {
         if view < self.view() {
             return Err(Ignored::ViewOlder);
         }
-        // A replica that has lost data or a log in memory must not adopt a message that may be
-        // older than the acknowledgements that it has forgotten.
+        // An amnesic replica, or one that has lost its log in memory in a crash, must not adopt a
+        // message that may be older than the acknowledgements that it has forgotten.
         let amnesia = self.role.amnesia();
         if self.answers_earlier_incarnation(header)
             || amnesia.is_some_and(|it| it.may_predate_loss(header, self.config.incarnation))
@@ -53,8 +55,8 @@ impl Replica {
         {
             return Err(Ignored::OtherIncarnation);
         }
-        // While a replica with its log in memory installs transferred state, it only notes the
-        // view, which may lack the op of that state.
+        // While a replica with its log in memory installs transferred state, it only records that
+        // it has seen the view, which may lack the op of that state.
         if self.is_installing_in_memory() && (view > self.views.log_view() || !self.is_normal()) {
             self.views.record_later_view(view);
             return Err(Ignored::Transferring);
@@ -136,6 +138,7 @@ impl Replica {
         let view = header.frame.view();
         let commit_known = self.commit_max();
         self.leave_role(cx);
+        // The replica becomes a backup.
         self.role.follow();
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.on_adopted(view, header.op());
@@ -150,10 +153,12 @@ impl Replica {
             // This is the op that must commit before the state found at boot may answer clients.
             self.recovered_head = self.recovered_head.min(self.op_head);
         }
-        // Truncate the entries that contradict the new log, and verify those that match it.
+        // `reconcile` truncates the entries that contradict the new log, and verifies those that
+        // match it.
         self.reconcile(commit_known, cx);
         // The primary's commit point may be lower than this replica's. It then needs
-        // acknowledgements for the ops in between too.
+        // acknowledgements for the ops in between too. No log has more than `PIPELINE_MAX`
+        // uncommitted ops.
         let uncommitted_low = self.op_head.0.saturating_sub(PIPELINE_MAX);
         let low = header.commit().max(Op(uncommitted_low));
         self.acknowledged
@@ -163,7 +168,8 @@ impl Replica {
         self.timers.stop(TimerName::SendHeartbeat);
         self.timers.start(TimerName::HeartbeatTimeout);
         cx.out.push(Output::Role(RoleChange::Backup { view }));
-        // A state transfer is needed and has no provider yet, so it can begin from this primary.
+        // In the stage `AwaitingTarget`, a state transfer is needed and has no provider yet, so it
+        // can begin from this primary.
         if self.transfer_stage == TransferStage::AwaitingTarget {
             let from = header.frame.replica();
             cx.out

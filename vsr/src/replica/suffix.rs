@@ -1,11 +1,15 @@
 //! Builds the suffix of `DoViewChange` and `StartView` messages: for each op from the head down to
-//! the commit point, its header, and whether this replica can serve it or nacks it.
+//! the commit point, its header, and whether this replica can serve it or nacks it. The
+//! primary-elect decides from these suffixes which uncommitted ops survive, and the backups adopt
+//! the result.
 //!
 //! The suffix is built from the log each time it is needed. Nothing is cached, so a suffix can
 //! never describe the log from before a truncation.
 //!
 //! `adoption` has the headers of the last adopted `StartView`. `in_memory` is set if the log is
-//! kept only in memory, and `is_log_lost` says that a restart has lost the log of the log view.
+//! kept only in memory, and `is_log_lost` says that a restart has lost the log of the log view. An
+//! entry's `Trust` says whether it is verified, suspect or stray. Its `Storage` is `Writing` during
+//! the append, and `Memory` if the plane requires no write.
 //!
 //! Each mutation breaks one rule: `HeadlessClaimsView` claims the log view without the header of
 //! the head, `WritingIsPresent` marks a prepare as present while it is being written, and
@@ -20,7 +24,7 @@ use crate::mutation::mutated;
 use crate::suffix_merge::{Vote, VoteEntry};
 
 impl Replica {
-    /// Returns the commit point for those messages, which is never above the head.
+    /// Returns the commit point for a `DoViewChange` or `StartView`, which is never above the head.
     pub(super) fn commit_to_send(&self) -> Op {
         self.commit_max().min(self.op_head)
     }
@@ -33,7 +37,7 @@ impl Replica {
     /// acknowledgement or a later one.
     pub(super) fn log_view_to_send(&self) -> View {
         if self.views.is_log_lost() && self.in_memory.is_some() {
-            // It restarted with the log up to its position.
+            // The replica restarted with the log up to its position.
             self.position().view
         } else if self.views.is_log_lost()
             || self.is_head_unknown() && !mutated!(HeadlessClaimsView)
@@ -55,7 +59,8 @@ impl Replica {
             && !self.log.is_damaged(head)
     }
 
-    /// Returns the ops that the suffix describes, from `top` down to the commit point.
+    /// Returns the ops that the suffix describes, from `top` down to the commit point. A suffix has
+    /// space for `PIPELINE_MAX` uncommitted ops.
     fn suffix_ops(&self, top: Op) -> impl Iterator<Item = Op> + use<> {
         let low = self
             .commit_to_send()

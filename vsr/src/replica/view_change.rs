@@ -9,9 +9,12 @@
 //! Names from other modules:
 //!
 //! - `in_memory` is the position and membership of a replica whose log is only in memory.
-//! - `adoption` has the headers of the last adopted `StartView`.
+//! - `adoption` has the headers of the last adopted `StartView`, and `Election` is the state of one
+//!   view change. An `elect` is a primary-elect.
 //! - `has_partial_state` says that the plane lacks part of the state that the applied ops produced.
 //! - `recovered_head` is the op that must commit before the state found at boot may answer clients.
+//! - A handler returns `Handled`, whose error (`Ignored`) says why the input had no effect.
+//!   `transition!` logs a change of role.
 //! - The deliberate bugs: with `RecoveringVotes` a restarted replica votes at once, with
 //!   `LogViewAtMerge` a primary-elect raises its log view before it has the whole log, and with
 //!   `SuffixForgotten` a new primary drops the uncommitted ops.
@@ -78,6 +81,7 @@ impl Replica {
         self.timers.start(TimerName::StartViewChange);
         self.timers.start(TimerName::ViewChangeTimeout);
         self.timers.start(TimerName::Probe);
+        // If the new view's primary is down, the next view change comes sooner.
         self.skip_down_primary();
         cx.out.push(Output::Role(RoleChange::ViewChange { view }));
         super::transition!(
@@ -114,7 +118,8 @@ impl Replica {
 
     /// Cleans up the current role before it is replaced.
     pub(super) fn leave_role<P>(&mut self, cx: &mut Context<'_, P>) {
-        // This is how long a comparison of the peers' positions stays valid.
+        // A replica that is not a member *ranks* its peers by their positions. The result stays
+        // valid for this many ticks.
         let ranking_ticks = self.ranking_ticks();
         if self.is_normal()
             && let Some(in_memory) = &mut self.in_memory
@@ -122,6 +127,7 @@ impl Replica {
             in_memory.end_normal(self.timers.now(), ranking_ticks);
         }
         if let Some(primary) = self.role.primary_mut() {
+            // The clients learn that their requests are rejected, or have an unknown outcome.
             primary.release_clients(cx.out);
         }
         self.abandon_merged_log();
@@ -255,6 +261,8 @@ impl Replica {
                 tracing::debug!(group = %self.config.group, op = op.0, "votes do not suffice");
                 return;
             }
+            // No vote that can still come would decide this op, or the votes contradict what is
+            // committed.
             Merge::Deadlock { op } => {
                 tracing::error!(group = %self.config.group, op = op.0, "votes contradict");
                 return;
@@ -273,7 +281,7 @@ impl Replica {
         let commit_known = self.commit_max();
         self.commit.raise(merged.commit);
         self.set_elect(PrimaryElect::new(merged, self.commit_min()));
-        // Make the local log agree with the merged one.
+        // `reconcile` makes the local log agree with the merged one.
         self.reconcile(commit_known, cx);
         if mutated!(LogViewAtMerge) {
             self.views.raise_log_view_to_view();
@@ -316,7 +324,7 @@ impl Replica {
     }
 
     /// Whether the merged log includes every committed op, and its uncommitted ops fit this
-    /// replica's pipeline.
+    /// replica's pipeline, whose capacity is `prepare_queue`.
     fn can_lead(&self, merged: &MergedLog) -> bool {
         let commit = self.commit_max().max(merged.commit);
         if merged.head < commit {
@@ -431,6 +439,7 @@ impl Replica {
         election.repeat_do_view_change();
     }
 
+    /// Handles the view change timeout, and usually moves on to the next view.
     pub(super) fn on_view_change_status_timer<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         // The probe timer's handler may have won the election in this same tick.
         self.try_start_view(cx);

@@ -1,5 +1,6 @@
-//! The state that only a backup has: prepares that arrived out of order, and a pool of `PrepareOk`
-//! frames that saves an allocation for each acknowledgement.
+//! The state that only a backup has, and that is dropped when its role changes: prepares that
+//! arrived out of order, and a pool of `PrepareOk` frames that saves an allocation for each
+//! acknowledgement.
 
 use std::collections::VecDeque;
 
@@ -8,6 +9,7 @@ use biplane_wire::{HEADER_SIZE, Message, PrepareOkHeader};
 use super::early_prepares::EarlyPrepares;
 use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
 
+/// The buffers of a backup.
 #[derive(Debug, Default)]
 pub(crate) struct Backup {
     /// The prepares that arrived before their predecessors.

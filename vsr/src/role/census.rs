@@ -2,7 +2,8 @@
 //! in one view, and the ranking that chooses the next primary from them. A group whose logs are
 //! only in memory elects this way when too few members are left for an ordinary view change.
 //!
-//! In a ranking, `quorum` is the size of a view change quorum. A replica whose position is at op 0
+//! A `Candidate` is one replica in the ranking, and a peer is *outranked* if it ranks below
+//! another. `quorum` is the size of a view change quorum. A replica whose position is at op 0
 //! counts as having no position.
 
 use biplane_wire::{Op, ReplicaId};
@@ -24,19 +25,22 @@ pub(crate) struct Census {
 pub(crate) struct Candidate {
     pub(crate) replica: ReplicaId,
     pub(crate) position: Position,
-    /// How far its state reaches, or 0 if it has none.
+    /// How far the replica's state reaches, or 0 if it has none.
     pub(crate) extent: u64,
     pub(crate) is_member: bool,
-    /// Whether it is amnesic: it may have lost its durable views as well as its log.
+    /// Whether the replica is amnesic: it may have lost its recorded view as well as its log.
     pub(crate) is_amnesic: bool,
-    /// Whether it is durably in the current view and not amnesic. Only then does its answer count.
+    /// Whether the replica has durably recorded the current view, and is not amnesic. Only then
+    /// does its answer count.
     pub(crate) is_in_view: bool,
-    /// Whether it is an older peer with more data than this replica. Such a peer has no position,
-    /// and can be elected only by `DoViewChange` messages.
+    /// Whether the replica is an older peer with more data than this one. Such a peer has no
+    /// position, and can be elected only by `DoViewChange` messages.
     pub(crate) is_older_and_ahead: bool,
 }
 
 impl Census {
+    /// Starts a census at tick `now`. `random` goes into the query's nonce, which the answers must
+    /// repeat.
     pub(crate) fn new(random: u64, now: u64) -> Self {
         Self {
             query: PeerQuery::for_positions(random),
@@ -49,6 +53,7 @@ impl Census {
         &self.query
     }
 
+    /// Returns the ticks since the census began.
     pub(crate) fn age(&self, now: u64) -> u64 {
         now - self.began
     }

@@ -1,4 +1,4 @@
-//! Buffers the prepares that reach a backup before their predecessor.
+//! Buffers *early* prepares: those that reach a backup before their predecessor.
 //!
 //! A backup appends only at its head, so after one lost frame it cannot accept the following
 //! prepares (chapter 03 section 6.4 row 10b). If it dropped them, it would be behind again after
@@ -112,6 +112,7 @@ mod tests {
         prepare::build_with_body(header, &[variant])
     }
 
+    /// Returns the small limits for tests (`tiny`), with these bounds on early prepares.
     fn limits(early_prepares: u16, early_bytes: usize) -> Limits {
         Limits {
             early_prepares,

@@ -1,5 +1,6 @@
-//! The state of a replica in a view change: the messages received and due, and a count of the view
-//! changes that failed directly before this one.
+//! The state of a replica in a view change, here called an *election*: the messages that it has
+//! received, those that are *due* to be sent, and a count of the view changes that failed directly
+//! before this one.
 //!
 //! If every replica has had its turn as primary-elect, each with a quorum, and no view has started,
 //! waiting longer will not help. The replica reports that as a [`FailedRound`], and the caller
@@ -27,7 +28,7 @@ pub(crate) struct Election {
     has_voted: bool,
     due: MessagesDue,
     failed: FailedViews,
-    /// Whether a probe interval has passed in this view.
+    /// Whether the interval between two probes has passed in this view.
     pub(crate) probe_interval_passed: bool,
     /// The peers' positions, once this replica has asked for them.
     pub(crate) census: Option<Box<Census>>,
@@ -68,7 +69,8 @@ pub struct FailedRound {
 }
 
 impl Election {
-    /// Creates the state of a view change that does not follow a failed one.
+    /// Creates the state of a view change that does not follow a failed one. `now` is the current
+    /// tick.
     pub(crate) fn new(now: u64) -> Self {
         Self {
             since: now,
@@ -110,6 +112,8 @@ impl Election {
         }
     }
 
+    /// Returns the failed round, once as many views have failed as there are replicas, and this
+    /// replica was primary-elect in one of them.
     pub(crate) fn failed_round(&self, config: &Config, now: u64) -> Option<FailedRound> {
         let (failed, round) = (self.failed, u32::from(config.replica_count));
         (failed.lacked_ops && failed.count >= round).then(|| FailedRound {
@@ -118,7 +122,8 @@ impl Election {
         })
     }
 
-    /// Forgets all that was collected in this view, and withdraws an own vote that is still due.
+    /// Forgets all that was collected in this view, and withdraws this replica's vote if it has not
+    /// been sent yet.
     pub(crate) fn forget_votes(&mut self) {
         *self = Self {
             due: MessagesDue {
@@ -151,8 +156,8 @@ impl Election {
         self.peers().len() + 1 >= quorums.view_change
     }
 
-    /// Marks this replica's `DoViewChange` as due once enough peers have sent `StartViewChange`.
-    /// Returns whether this call did so.
+    /// Marks this replica's `DoViewChange` as due once enough peers (`others_before_vote`) have
+    /// sent `StartViewChange`. Returns whether this call did so.
     pub(crate) fn try_vote(&mut self, quorums: Quorums) -> bool {
         let votes_now =
             !self.has_voted && self.start_view_change_senders.len() >= quorums.others_before_vote;

@@ -1,5 +1,6 @@
-//! The state that only a primary has: the prepares in flight, the requests that wait for a slot in
-//! the pipeline, and the `StartView` messages that wait for the view to become durable.
+//! The state that only a primary has, and that is dropped when its role changes: the prepares in
+//! flight, the requests that wait for space in the pipeline, and the `StartView` messages that wait
+//! for the view to become durable.
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,8 @@ use crate::config::{Limits, Timers};
 use crate::constants::{CODE_NOT_COMMITTED, HEARTBEATS_UNTIL_IDLE, PROBE_ANSWERS_MAX};
 use crate::io::{Admission, DenyReason, Output, Refusal};
 
-/// The maximum number of pipeline slots that are allocated in advance. Most groups never use more.
+/// The maximum number of pipeline entries that are allocated in advance. Most groups never use
+/// more.
 const RESERVED_MAX: u16 = 32;
 
 #[derive(Debug)]
@@ -29,7 +31,7 @@ pub(crate) struct QueuedRequest {
     pub(crate) token: u64,
 }
 
-/// The `StartView` messages to send.
+/// The `StartView` messages that are *due*: they are sent as soon as the view is durable.
 #[derive(Debug, Default)]
 pub(crate) struct StartViewsDue {
     /// Whether a `StartView` must be broadcast.
@@ -50,6 +52,7 @@ pub(crate) struct ProbeAnswer {
 impl Primary {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
+            // `prepare_queue` is the configured limit on the prepares in flight.
             pipeline: Pipeline::with_capacity(limits.prepare_queue.min(RESERVED_MAX).into()),
             requests: VecDeque::new(),
             idle_heartbeats: 0,
@@ -61,17 +64,20 @@ impl Primary {
         self.requests.len()
     }
 
+    /// Whether fewer than `depth` prepares are in flight.
     pub(crate) fn has_capacity(&self, depth: u16) -> bool {
         self.pipeline.len() < usize::from(depth)
     }
 
     /// Whether a request of `client` is in flight or queued.
     pub(crate) fn has_client(&self, client: ClientId) -> bool {
+        // A routed request is a client's request with the id of its group added.
         let is_own =
             |it: &QueuedRequest| it.request.header::<RoutedRequestHeader>().client() == client;
         self.pipeline.has_client(client) || self.requests.iter().any(is_own)
     }
 
+    /// Queues a request, or refuses it if `request_queue` requests already wait.
     pub(crate) fn enqueue(&mut self, waiting: QueuedRequest, limits: &Limits) -> Admission {
         if self.requests.len() >= usize::from(limits.request_queue) {
             return Admission::Refused {
@@ -93,7 +99,9 @@ impl Primary {
         may_go.then(|| self.requests.pop_front())?
     }
 
-    /// Reports an unknown outcome for the prepares in flight, and rejects the queued requests.
+    /// Answers all waiting clients, because this replica stops being primary. It reports an unknown
+    /// outcome for the prepares in flight, and rejects the queued requests with
+    /// `TransientNotCommitted`.
     pub(crate) fn release_clients(&mut self, out: &mut Vec<Output>) {
         self.pipeline.cancel_all(out);
         for QueuedRequest { request, token } in self.requests.drain(..) {
@@ -106,7 +114,7 @@ impl Primary {
         }
     }
 
-    /// Returns the heartbeats to their normal interval.
+    /// Resets the heartbeats to their normal interval.
     pub(crate) fn end_idle(&mut self) {
         self.idle_heartbeats = 0;
     }
@@ -121,8 +129,8 @@ impl Primary {
         self.idle_heartbeats = self.idle_heartbeats.saturating_add(1);
     }
 
-    /// Returns the ticks between heartbeats: `commit` normally, and the longer `commit_idle` once
-    /// the primary is idle.
+    /// Returns the ticks between heartbeats, which are `Commit` messages: `commit` normally, and
+    /// the longer `commit_idle` once the primary is idle.
     pub(crate) fn heartbeat_interval(&self, timers: &Timers) -> u32 {
         if self.idle_heartbeats >= HEARTBEATS_UNTIL_IDLE {
             timers.commit_idle

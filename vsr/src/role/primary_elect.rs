@@ -1,6 +1,6 @@
-//! The state of a primary-elect between deciding on the log of its view and starting that view. It
-//! must first fetch the prepares that it lacks. This file tracks that progress, and makes sure that
-//! the fetched prepares do not count as its own log if the view never starts.
+//! The state of a primary-elect between deciding on the log of its view and starting that view. The
+//! primary-elect must first fetch the prepares that it lacks. This file tracks that progress, and
+//! makes sure that the fetched prepares do not count as its own log if the view never starts.
 
 use biplane_wire::{Checksum, Op};
 
@@ -16,8 +16,8 @@ pub(crate) struct PrimaryElect {
     /// The ops fetched from peers. Until the view starts, they are not part of the log that this
     /// replica's `DoViewChange` describes.
     fetched: Vec<Fetched>,
-    /// The identity of the prepare that it last requested from all peers, because ordinary repair
-    /// did not supply it.
+    /// The identity of the prepare that this replica last requested from all peers, because
+    /// ordinary repair did not supply it.
     pub(crate) requested_identity: Option<Checksum>,
 }
 
@@ -44,7 +44,8 @@ impl PrimaryElect {
     /// Creates the state for leading with the replica's own log up to `head`. Nothing has to be
     /// fetched.
     pub(crate) fn with_own_log(head: Op, commit: Op) -> Self {
-        // `extras` would be committed headers that only votes of lower log views include.
+        // `extras` would be the headers of committed ops that only votes of lower log views
+        // include. There are no votes here.
         let merged = MergedLog {
             head,
             commit,
@@ -78,6 +79,7 @@ impl PrimaryElect {
         self.fetched.push(fetched);
     }
 
+    /// Whether a committed op was fetched, which shows that the primary-elect makes progress.
     pub(crate) fn has_fetched_committed(&self, commit_max: Op) -> bool {
         self.fetched.iter().any(|it| it.op <= commit_max)
     }
@@ -88,7 +90,7 @@ impl PrimaryElect {
     /// The replica never acknowledged them, and under its old log view they would contradict the
     /// other replicas of that log view. So they become strays. An op that replaced an unreadable
     /// entry may equal what was acknowledged there, so it becomes a suspect, which is neither
-    /// present nor nacked.
+    /// present nor nacked. An entry's `Trust` records which of these it is.
     pub(crate) fn abandon(self, log: &mut Log, commit_max: Op) {
         let fetched = self.fetched.into_iter();
         // The mutation leaves the fetched ops in the replica's own log.

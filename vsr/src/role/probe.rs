@@ -23,15 +23,18 @@ use crate::config::Config;
 use crate::quorum::ReplicaSet;
 use crate::status::Begins;
 
+/// The progress of one replica's probing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
+    /// How often the probe timer has expired.
     attempts: u8,
     /// The peers from which no probe has arrived.
     not_seen_probing: ReplicaSet,
     /// The highest view of this replica and of the peers' probes.
     view: View,
-    /// Whether the primary of that view probes.
+    /// Whether the replica that this view names as primary probes too.
     includes_primary: bool,
+    /// Whether a frame from a working primary has arrived.
     has_heard_primary: bool,
 }
 
@@ -71,8 +74,8 @@ impl Probe {
         self.attempts = 0;
     }
 
-    /// Returns what the next expiry of the probe timer would start: the first probe
-    /// (`Begins::Question`) or an election. An amnesic replica never stops probing.
+    /// Returns what the next expiry of the probe timer would begin: the first probe, which `Begins`
+    /// calls a `Question`, or an election. An amnesic replica never stops probing.
     pub(crate) fn next_expiry_begins(
         mut self,
         config: &Config,
@@ -108,11 +111,11 @@ impl Probe {
 
     /// Whether to join the view change that `from` starts, because all peers have probed.
     /// `first_election_waits_for_all` says that the replica has not been Normal since its boot, and
-    /// that an election waits one probe interval for every connected peer, so that the newest data
-    /// wins.
+    /// that its election waits one period of the probe timer for every connected peer, so that the
+    /// newest data wins.
     pub(crate) fn joins(&mut self, from: ReplicaId, first_election_waits_for_all: bool) -> bool {
         // The last node to start may have missed the probes, and the primary-elect waits for its
-        // `DoViewChange` only one probe interval.
+        // `DoViewChange` for only one such period.
         if first_election_waits_for_all {
             self.not_seen_probing.remove(from);
         }

@@ -1,11 +1,13 @@
 //! Applies committed registrations, requests and logouts to the client table (chapter 03 sections
-//! 7.2, 7.4 to 7.6).
+//! 7.2, 7.4 to 7.6), so that every replica can answer a retry without executing it again.
 //!
 //! This code runs on every replica with the same arguments, so it must not use any local
 //! information. The caller caches a reply here before it sends the reply to the client.
 //!
 //! The table has a fixed number of *slots*, each for one session, and none below `free_from` is
-//! free. A session's `latest_commit` is the op that its newest reply answers.
+//! free. A session's `latest_commit` is the op that its newest reply answers. Its
+//! `watermark_checksum` is the checksum of the request at the watermark, which tells a retry from
+//! another request with that number. A session also leaves a fence if its connection is lost.
 
 use biplane_wire::{ClientId, Message, PrepareHeader, RequestNumber};
 
@@ -39,7 +41,7 @@ impl ClientTable {
     ///
     /// # Panics
     ///
-    /// If `reply` is not such a frame. Replies are built by the server, so that is a bug.
+    /// Panics if `reply` is not such a frame. The server builds the replies, so that is a bug.
     pub fn commit_register(&mut self, prepare: &PrepareHeader, reply: Message) -> Registered {
         assert!(
             reply_header(&reply).request() == RequestNumber(0),
@@ -70,7 +72,7 @@ impl ClientTable {
             Some(fence) => (fence.watermark, fence.watermark_checksum, fence.reply),
             None => Default::default(),
         };
-        // `RING_MAX` is the number of replies that a session caches.
+        // `RING_MAX` is the number of replies that a session caches, in a ring buffer.
         let mut replies: Vec<Message> = Vec::with_capacity(super::RING_MAX);
         replies.extend(remembered);
         replies.push(reply);
@@ -117,6 +119,7 @@ impl ClientTable {
         Cached::InSession
     }
 
+    /// Caches the reply in the fence of a session that has ended, if the client has one.
     fn commit_in_fence(&mut self, prepare: &PrepareHeader, reply: &Message) -> Cached {
         let Some(fence) = self.fences.get_mut(prepare.client(), prepare.user_id()) else {
             return Cached::Nowhere;
@@ -143,8 +146,8 @@ impl ClientTable {
             }
             return session;
         }
-        // The client has logged out itself and will not retry, so drop any earlier fence of it,
-        // unless its user id is 0.
+        // The client has logged out itself and will not retry, so any earlier fence of it is
+        // dropped, unless its user id is 0.
         let owner = session
             .as_ref()
             .map_or(prepare.user_id(), |session| session.user_id);
@@ -168,6 +171,7 @@ impl ClientTable {
         Some(client)
     }
 
+    /// Removes the session of `client` from its slot. `index` maps each client to its slot.
     fn vacate(&mut self, client: ClientId) -> Option<Session> {
         let slot = self.index.remove(&client)?;
         self.free_from = self.free_from.min(slot);

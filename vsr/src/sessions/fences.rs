@@ -13,7 +13,7 @@ use super::Session;
 /// What remains of a session that no longer has a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
-    /// The client.
+    /// The id of the session's client.
     pub client: ClientId,
     /// The epoch of the session that ended.
     pub epoch: u64,
@@ -45,8 +45,8 @@ impl Fence {
     }
 }
 
-/// All fences, oldest first. There is at most one per client and user, and no more than the table
-/// has slots.
+/// All fences, oldest first. There is at most one per client and user, and no more than the client
+/// table has slots.
 #[derive(Clone, Debug)]
 pub(super) struct Fences {
     capacity: usize,
@@ -89,6 +89,8 @@ impl Fences {
         self.trim();
     }
 
+    /// Drops the oldest fences above the capacity. A retry by their clients is then no longer
+    /// recognised.
     fn trim(&mut self) {
         while self.queue.len() > self.capacity {
             if let Some(oldest) = self.queue.pop_front() {
@@ -107,6 +109,7 @@ impl Fences {
         self.queue.get_mut(position)
     }
 
+    /// Returns the index of a fence in the queue.
     fn position(&self, client: ClientId, user_id: u32) -> Option<usize> {
         self.queue
             .iter()
