@@ -5,7 +5,8 @@
 //! user id, over one hop, and matches the answer by nonce and client. If no answer arrives in time,
 //! the outcome is unknown, because the op may have committed.
 //!
-//! `Message::sealed` builds a frame with its seal, the checksum between replicas.
+//! `Message::sealed` builds a frame and computes its seal (checksum). A header's `frame` is the
+//! part that all headers have in common.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +30,8 @@ pub(crate) enum ForwardKind {
 pub(crate) struct PendingForward {
     pub(crate) kind: ForwardKind,
     pub(crate) client: ClientId,
-    /// The host's token, or `None` if the plane made the request itself.
+    /// The host's id for the request, which the answer to the host echoes, or `None` if the plane
+    /// made the request itself.
     pub(crate) token: Option<u64>,
     /// The replica to which the request was sent.
     pub(crate) to: ReplicaId,
@@ -42,6 +44,7 @@ pub(crate) struct PendingForward {
 pub(crate) struct Forwarding {
     cluster: ClusterId,
     replica: ReplicaId,
+    /// The low 64 bits of the last nonce. The replica id fills the high bits.
     counter: u64,
     /// The unanswered requests, by nonce.
     pending: BTreeMap<u128, PendingForward>,
@@ -50,8 +53,8 @@ pub(crate) struct Forwarding {
 }
 
 impl Forwarding {
-    /// `incarnation` seeds the nonces. It must be random and new at every boot, so that they do not
-    /// repeat.
+    /// `incarnation`, the id of this boot, seeds the nonces. It must be random and new at every
+    /// boot, so that they do not repeat.
     pub(crate) fn new(cluster: ClusterId, replica: ReplicaId, incarnation: u128) -> Self {
         let counter = u64::try_from(incarnation & u128::from(u64::MAX)).unwrap_or(1);
         Self {
@@ -125,7 +128,8 @@ impl Forwarding {
         Message::sealed(header, &[])
     }
 
-    /// Records a forwarded logout, and returns the frame to send to `to`.
+    /// Records a forwarded logout, and returns the frame to send to `to`. `session` is the epoch of
+    /// the session to end.
     pub(crate) fn logout(
         &mut self,
         token: Option<u64>,

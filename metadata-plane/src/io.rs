@@ -1,5 +1,8 @@
 //! The inputs and outputs of the metadata plane. The plane does no I/O, so every event reaches it
 //! as an [`Input`], and every effect leaves it as an [`Output`] that the host executes.
+//!
+//! A `token` field is the host's id for a request, which the answer echoes. It is unrelated to an
+//! access token.
 
 use biplane_journal::{DiskCompletion, DiskRequest};
 use biplane_vsr::{HaltReason as ReplicaHalt, RoleChange};
@@ -33,10 +36,11 @@ pub enum Input {
     },
     /// A client request for the metadata log, after preflight.
     ///
-    /// The header is a `RoutedRequestHeader`, in which the host has set the client and session of
-    /// the connection, and the metadata group. The operations are the clients' metadata operations
-    /// (128 to 149), except that the host turns `DeleteSegments` into `TruncatePartition`, which
-    /// names the offset up to which segments are deleted.
+    /// The header is a `RoutedRequestHeader`, a request header that also names the target group.
+    /// The host has set that to the metadata group, and has filled in the connection's client and
+    /// session. The operations are the clients' metadata operations (128 to 149), except that the
+    /// host turns `DeleteSegments` into `TruncatePartition`, which names the offset up to which
+    /// segments are deleted.
     Submit {
         /// The host's id for this request, which the answer echoes.
         token: u64,
@@ -60,14 +64,15 @@ pub enum Input {
         client: ClientId,
         /// Epoch of the bound session.
         session: u64,
-        /// Request number of the client; [`DISCONNECT_REQUEST`] where a connection ended.
+        /// The client's request number, or [`DISCONNECT_REQUEST`] if its connection has ended.
         request: u64,
     },
-    /// A consumer group member has finished its work on a partition that it must give up. The plane
-    /// ignores this unless the replica is a caught-up primary. The host may repeat it.
+    /// A consumer group member has finished its work on a partition that it must give up; the key
+    /// identifies that revocation. The plane ignores this unless the replica is a caught-up
+    /// primary. The host may repeat it.
     CompleteRevocation(RevocationKey),
     /// A partition group of this node is in this view. The plane records the highest such view,
-    /// because new groups must start above the views of deleted ones.
+    /// because a partition that reuses a deleted one's id must start above its views.
     PartitionView(View),
 }
 
@@ -89,13 +94,13 @@ pub enum Output {
     Reply {
         /// Token of the request.
         token: u64,
-        /// Whole frame for the client. The reply to the creation of an access token still lacks
-        /// the token, see [`splice_token`](crate::reply::splice_token).
+        /// Whole frame for the client. The reply to the creation of an access token still lacks the
+        /// secret, which the host inserts with [`splice_token`](crate::reply::splice_token).
         message: Message,
         /// Whether the request committed or was refused.
         outcome: Outcome,
     },
-    /// A submitted request ends the session of its client.
+    /// A submitted request or its session is invalid, so the host sends the client an eviction.
     Evicted {
         /// Token of the request.
         token: u64,
@@ -107,9 +112,9 @@ pub enum Output {
         /// Token of the request.
         token: u64,
     },
-    /// The answer to a register.
+    /// The answer to a login.
     Registered {
-        /// Token of the register.
+        /// Token of the login.
         token: u64,
         /// The result of the login.
         outcome: RegisterOutcome,
@@ -149,12 +154,11 @@ pub enum Outcome {
         /// Result code; 0 is success.
         code: u32,
     },
-    /// Nothing was committed for this submission. The usual codes are
-    /// `PersonalAccessTokenAlreadyExists`, `TransientNotCommitted` (the write may yet commit),
-    /// `TransientNotAccepted` (this attempt did nothing) and `RequestAlreadyApplied` (the reply is
-    /// no longer cached). For a topic whose partition count is fixed it is
-    /// `InvalidPartitionsCount`, and the reply has the status `PARTITION_RESIZE_DISABLED` of
-    /// protocol 0.12.
+    /// The plane refused this attempt. The usual codes are `PersonalAccessTokenAlreadyExists`,
+    /// `TransientNotCommitted` (the write may yet commit), `TransientNotAccepted` (this attempt did
+    /// nothing) and `RequestAlreadyApplied` (the reply is no longer cached). For a topic whose
+    /// partition count is fixed it is `InvalidPartitionsCount`, and the reply has the status
+    /// `PARTITION_RESIZE_DISABLED` of protocol 0.12.
     Refused(ErrorCode),
 }
 
@@ -163,7 +167,7 @@ pub enum Outcome {
 pub enum RegisterOutcome {
     /// The session exists.
     Registered {
-        /// Epoch of the session: the op of the register.
+        /// Epoch of the session: the op of its `Register`.
         session: u64,
         /// Highest request number the client has committed before.
         watermark: u64,
@@ -180,7 +184,7 @@ pub enum RegisterOutcome {
 pub enum LogoutOutcome {
     /// The session is gone.
     LoggedOut {
-        /// Op of the logout, or the applied op where the session was gone before.
+        /// The op of the logout, or the last applied op if the session had already ended.
         commit: Op,
     },
     /// The client must retry. The code is `TransientNotCommitted` if the logout may still commit,
@@ -191,7 +195,7 @@ pub enum LogoutOutcome {
 /// A change in the table of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionChange {
-    /// A register committed: connections bound to an earlier epoch of the client are unbound.
+    /// A login has committed: connections bound to an earlier epoch of the client are unbound.
     Registered {
         /// Client.
         client: ClientId,
@@ -200,7 +204,7 @@ pub enum SessionChange {
         /// User of the session.
         user_id: u32,
     },
-    /// A logout committed: connections bound to the client are unbound.
+    /// A logout has committed: connections bound to the client are unbound.
     Ended {
         /// Client.
         client: ClientId,
@@ -218,8 +222,8 @@ pub enum HaltReason {
         reason: DecodeError,
     },
     /// The consensus core found a contradiction. Its reason `ForkedLog`, a prepare that does not
-    /// chain to the previous one, also stands for committed ops that are not the cluster's: see
-    /// [`MetadataPlane::conflict`](crate::MetadataPlane::conflict).
+    /// chain to the previous one, also means that this node has committed ops which the cluster's
+    /// log does not have: see [`MetadataPlane::conflict`](crate::MetadataPlane::conflict).
     Replica(ReplicaHalt),
     /// The prepare log on disk can no longer be trusted or written.
     Journal(biplane_journal::WalError),

@@ -18,8 +18,8 @@
 //! # What a host must do
 //!
 //! 1. Call [`MetadataPlane::start`] with a [`Start`], for a first boot, a restart and a lost disk
-//!    alike. Choose a new random incarnation and seed for the [`Config`] each time, and give all
-//!    replicas the same root user and limits.
+//!    alike. Choose a new random incarnation (boot id) and seed for the [`Config`] each time, and
+//!    give all replicas the same root user and limits.
 //! 2. Execute the outputs of every call in order. Pass the completion of each disk request to
 //!    [`MetadataPlane::step`], failures included. The host may drop a frame, but never a
 //!    completion.
@@ -30,22 +30,22 @@
 //!    generate access tokens yourself.
 //! 6. To read, wait for a read index: get the number of its next round of queries from
 //!    [`MetadataPlane::next_round`], call [`MetadataPlane::ask_peers`], and wait for
-//!    [`MetadataPlane::freshness`]. Otherwise the state may be stale. While
-//!    [`MetadataPlane::is_recovering`] it is incomplete, so answer no read or login from it.
-//! 7. If you run partitions: pass on to them `Output::Topology`, a committed change of the
-//!    partitions, and `Output::Confirmed`, which says that the state is recent. Report their views
-//!    as `Input::PartitionView`, and store the view floor,
-//!    [`MetadataPlane::highest_partition_view`].
+//!    [`MetadataPlane::freshness`]. Otherwise the state may be stale. While the node fetches lost
+//!    data from its peers ([`MetadataPlane::is_recovering`]), the state is incomplete, so answer no
+//!    read or login from it.
+//! 7. If you run partitions, give them `Output::Topology`, a committed change of the partitions,
+//!    and `Output::Confirmed`, which says that the state is recent. Report the partitions' views as
+//!    `Input::PartitionView`, and store the view floor, [`MetadataPlane::highest_partition_view`].
 //! 8. Stop at `Output::Halt`. The process may also end at any other time;
 //!    [`MetadataPlane::begin_stop`] first hands the primary's role to another replica.
 //!
 //! The example `metadata_node` is such a host, on TCP and real files.
 //!
-//! # Which statuses a caller retries
+//! # Which statuses a client retries
 //!
 //! A retry repeats the session, the request number and the body, so the plane applies it once.
 //!
-//! | Answer | Meaning | The caller |
+//! | Answer | Meaning | The client |
 //! |---|---|---|
 //! | `Committed` | Code 0 is success; any other code changed nothing. | does not retry |
 //! | `Refused(TransientNotAccepted)` (58) | This attempt did nothing. | retries at the primary |
@@ -53,14 +53,15 @@
 //! | `Output::Dropped`, or no answer | The outcome is unknown. | retries after its timeout |
 //! | `Refused(RequestAlreadyApplied)` (59) | The reply is no longer kept. | reads the state |
 //! | any other `Refused` | A retry would be refused too. | reports the error |
-//! | `Output::Evicted` | The session or the request is invalid. | registers again |
-//! | `Transient`, to a register or logout | As the two transient refusals above. | retries |
+//! | `Output::Evicted` | The session or the request is invalid. | logs in again |
+//! | `Transient`, to a login or logout | As the two transient refusals above. | retries |
 //!
 //! # Updating and deleting a stream
 //!
 //! Every change is a request like the creation, with the next request number of its session. In the
 //! preflight, `Caller` is the request's sender, and `Supplied` is what the host has computed for
-//! it, such as a password hash.
+//! it, such as a password hash. `tokens_max` limits a user's access tokens. A `RoutedRequestHeader`
+//! is a request header that also names the target group, and `into_unique` makes a frame mutable.
 //!
 //! ```rust
 //! # use biplane_journal::{Disk, MemoryDisk};
@@ -142,12 +143,14 @@
 //!
 //! # Invariants
 //!
-//! - A body that apply cannot decode is never proposed, and never acknowledged by a backup.
-//! - Apply depends on the state and the prepare alone; a rejected operation changes nothing.
+//! - A body that the state machine cannot decode is never proposed, and never acknowledged by a
+//!   backup.
+//! - The effect of an op depends on the state and the prepare alone; a rejected operation changes
+//!   nothing.
 //! - The reply is in the client table before it is delivered; a retry gets the same bytes.
 //! - The snapshot file is durable before the superblock refers to it, and the superblock is durable
 //!   before the log drops the ops that the snapshot covers.
-//! - Every token is answered exactly once.
+//! - Every request, login and logout is answered exactly once, under its token.
 //!
 //! The rules are those of the protocol specification: chapter 05 for the state machine, chapter
 //! 03 sections 7, 9 and 12 for sessions, boot and forwarding, chapter 04 for repair, transfer
@@ -166,8 +169,9 @@ mod sessions;
 pub mod snapshot;
 pub mod state;
 
-// `Expected` has the preconditions of a request, and `RESTORED_MARK` is the file that marks a
-// folder as restored from a copy. `FRESHNESS_TICKS` is the timeout of a read index.
+// `Expected` has the preconditions of a request, and `RESTORED_MARK` is the file that marks a data
+// folder as restored from a copy that `biplane backup` made. `FRESHNESS_TICKS` is the timeout of a
+// read index.
 pub use plane::{
     BootOptions, Config, Expected, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane,
     OpenError, RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, TokenMark,

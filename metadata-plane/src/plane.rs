@@ -3,6 +3,10 @@
 //!
 //! These parts do not call each other. This file passes the outputs of each part to the next. A
 //! step handles one input, and then runs the parts until none can make progress (`settle`).
+//!
+//! "The core" is the consensus core, `replica`. A node is *recovering* while it fetches lost
+//! metadata from its peers. A *grant* is a user's permission for a stream or topic, and a
+//! *rebalance* evens out the partitions among the members of a consumer group.
 
 mod admission;
 mod config;
@@ -77,16 +81,19 @@ pub struct MetadataPlane {
     config: Config,
     /// The consensus core (Viewstamped Replication).
     replica: Replica,
-    /// The replicated state: the metadata and the client table.
+    /// The replicated state machine: the metadata and the client table.
     machine: StateMachine,
+    /// Writes the prepare log, the superblock, the snapshot and the recovery mark.
     storage: Storage,
     /// Fetches missing prepares from peers (journal repair).
     repair_requester: Requester,
+    /// The limit on concurrent repairs, which the requester needs. This plane sets none.
     repair_budget: Budget,
     /// Fetches a snapshot from a peer (state transfer).
     transfer_puller: Puller,
     /// Why the last repair or state transfer failed, if it did.
     last_catch_up_error: Option<String>,
+    /// The limit on state transfers, which the puller needs. This plane sets none.
     pull_budget: PullBudget,
     /// The chunks that the running state transfer has downloaded.
     spool: MemorySpool,
@@ -105,6 +112,7 @@ pub struct MetadataPlane {
     stale_grants: StaleGrants,
     /// When this replica applied the creation of each user and access token, in ticks.
     credential_ages: CredentialAges,
+    /// The recently removed access tokens, and whether each was deleted or has expired.
     removed_tokens: credentials::RemovedTokens,
     /// A counter that rises whenever a user may have been deactivated, or may have lost an access
     /// token.
@@ -117,9 +125,11 @@ pub struct MetadataPlane {
     recent_state_notifier: RecentStateNotifier,
     /// Separates the ops that were committed while this node was up from older ones.
     new_op_bound: NewOpBound,
+    /// Tracks the links to the peers, and whether they answer.
     liveness: PeerLiveness,
     /// The peers that have become members. At a first boot the primary waits for enough of them.
     first_boot_members: FirstBootMembers,
+    /// The rounds of peer queries by which a read index is established.
     read_index_rounds: ReadIndexRounds,
     /// Tracks whether the replica stays behind the commit point, for readiness.
     lag: vsr::Lag,
@@ -127,10 +137,11 @@ pub struct MetadataPlane {
     applied_at_boot: Op,
     /// The highest op that was known to be committed when the plane was opened.
     committed_at_boot: Op,
-    /// How the ops committed here contradict the cluster's history, if they do.
+    /// How the ops committed here contradict the cluster's log, if they do (a *conflict*).
     conflict: Option<String>,
-    /// The last op of the log found at boot that may delete partitions, and is not known to be
-    /// committed. No partition may open until it is applied or truncated.
+    /// The last op of the log found at boot that may delete partition data, and is not known to be
+    /// committed. No partition may open until it is applied or truncated; the topology is then
+    /// called *settled*.
     unresolved_deletion_op: Option<Op>,
     /// Owner and name of the expired access tokens that wait for deletion. The next one is last.
     expired_tokens: Vec<(u32, String)>,
@@ -142,6 +153,7 @@ pub struct MetadataPlane {
     ticks: u64,
     /// Outputs of the consensus core that the plane has not processed yet.
     core_outputs: Vec<vsr::Output>,
+    /// Whether a fatal error has stopped the plane.
     halted: bool,
 }
 
@@ -180,10 +192,11 @@ impl MetadataPlane {
                 self.on_logout(token, client, session, request, out);
             }
             Input::CompleteRevocation(key) => self.propose_revocation(key),
-            // New partitions must start in a view above those that any partition has reached.
+            // `partition_numbers` chooses the number and the first view of each new partition. One
+            // that reuses an id must start above the views that partitions have reached.
             Input::PartitionView(view) => self.machine.partition_numbers.views.note_reached(view),
         }
-        // After a history conflict the plane must not change its files, so no part may run.
+        // After a conflict the plane must not change its files, so no part may run.
         if self.conflict.is_none() {
             self.settle(out);
         }
@@ -206,8 +219,8 @@ impl MetadataPlane {
         self.submit_if(expected, token, request, out);
     }
 
-    /// Submits a request with preconditions, like [`Self::submit_for`]. A purge or resize of a
-    /// topic whose partitions are not as expected gets
+    /// Submits a request with preconditions (`Expected`), like [`Self::submit_for`]. A purge or
+    /// resize of a topic whose partitions are not as expected gets
     /// [`HISTORY_UNAVAILABLE`](biplane_wire::v12::status::HISTORY_UNAVAILABLE), the 0.12 status for
     /// an outdated incarnation.
     pub fn submit_if(
@@ -227,7 +240,7 @@ impl MetadataPlane {
         }
     }
 
-    /// Updates the wall clock between ticks, in microseconds since the epoch, for the timestamps of
+    /// Updates the wall clock between ticks, in microseconds of Unix time, for the timestamps of
     /// requests. Without this call they get the time of the last tick.
     pub fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
@@ -270,6 +283,7 @@ impl MetadataPlane {
             ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame, out),
             ReplicaFrame::RequestPrepares(frame) => self.on_request_prepares(&frame, out),
             ReplicaFrame::RepairDone(frame) => self.on_repair_done(frame.header(), out),
+            // The peer's log no longer has the ops that repair has requested.
             ReplicaFrame::RangeEvicted(frame) => self.on_range_evicted(frame.header(), out),
             ReplicaFrame::RequestStateTransfer(frame) => self.on_transfer_request(&frame, out),
             ReplicaFrame::RequestStateChunk(frame) => self.on_chunk_request(&frame, out),
@@ -288,6 +302,7 @@ impl MetadataPlane {
                 self.step_core(vsr::Input::Frame(ReplicaFrame::Commit(frame)));
                 // Use the commit point only if the core accepted the frame as a new heartbeat.
                 if self.replica.heartbeat() != before {
+                    // `timers.commit` is the interval between two heartbeats.
                     let pause = u64::from(self.replica.config().timers.commit / 2);
                     self.recent_state_notifier
                         .heard_commit(commit, self.ticks, pause);
@@ -335,8 +350,9 @@ impl MetadataPlane {
         self.new_op_bound.on_replica_step(&self.replica);
     }
 
-    /// Copies the replica's status and the log's capacity into the state machine. The core consults
-    /// the state machine about requests and prepares, and it cannot see these itself.
+    /// Copies the replica's status and the log's capacity into the state machine. The core asks the
+    /// state machine whether to accept requests and prepares, and the state machine has no access
+    /// to the replica or the storage.
     fn refresh_machine_status(&mut self) {
         let limit = self.storage.op_limit();
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
@@ -346,10 +362,12 @@ impl MetadataPlane {
                 .has_enough_members_to_append(&self.replica);
         // The limit is the highest op that fits into the log before the next checkpoint.
         self.machine.op_limit = limit;
+        // The records that the log had at boot must be synced before they are acknowledged.
         self.machine.is_boot_log_synced = self.storage.is_boot_log_synced();
         self.machine.has_log_capacity = self.replica.op_head().0.saturating_add(pipeline)
             <= limit.0
             && self.storage.disk_full_error().is_none();
+        // Logins that are prepared but not applied will need slots in the client table.
         self.machine.registers_in_flight = self.registers_in_flight();
     }
 
@@ -364,8 +382,8 @@ impl MetadataPlane {
             if self.halted {
                 return;
             }
-            // Applying ops frees pipeline slots and may make a new primary caught up, so queued
-            // requests may now become prepares.
+            // Applying ops frees space in the pipeline and may make a new primary caught up, so
+            // queued requests may now become prepares.
             self.refresh_machine_status();
             // The core turns the requests at the front of its queue into prepares.
             let promoted = self
@@ -385,6 +403,7 @@ impl MetadataPlane {
         // The topology is settled once every deletion in the log found at boot is applied or
         // truncated.
         self.announce_settled_topology(out);
+        // This starts, resends and completes the rounds of the read index.
         self.advance_rounds(out);
         self.lag.observe(&self.replica, self.ticks);
         if self.recent_state_notifier.is_due(self.replica.commit_min()) {
@@ -426,6 +445,8 @@ impl MetadataPlane {
                 });
             }
             vsr::Output::Promoted { .. } => {}
+            // A queued request will not be prepared: the view has changed, or the state machine has
+            // rejected it.
             vsr::Output::Denied {
                 token,
                 request,
@@ -434,6 +455,8 @@ impl MetadataPlane {
             } => {
                 self.on_denied(token, &request, reason, out);
             }
+            // The core will not report whether this request's op commits, usually because the view
+            // has changed.
             vsr::Output::Canceled { token, .. } => self.on_canceled(token, out),
             vsr::Output::Transfer(notice) => self.on_transfer_notice(notice, out),
             vsr::Output::Role(role) => out.push(Output::Role(role)),
@@ -456,7 +479,7 @@ impl MetadataPlane {
         let mut any = false;
         while let Some(prepare) = self.next_to_apply() {
             let header = *prepare.header::<PrepareHeader>();
-            // These two need the state from before the op.
+            // Both record what the op is about to remove, so they need the state from before it.
             self.stale_grants
                 .before_apply(header.operation(), &self.machine.state);
             self.removed_tokens.before_apply(
@@ -489,13 +512,14 @@ impl MetadataPlane {
                 ));
             }
             // The client table has cached the reply by now, so a retry gets the same bytes.
+            // `number` identifies the waiter, if this replica admitted the request.
             let number = self.replica.applied(header.op());
             if self.replica.is_primary() {
                 self.recent_state_notifier
                     .on_quorum_ack(header.op(), self.ticks);
             }
-            // A partition from an older op may already have messages, so it is announced as
-            // `PartitionLearnt` and not as `PartitionCreated`.
+            // A partition whose creation may have committed before this node was up may already
+            // have messages. So it is announced as `PartitionLearnt`, not as `PartitionCreated`.
             let is_new = self.new_op_bound.is_new(header.op());
             for change in &committed.topology {
                 self.emit_topology_change(change.clone().learnt_unless_new(is_new), out);
@@ -521,7 +545,8 @@ impl MetadataPlane {
 
     /// Emits a topology change, unless the replica is recovering or replaying the log found at
     /// boot. Such a replica replays partitions that may be long deleted, and whose folders may now
-    /// belong to newer partitions with the same ids. It emits one `Replaced` when it has finished.
+    /// belong to newer partitions with the same ids. When it has finished, it emits one `Replaced`,
+    /// which tells the host to compare all its partitions with the state.
     fn emit_topology_change(&self, change: TopologyChange, out: &mut Vec<Output>) {
         if !self.is_recovering() && self.is_topology_settled() {
             out.push(Output::Topology(change));

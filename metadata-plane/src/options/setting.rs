@@ -1,5 +1,8 @@
 //! One topic option as a typed value. Clients may send a value in several forms, such as a number
 //! or a text. This file parses all of them, and encodes the one canonical form that is replicated.
+//!
+//! A `TlvField` is one value of a TLV block: its type tag (`TlvKind`) and its bytes. In option
+//! names, to *save* means to flush from memory to a segment.
 
 use super::SEGMENT_BYTES_MAX;
 use super::text::{duration_micros, size_bytes};
@@ -22,7 +25,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// Number in replies: 1 none, 2 gzip.
+    /// Returns the code that replies use: 1 for none, 2 for gzip.
     pub const fn as_u8(self) -> u8 {
         match self {
             Self::None => 1,
@@ -30,7 +33,7 @@ impl Compression {
         }
     }
 
-    /// Name in options and snapshots.
+    /// Returns the name that options and snapshots use.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -59,7 +62,7 @@ pub enum Durability {
 }
 
 impl Durability {
-    /// Name in options.
+    /// Returns the name that options use.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Replicated => "replicated",
@@ -77,23 +80,24 @@ impl Durability {
 /// A topic option with a value of its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// `compression_algorithm`.
+    /// `compression_algorithm`: the compression of stored messages.
     Compression(Compression),
-    /// `consumer_offset_durability`.
+    /// `consumer_offset_durability`: when a write of a consumer offset is acknowledged.
     ConsumerOffsetDurability(Durability),
-    /// `durability`.
+    /// `durability`: when a write of messages is acknowledged.
     Durability(Durability),
     /// `max_topic_size` in bytes; 0 asks for the default, `u64::MAX` is unlimited.
     MaxTopicSize(u64),
     /// `message_expiry` in microseconds; 0 asks for the default, `u64::MAX` is never.
     MessageExpiry(u64),
-    /// `messages_required_to_save`.
+    /// `messages_required_to_save`: the number of messages in memory that triggers a flush.
     MessagesToSave(u32),
-    /// `preallocate_segments`.
+    /// `preallocate_segments`: whether a segment's disk space is allocated in advance.
     Preallocate(bool),
     /// `segment_size` in bytes; 0 asks for the default.
     SegmentSize(u64),
-    /// `size_of_messages_required_to_save` in bytes; 0 asks for the default.
+    /// `size_of_messages_required_to_save`: the bytes in memory that trigger a flush; 0 asks for
+    /// the default.
     BytesToSave(u64),
 }
 
@@ -156,7 +160,7 @@ impl Setting {
         }
     }
 
-    /// Kind and bytes of the value in canonical form.
+    /// Returns the type tag and the bytes of the value in canonical form.
     pub fn canonical(&self) -> (TlvKind, Vec<u8>) {
         match self {
             Self::Compression(value) => (TlvKind::STRING, value.as_str().as_bytes().to_vec()),
@@ -172,7 +176,7 @@ impl Setting {
         }
     }
 
-    /// Appends the entry in canonical form.
+    /// Appends the key and the canonical value to a TLV block.
     pub(super) fn encode(&self, out: &mut TlvBuilder) {
         let (kind, value) = self.canonical();
         out.option(self.key(), kind, &value);

@@ -3,7 +3,9 @@
 //! knows.
 //!
 //! The *catalogue* is Apache Iggy's list of topic options (`Setting`). An *explicit* option was set
-//! by the client, and a *derived* one is a default that the primary filled in.
+//! by the client, and a *derived* one is a default that the primary filled in. `Options` is a TLV
+//! block, and a *block* below always means one. A value's *canonical form* is the one encoding,
+//! among those that clients may send, that is stored.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +32,7 @@ pub(crate) const PROMPT_RETENTION_KEY: &str = "prompt_retention";
 /// One stored option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOption {
-    /// Kind of the value.
+    /// The type tag of the value, such as string or `u64`.
     pub kind: TlvKind,
     /// Bytes of the value.
     pub value: Vec<u8>,
@@ -38,7 +40,7 @@ pub struct StoredOption {
     pub explicit: bool,
 }
 
-/// Stored options by key. Keys outside the catalogue are kept: another version may know them.
+/// Stored options by key. Keys outside the catalogue are kept: another release may know them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OptionsMap {
     entries: BTreeMap<String, StoredOption>,
@@ -142,8 +144,9 @@ impl OptionsMap {
         stored.is_some_and(|policy| policy.value == FIXED.as_bytes())
     }
 
-    /// Whether segments also roll by age and by the size limit. If an older release set the topic's
-    /// retention last, the topic keeps messages until their segment is full.
+    /// Whether segments also roll by age and by the size limit. This is false if a release without
+    /// prompt retention last set the topic's retention. Such a topic keeps messages until their
+    /// segment is full.
     pub fn has_prompt_retention(&self) -> bool {
         self.entries.contains_key(PROMPT_RETENTION_KEY)
     }
@@ -190,7 +193,7 @@ impl OptionsMap {
     }
 }
 
-/// The options that are also fields of a topic.
+/// The options that the metadata's record of a topic also stores as fields of their own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TopicFieldOptions {
     pub(crate) compression: Compression,
@@ -232,11 +235,11 @@ impl TopicFieldOptions {
 pub struct TopicSettings {
     /// Compression of stored messages.
     pub compression: Compression,
-    /// Age at which messages may be deleted, microseconds; `u64::MAX` never.
+    /// The age in microseconds at which messages may be deleted; `u64::MAX` means never.
     pub message_expiry: u64,
-    /// Size at which old segments may be deleted, bytes; `u64::MAX` unlimited.
+    /// The topic size in bytes at which old segments may be deleted; `u64::MAX` means unlimited.
     pub max_topic_size: u64,
-    /// Size of a segment, bytes.
+    /// The size of a segment in bytes.
     pub segment_size: u64,
     /// When a write of messages is acknowledged.
     pub durability: Durability,

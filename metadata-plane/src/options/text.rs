@@ -1,13 +1,15 @@
-//! Parses option values that give a duration or a size as text.
+//! Parses the values of topic options that give a duration or a size as text, such as the message
+//! expiry or the segment size.
 //!
-//! Clients normally send numbers. The text forms are for requests written by hand: `7 days`, `1h
-//! 30m`, `128MiB`, `1.5 GB`. All arithmetic is exact, and a value that overflows is refused
+//! Clients normally send binary numbers. The text forms are for requests written by hand: `7 days`,
+//! `1h 30m`, `128MiB`, `1.5 GB`. All arithmetic is exact, and a value that overflows is refused
 //! (protocol specification, chapter 05, section 9).
 
-/// Longest duration a text may name, in seconds.
+/// The longest duration that is accepted, in seconds.
 const DURATION_SECONDS_MAX: u128 = u32::MAX as u128;
 
-/// Nanoseconds of each unit a duration may use.
+/// The spellings of each unit of time, and its length in nanoseconds. A month has 30.44 days, and a
+/// year 365.25.
 const DURATION_UNITS: &[(&[&str], u128)] = &[
     (&["nsec", "ns", "nanos"], 1),
     (&["usec", "us", "micros"], 1_000),
@@ -78,7 +80,7 @@ pub(crate) fn size_bytes(text: &str) -> Option<u64> {
     u64::try_from(bytes).ok()
 }
 
-/// Converts the digits after the decimal point to bytes.
+/// Converts the digits after the decimal point to bytes. `scale` is the unit's size in bytes.
 fn fraction_bytes(fraction: &str, scale: u128) -> Option<u128> {
     if fraction.is_empty() {
         return Some(0);

@@ -1,5 +1,9 @@
 //! The configuration of the metadata plane (limits, timers, the root user and boot options), and
-//! the errors that keep the plane from opening.
+//! the errors that keep the plane from opening. The plane reads no configuration itself, so the
+//! host passes these values at boot.
+//!
+//! A name in parentheses, such as `metadata.journal_slots`, is the server's configuration key. A
+//! *slot* here is the space for one op in the prepare log, or for one session in the client table.
 
 use biplane_journal::{OpenError as JournalError, PairingError, ReadFileError};
 use biplane_journal::{PathError, SnapshotFileError, SuperblockError};
@@ -11,16 +15,17 @@ use thiserror::Error;
 
 use crate::snapshot::SnapshotError;
 
-/// The fewest free slots of the prepare log, each for one op, at which a checkpoint may start. A
-/// deeper pipeline raises it to the pipeline's depth.
+/// The lower bound of the *checkpoint margin*: the number of free slots in the prepare log at which
+/// a checkpoint starts. A deeper pipeline raises the bound to the pipeline's depth.
 const CHECKPOINT_MARGIN_MIN: u64 = 64;
 
 /// The user that every replica creates for itself if it has no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RootUser {
-    /// Name; must be the same on all replicas.
+    /// The name, which must be the same on all replicas.
     pub username: String,
-    /// Hash of the password as a PHC string; differs between replicas by its salt.
+    /// The password's hash in the PHC string format (`$argon2id$...`). Each replica has its own
+    /// salt, so the hashes differ.
     pub password_hash: String,
 }
 
@@ -30,15 +35,16 @@ pub struct Limits {
     /// The capacity of the prepare log in ops (`metadata.journal_slots`). It must be at least four
     /// times the larger of 64 and the pipeline depth.
     pub journal_slots: u64,
-    /// Prepares in flight, 1 to 127 (`metadata.prepare_queue_depth`).
+    /// The pipeline depth: the most prepares in flight, 1 to 127 (`metadata.prepare_queue_depth`).
     pub prepare_queue_depth: u16,
-    /// Sessions (`metadata.clients_table_max`), 2 to 65536; equal on all replicas.
+    /// The most sessions in the client table (`metadata.clients_table_max`), 2 to 65536. It must be
+    /// equal on all replicas.
     pub clients_table_max: u32,
-    /// Largest frame in bytes.
+    /// The size of the largest frame in bytes.
     pub frame_bytes_max: u32,
-    /// Prepares served to a peer at once (`cluster.repair_chunk_max`).
+    /// The most prepares in one answer to a peer's repair request (`cluster.repair_chunk_max`).
     pub repair_chunk_max: u32,
-    /// How often a replica probes for the current view without an answer before it starts an
+    /// How many times a replica probes for the current view without an answer before it starts an
     /// election.
     pub view_probe_attempts_max: u8,
 }
@@ -152,13 +158,13 @@ pub struct Config {
     pub replica_count: u8,
     /// The initial root user. It is not used if there is a snapshot.
     pub root: RootUser,
-    /// Sizes.
+    /// The size limits.
     pub limits: Limits,
-    /// Intervals.
+    /// The timeouts and intervals.
     pub timers: Timers,
     /// The id of this boot, which must be random. The lowest bit is forced to 1.
     pub incarnation: u128,
-    /// Seed of all jitter and nonces; new at every boot.
+    /// The seed of all jitter and nonces. It must be new at every boot.
     pub seed: u64,
 }
 
@@ -196,16 +202,16 @@ pub enum OpenError {
     /// The snapshot does not decode.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// Superblock and snapshot contradict each other: a durable file was lost.
+    /// The superblock does not match ("pair with") the snapshot, so a durable file was lost.
     #[error(transparent)]
     Pairing(#[from] PairingError),
     /// The prepare log cannot be trusted.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The consensus core refuses configuration or log.
+    /// The consensus core refuses the configuration or the log.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// A path is illegal.
+    /// A file path is invalid.
     #[error(transparent)]
     Path(#[from] PathError),
     /// A committed prepare in the log does not decode.

@@ -1,9 +1,10 @@
 //! Decides when to emit `Output::Confirmed`, which tells the host that the local state is recent.
 //!
-//! A replica that was down applies old ops one by one, so the topology that it sees meanwhile may
-//! be outdated. A host that must not act on outdated topology waits for a confirmation. A backup
-//! confirms once it has applied the commit point of a heartbeat. A primary confirms when a quorum
-//! has just acknowledged an op, or answered a peer query in its view.
+//! A replica that was down applies old ops one by one, so the topology (the set of partitions) that
+//! it sees meanwhile may be outdated. A host that must not act on outdated topology waits for a
+//! confirmation. A backup confirms once it has applied the commit point of a heartbeat. A primary
+//! confirms when a quorum has just acknowledged an op, or answered a peer query in its view. Each
+//! such event is a *proof* that the primary still leads.
 
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::Op;
@@ -15,7 +16,7 @@ const PAUSE_TICKS: u64 = ticks_from_millis(500);
 /// The pending confirmation, and the rate limits for the next one.
 #[derive(Debug, Default)]
 pub(super) struct RecentStateNotifier {
-    /// The commit point that must be applied before the next confirmation.
+    /// The commit point of the last proof, which must be applied before it is confirmed.
     heard_commit: Option<Op>,
     /// The tick from which a quorum's answer to this primary counts again.
     next_quorum_tick: u64,
@@ -25,8 +26,8 @@ pub(super) struct RecentStateNotifier {
 
 impl RecentStateNotifier {
     /// Records the commit point that the primary of this view has sent. A busy primary sends one
-    /// for every op. Only one in `pause` ticks counts, so that a burst of old frames does not count
-    /// as several proofs.
+    /// for every op. At most one counts every `pause` ticks, so that a burst of old frames does not
+    /// count as several proofs.
     pub(super) fn heard_commit(&mut self, commit: Op, now: u64, pause: u64) {
         if now >= self.next_heartbeat_tick {
             self.next_heartbeat_tick = now + pause;
@@ -47,7 +48,8 @@ impl RecentStateNotifier {
         self.next_quorum_tick
     }
 
-    /// Whether the pending commit point is applied. Returns true once for each.
+    /// Whether a confirmation is due, because the pending commit point is applied. It returns true
+    /// only once for each proof.
     pub(super) fn is_due(&mut self, applied: Op) -> bool {
         self.heard_commit
             .take_if(|heard| *heard <= applied)

@@ -1,7 +1,7 @@
-//! Detects that the ops committed on this node are not part of the cluster's history.
+//! Detects a *conflict*: this node has committed ops that the cluster's log does not have.
 //!
-//! Only an operator can cause that: by `force-lead`, or by a first boot while a node with data
-//! exists. Either history may be the valuable one, so the replica discards neither. It stops and
+//! Only an operator can cause that: by a forced lead, or by a first boot while a node with data
+//! exists. Either log may be the valuable one, so the replica discards neither. It stops and
 //! reports the conflict.
 
 use std::collections::BTreeSet;
@@ -16,6 +16,7 @@ use crate::state::topology::PartitionSpec;
 /// takes effect. `at_boot` is the op that was applied when the plane was opened.
 pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> Option<String> {
     let config = replica.config();
+    // `prefix` has the header fields that all frames share: the cluster, view and sender.
     let prefix = &frame.message().generic().frame;
     let is_of_primary = prefix.cluster() == config.cluster
         && prefix.view() >= replica.view()
@@ -23,10 +24,9 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
     match frame {
         ReplicaFrame::StartView(typed) if is_of_primary => {
             let (header, applied) = (typed.header(), replica.commit_min());
-            // A delayed `StartView` may rightly end below ops that were applied since. But an
-            // answer to this boot's probe is newer than all ops found at boot, and newer than all
-            // ops of earlier views.
-            // An answer to a probe echoes the incarnation of the replica that asked.
+            // The log of a delayed `StartView` may rightly end below ops that were applied since.
+            // But one that echoes this replica's incarnation answers a probe of this boot. It must
+            // therefore reach the ops applied at boot and, if its view is later, all applied ops.
             let is_fresh = header.incarnation() == config.incarnation;
             let is_later = prefix.view() > replica.view();
             if is_fresh && header.op() < if is_later { applied } else { at_boot } {
@@ -36,7 +36,8 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
                 ));
             }
             let suffix = Suffix::of_start_view(typed).ok()?;
-            // Only the last applied op and its successor, by its parent, can be compared.
+            // Only two headers reveal the identity of the last applied op: its own, and the next
+            // one, which names it as parent.
             let named = [applied, applied.next()].map(|op| suffix.at(op)?.header);
             let mut named = named.into_iter().flatten();
             named.find_map(|header| in_prepare(replica, header))
@@ -61,8 +62,9 @@ pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<St
         .then(|| format!("the cluster and this node committed different prepares at op {op}"))
 }
 
-/// Describes the conflict that a `later` state proves, which is about to replace `own`. Each of its
-/// partitions that was created at a revision applied here must also exist in `own`.
+/// Describes the conflict that a peer's snapshot proves, if any. Its state, `later`, is about to
+/// replace `own`. Each partition in `later` that was created at a revision applied here must also
+/// exist in `own`.
 pub(super) fn in_snapshot(own: &MetadataState, later: &MetadataState) -> Option<String> {
     // `topology` lists all partitions of a state, each as a `PartitionSpec`.
     let identify = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);

@@ -5,8 +5,8 @@
 //! replicated state does not record which of the two removed a token. So each replica remembers the
 //! cause, in memory, for the removals that it has applied.
 //!
-//! "Token" always means an access token here. The plane is `halted` after a fatal error, and has a
-//! `conflict` if its committed ops contradict the cluster's.
+//! "Token" always means an access token (`PersonalAccessToken`) here. The plane is `halted` after a
+//! fatal error, and has a `conflict` if its committed ops contradict the cluster's.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,8 +26,8 @@ const REMOVALS_MAX: usize = 4_096;
 /// How long a session stays valid after it has deleted its own token.
 const GRACE_TICKS: u64 = ticks_from_secs(5);
 
-/// A reference to one access token, which a session keeps. It is equal on all replicas, and does
-/// not reveal the token.
+/// A reference to one access token, which a session keeps to remember its login. It is equal on all
+/// replicas, and does not reveal the token.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -57,7 +57,9 @@ struct Removal {
     name: String,
     /// The client that deleted the token, or `None` if the primary removed it because it expired.
     deleter: Option<ClientId>,
+    /// The tick at which this replica applied the removal.
     tick: u64,
+    /// The timestamp of the removal's prepare, in microseconds.
     timestamp: u64,
 }
 
@@ -69,8 +71,9 @@ pub(super) struct RemovedTokens {
 }
 
 impl RemovedTokens {
-    /// Records the token that a prepare is about to remove. Call it before apply, while the token
-    /// still exists.
+    /// Records the token that a prepare is about to remove. Call it before the op is applied, while
+    /// the token still exists. `DeletePersonalAccessTokenPrepared` is the request's body in its
+    /// replicated form.
     pub(super) fn before_apply(
         &mut self,
         header: &PrepareHeader,
@@ -92,7 +95,7 @@ impl RemovedTokens {
                 timestamp: header.timestamp(),
             };
             let has_expired = token.expiry.is_some_and(|end| end <= header.timestamp());
-            // Apply keeps a token that has not expired if the deletion is conditional.
+            // A deletion with `only_if_expired` has no effect on a token that is still valid.
             if has_expired || !wanted.only_if_expired {
                 self.insert(TokenMark::of(token).id, removal);
             }
@@ -174,8 +177,8 @@ impl MetadataPlane {
             .is_some_and(|client| !(is_recent && is_own(client)))
     }
 
-    /// Whether a user's name, id or rights may differ by the time that a request submitted now is
-    /// applied.
+    /// Whether a user's name, id or permissions may differ by the time that a request submitted now
+    /// is applied.
     #[doc(hidden)]
     pub fn are_users_changing(&self) -> bool {
         // `queued_requests` wait for conflicting ops before they are admitted. `is_in_flight` looks
@@ -202,12 +205,14 @@ impl MetadataPlane {
             && self.replica.status().requests_queued == 0;
         if self.may_propose()
             && is_next
-            // An older replica may not apply a change that no client made.
+            // An older peer might not apply a password change that no client has requested. `Text8`
+            // is a string of at most 255 bytes.
             && !self.liveness.has_older_peer()
             && root.is_some_and(|root| root.password_hash == old)
             && let (Ok(current), Ok(new)) = (Text8::new(""), Text8::new(new))
         {
             let body = ChangePassword { user, current, new }.encode();
+            // The op belongs to no client, so its client id, epoch and request number are 0.
             self.propose(
                 Operation::ChangePassword,
                 ClientId(0),

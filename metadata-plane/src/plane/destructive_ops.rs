@@ -5,8 +5,9 @@
 //! once the op is durable in its own log. After a restart, no partition opens until the ops of this
 //! kind in the log are applied or truncated.
 //!
-//! Until then such an op is *unresolved*. The topology is *settled* once none is, and the node is
-//! not *recovering*, that is, fetching lost metadata from its peers.
+//! Until then such an op is *unresolved*. A node is *recovering* while it fetches lost metadata
+//! from its peers. The topology (the set of partitions) is called *settled* once no op is
+//! unresolved and the node is not recovering.
 
 use biplane_vsr::Status;
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
@@ -57,11 +58,11 @@ impl MetadataPlane {
 
     /// Whether the host may open the partitions that the state lists.
     ///
-    /// It may not while the log that was found at boot has ops that delete data and are not known
-    /// to be committed. This node may have executed them before it stopped, so a partition opened
-    /// now would start empty under the id of one that had messages. Once they are applied or
-    /// truncated, the plane emits [`TopologyChange::Replaced`]. The host may not open partitions
-    /// while the node recovers either: see [`MetadataPlane::is_recovering`].
+    /// The host must wait while the log that was found at boot has ops that delete data and are not
+    /// known to be committed. This node may have executed them before it stopped, so a partition
+    /// opened now would start empty under the id of one that had messages. Once the ops are applied
+    /// or truncated, the plane emits [`TopologyChange::Replaced`]. The host must also wait while
+    /// the node is recovering: see [`MetadataPlane::is_recovering`].
     pub fn is_topology_settled(&self) -> bool {
         self.unresolved_deletion_op.is_none()
     }
@@ -70,6 +71,7 @@ impl MetadataPlane {
     /// found at boot are applied or truncated, and any recovery has ended.
     pub(super) fn announce_settled_topology(&mut self, out: &mut Vec<Output>) {
         let status = self.replica.status();
+        // An op above the head has been truncated, so applying up to the head resolves it.
         let reached = |op: Op| status.commit_min >= op.min(status.op_head);
         let is_current = status.status == Status::Normal && !self.is_recovering();
         if self.unresolved_deletion_op.is_some_and(reached) && is_current {

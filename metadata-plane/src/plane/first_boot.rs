@@ -3,8 +3,11 @@
 //!
 //! An empty node that finds a log at a peer must assume that it has lost its own, and then cannot
 //! vote. So the first primary appends nothing until enough nodes are members to elect its
-//! successor. Older builds did not wait. If they left a cluster without such a quorum, the first
-//! primary resumes it with its log.
+//! successor. An older release does not wait, and so can leave a cluster with too few members for
+//! an election. That is an *interrupted* first boot, which the first primary resumes with its log.
+//!
+//! `PeerLiveness` keeps each peer's last answer to a peer query. An answer (`Standing`) has the
+//! peer's view, its commit point, and whether it is a member.
 
 use biplane_vsr::{Membership, Quorums, Replica, ReplicaSet, Standing};
 use biplane_wire::{Op, ReplicaId, View};
@@ -13,7 +16,7 @@ use super::peer_liveness::PeerLiveness;
 
 /// The flag by which the answer to a peer query reports that its sender is empty, has never run,
 /// and waits for replica 0, the first primary (the "founder" in `awaits_founder`). It travels in
-/// the answer's `extent` field.
+/// the top bit of the answer's `extent` field.
 const AWAITS_FIRST_PRIMARY: u64 = 1 << 63;
 
 /// The peers that are known to have become members.

@@ -1,8 +1,10 @@
 //! Refuses to add or delete partitions of a topic whose `partition_resize_policy` is `fixed`
-//! (protocol specification, chapter 12, section 15).
+//! (protocol specification, chapter 12, section 15). To *resize* a topic is to change its partition
+//! count.
 //!
-//! The primary checks this at admission and not in apply, so replicas that do not know the option
-//! do not diverge.
+//! The primary checks this when it admits the request, and not when the op is applied. Otherwise a
+//! replica whose release does not know the option would apply the op, and end up with another
+//! state.
 
 use biplane_wire::request::PartitionsRequest;
 use biplane_wire::{Codec as _, ErrorCode, FrameBuffer, Op, Operation, RoutedRequestHeader};
@@ -21,10 +23,12 @@ pub(super) fn resizes(operation: Operation) -> bool {
     )
 }
 
-/// Whether this operation may change the result of [`is_forbidden`].
+/// Whether this operation may change the result of [`is_forbidden`], so that a resize has to wait
+/// until it is applied.
 pub(super) fn depends_on(operation: Operation) -> bool {
     use Operation::{CreateTopic, CreateTopicWithAssignments, UpdatePermissions};
-    // After some operations, such as a deletion, the request's names may mean another topic.
+    // After a rename or a deletion, the request's names may refer to another topic.
+    // `CreateTopicWithAssignments` is the replicated form of `CreateTopic`.
     preconditions::may_rebind_names(operation)
         || matches!(
             operation,
@@ -33,8 +37,9 @@ pub(super) fn depends_on(operation: Operation) -> bool {
 }
 
 /// Whether the request would resize a topic with a fixed partition count. Returns false for a user
-/// who lacks the permission, because apply refuses that user.
+/// who lacks the permission, because the state machine rejects that op anyway.
 pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameBuffer) -> bool {
+    // A `RoutedRequestHeader` is a request header that also names the target group.
     if resizes(request.header::<RoutedRequestHeader>().operation())
         && let Ok(wanted) = PartitionsRequest::decode(request.body())
         && let Ok((stream, topic)) = state.streams().topic(&wanted.stream, &wanted.topic)
@@ -45,8 +50,9 @@ pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameB
     false
 }
 
-/// Builds a refusal whose frame has a status of protocol 0.12. The outcome for the host is
-/// `InvalidPartitionsCount`.
+/// Builds the reply that refuses a request with `status`, an error code of protocol 0.12. The host
+/// sees the outcome `InvalidPartitionsCount`. `token` is the host's id for the request, and
+/// `commit` is the op that the reply reports as committed.
 pub(super) fn refusal(
     status: u32,
     token: u64,

@@ -1,10 +1,10 @@
-//! The methods with which the host runs a node safely: readiness, recovery after data loss, history
-//! conflicts, and the handover of the primary's role at a stop.
+//! The methods with which the host runs a node safely: readiness, recovery after data loss,
+//! conflicts with the cluster's log, and the handover of the primary's role at a stop.
 //!
 //! `machine` is the replicated state machine, and `core_outputs` collects the outputs of the
-//! consensus core. `liveness` tracks the links to the peers and their answers to peer queries.
-//! `lag` tracks whether the replica stays behind the commit point. The plane is `halted` after a
-//! fatal error.
+//! consensus core, `replica`. `liveness` tracks the links to the peers and their answers to peer
+//! queries. `lag` tracks whether the replica stays behind the commit point. The plane is `halted`
+//! after a fatal error.
 
 use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
@@ -19,6 +19,7 @@ impl MetadataPlane {
     /// Returns why this replica lacks its data or a quorum now, or `None` if it is ready.
     pub fn unready(&self) -> Option<Unready> {
         let reasons = [
+            // The first reason that applies is reported, unless the core has one of its own.
             (self.halted, Unready::Unusable),
             (self.storage.is_full(), Unready::DiskFull),
             (self.is_recovering(), Unready::Refilling),
@@ -70,9 +71,9 @@ impl MetadataPlane {
         self.liveness.mark_lost_now(peer, self.ticks);
     }
 
-    /// Sets the peers whose answers an amnesic replica may count: those whose settings the host has
-    /// found to match. `may_conclude` says whether it may act on the answers yet, by a first boot
-    /// or a refill.
+    /// Sets the peers whose answers to its peer query an amnesic replica may count: those whose
+    /// settings the host has found to match. `may_conclude` says whether the replica may act on the
+    /// answers yet, by starting a first boot or a refill.
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
             let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
@@ -97,8 +98,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Returns a topology revision that covers every partition created before this start, or `None`
-    /// until the replica has caught up that far.
+    /// Returns a topology revision at or above that of every partition created before this start,
+    /// or `None` until the replica has caught up that far.
     pub fn past_revision(&self) -> Option<u64> {
         // `new_op_bound` separates the ops committed while this node was up from older ones.
         self.new_op_bound.last_old_revision()
@@ -119,8 +120,8 @@ impl MetadataPlane {
         self.liveness.gone(&self.replica, self.ticks)
     }
 
-    /// Describes how the ops committed here contradict the cluster's history, if they do. The plane
-    /// has then emitted [`Output::Halt`], and has changed none of its files.
+    /// Describes how the ops committed here contradict the cluster's log, if they do. The plane has
+    /// then emitted [`Output::Halt`], and has changed none of its files.
     pub fn conflict(&self) -> Option<&str> {
         self.conflict.as_deref()
     }
@@ -131,7 +132,7 @@ impl MetadataPlane {
         self.retire_to(None, out);
     }
 
-    /// Retires the replica, which means the same as [`MetadataPlane::begin_stop`], but lets the
+    /// Prepares for a stop ("retires" the replica) like [`MetadataPlane::begin_stop`], but lets the
     /// host choose the next primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
@@ -174,8 +175,8 @@ impl MetadataPlane {
         for (peer, answer) in self.liveness.answers() {
             self.first_boot_members.on_answer(peer, answer);
         }
-        // It was interrupted if no peer is Normal or knows of a commit, and the members are too few
-        // to elect a primary.
+        // The first boot was interrupted if no peer is Normal or knows of a commit, and the members
+        // are too few to elect a primary.
         if let Some(view) = first_boot::interrupted_view(&self.liveness, &self.replica) {
             // Forget the answers, so that each set of them causes only one attempt.
             self.liveness.forget_answers();
@@ -185,13 +186,14 @@ impl MetadataPlane {
     }
 
     /// Clears the recovery mark once the replica is refilled, or has become primary with the data
-    /// that it has (`force-lead`).
+    /// that it has, as after a forced lead.
     pub(super) fn advance_recovery(&mut self, out: &mut Vec<Output>) {
         if self.storage.recovery_mark().state() != RecoveryMarkState::Set {
             return;
         }
-        // Losses are ordered by severity. Below `SinceRestore` (all that the cluster did since this
-        // folder's copy was restored), at most the snapshot is lost, and the replica still votes.
+        // Losses are ordered by severity. `SinceRestore` means that the folder was restored from a
+        // copy, and lacks what the cluster has done since. With a lesser loss, at most the snapshot
+        // is missing, and the replica still votes.
         let is_amnesic = self.storage.recovery_mark().loss() >= MetadataLoss::SinceRestore;
         let is_over = if is_amnesic {
             self.replica.is_refilled()
@@ -221,7 +223,8 @@ impl MetadataPlane {
             && logged.all(|op| self.replica.log().is_durable(op))
     }
 
-    /// Tells the core that the recovery mark is durable, or that it has been removed.
+    /// Tells the core that the recovery mark, its amnesia marker, is durable (`Set`) or has been
+    /// removed (`Clear`).
     pub(super) fn on_recovery_mark(&mut self, state: RecoveryMarkState) {
         let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
         match state {

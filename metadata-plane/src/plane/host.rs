@@ -1,6 +1,6 @@
 //! The host's two main entry points, [`MetadataPlane::start`] and [`MetadataPlane::tick`], and
-//! their arguments. Each passes what the host knows in one value, whose optional fields have safe
-//! defaults.
+//! their arguments. The plane does no I/O, so the host has to tell it the time and the node's
+//! state. Each call takes these in one struct, whose optional fields have safe defaults.
 
 use biplane_journal::DiskView;
 use biplane_vsr::{Delays, ReplicaSet};
@@ -14,18 +14,18 @@ use crate::io::{Input, Output};
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Start {
-    /// The wall clock, in microseconds since the epoch.
+    /// The wall clock, in microseconds of Unix time.
     pub wall_micros: u64,
-    /// The highest view that any partition has reached, as the host last stored it from
-    /// [`MetadataPlane::highest_partition_view`]. New partitions start above it, so that frames of
-    /// deleted ones are dropped. 0 for a host that runs no partitions.
+    /// The view floor: the highest view that any partition has reached, as the host last stored it
+    /// from [`MetadataPlane::highest_partition_view`]. A partition that reuses an id starts above
+    /// it, so that frames of the deleted one are dropped. A host that runs no partitions passes 0.
     pub partition_view: View,
     /// The boot options. By default a new cluster waits for all of its replicas, and there is no
     /// forced lead.
     pub options: BootOptions,
     /// Whether a login that finds the client table full is refused. The host then watches
-    /// [`MetadataPlane::logins_refused`], and frees slots by logging out sessions of its choice. By
-    /// default such a login evicts a session.
+    /// [`MetadataPlane::logins_refused`], and frees space in the table by logging out sessions of
+    /// its choice. By default such a login evicts a session.
     pub keeps_sessions: bool,
     /// Whether the host compares its settings with those of its peers. An empty replica then joins
     /// only the peers that the host approves with [`MetadataPlane::trust`]. By default it accepts
@@ -53,9 +53,10 @@ impl Start {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Tick {
-    /// The wall clock, in microseconds since the epoch; for timestamps and expiries only.
+    /// The wall clock, in microseconds of Unix time. It is used only for timestamps and expiries.
     pub wall_micros: u64,
-    /// The link delays that the host has measured. The default is no delay.
+    /// The network delays to the peers, which the host has measured so that timeouts can adapt. The
+    /// default is no delay.
     pub delays: Delays,
     /// Whether the host knows that this replica cannot commit, for example because its disk hangs.
     /// The replica then counts as cut off from the quorum, and refuses requests at once.
@@ -78,10 +79,10 @@ impl MetadataPlane {
     /// empty disk the replica asks its peers whether the cluster is new, and otherwise recovers
     /// from them: see [`MetadataPlane::is_recovering`].
     ///
-    /// The outputs are disk requests and frames; changes of topology and sessions that the
-    /// replayed log contains are not among them, because
-    /// [`MetadataState::topology`](crate::state::MetadataState::topology) lists everything. `disk`
-    /// is read here and not kept.
+    /// The outputs are disk requests and frames. The replayed ops emit no changes of partitions or
+    /// sessions: the host gets all partitions from
+    /// [`MetadataState::topology`](crate::state::MetadataState::topology) instead. `disk` gives
+    /// read-only access to the files, and is not kept.
     ///
     /// # Errors
     ///
@@ -94,10 +95,12 @@ impl MetadataPlane {
         let (mut plane, mut out) =
             Self::boot(config, Some(start.options), disk, start.wall_micros)?;
         if start.vets_peers {
-            // No peer is approved yet.
+            // No peer is approved yet. `true` lets the replica act on its peers' answers once
+            // enough of them count.
             plane.trust(ReplicaSet::EMPTY, true, &mut out);
         }
-        // `machine` is the replicated state. It refuses and counts logins if this is `Some`.
+        // `machine` is the replicated state machine. If this counter is `Some`, it refuses logins
+        // at a full client table, and counts them.
         plane.machine.logins_refused = start.keeps_sessions.then_some(0);
         plane.step(Input::PartitionView(start.partition_view), &mut out);
         Ok((plane, out))

@@ -1,4 +1,5 @@
-//! Reads the metadata folder at boot, finds damage in it, and decides what the replica has lost.
+//! Reads the metadata folder at boot, finds damage in it, and decides what the replica has lost, so
+//! that it never votes or serves as if it still had that data.
 //!
 //! | Damaged | Loss | Recovery in a cluster |
 //! |---|---|---|
@@ -6,12 +7,14 @@
 //! | the snapshot | the state | the replica still votes, and serves once it has the state |
 //! | a superblock | its view and log view | the replica is amnesic |
 //!
-//! A damaged file is quarantined by a rename, not deleted. A replica without peers refuses to
-//! start.
+//! A damaged file is quarantined by a rename, not deleted. A replica without peers cannot fetch
+//! what it has lost, so it refuses to start.
 //!
 //! `MetadataLoss` ascends by severity: `State` is the snapshot, and `AcknowledgedOps` makes the
 //! replica amnesic. A `MEDIUM_ERROR` is the disk's report of unreadable bytes, and counts as
-//! damage. An `Identity` is the folder's owner: the cluster, the replica and the replica count.
+//! damage. An `Identity` here is not a prepare's checksum, but the folder's owner: the cluster, the
+//! replica and the replica count. `Recovered` is the content of the prepare log (`Wal`, write-ahead
+//! log), and a `DiskView` gives read-only access to the disk.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -40,6 +43,7 @@ const TRAILER_BYTES: u64 = 64;
 /// were empty.
 const STATELESS_OP_MAX: Op = Op(1 << 23);
 
+/// The file that lists the log's records, so that a lost record is noticed.
 const WITNESS: &str = "journal.witness";
 
 /// A damaged part of the metadata folder.
@@ -76,14 +80,16 @@ pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
         return Ok(damage);
     };
     let identity = record.1.identity;
+    // `QUEUE_LOG` is the log's disk queue. The check sets no limit on ops or frame size.
     let log_config = WalConfig::metadata(QUEUE_LOG, identity.cluster, u64::MAX, u32::MAX);
     Ok(FolderContents::read(identity, log_config, disk)?.damage)
 }
 
 /// The contents of the metadata folder, and the damage that was found in it.
 pub(super) struct FolderContents {
+    /// The superblock, the log and the encoded snapshot (`saved`), with which the storage opens.
     pub(super) files: LoadedFiles,
-    /// Whether the superblock refers to the snapshot that was found.
+    /// Whether the superblock refers to (is *paired* with) the snapshot that was found.
     pub(super) pairing: Pairing,
     pub(super) snapshot: Option<Snapshot>,
     pub(super) damage: Vec<FileDamage>,
@@ -163,8 +169,8 @@ impl FolderContents {
         if let Some(found) = survivor.map(|it| it.identity).filter(|it| *it != expected) {
             return Err(SuperblockError::IdentityMismatch { expected, found }.into());
         }
-        // The surviving copy may be outdated, like the superblock of a folder that was restored
-        // from a copy. So the replica uses it, but still becomes amnesic.
+        // The damaged copy may have had a later view than the surviving one. So the replica uses
+        // the survivor, but still becomes amnesic.
         self.files.superblock.record = survivor;
         self.damage.extend(damaged_copies(&copies, Some(&error)));
         self.to_quarantine.extend(copies.map(|copy| copy.path));
@@ -207,8 +213,8 @@ impl FolderContents {
                 Err(error) => return Ok(Err(error.into())),
             };
             let decoded = match decode_snapshot(file.payload.as_bytes()) {
-                // `sealed` says that the file has a valid checksum. A decoding error is then no
-                // damage: the writer may be a newer release.
+                // `sealed` here says that the file has a valid checksum. A decoding error is then
+                // not damage: the writer may be a newer release.
                 Err(error) if !file.sealed => return Ok(Err(error.into())),
                 decoded => decoded?,
             };
@@ -227,7 +233,8 @@ impl FolderContents {
         let path = self.files.log_config.path.clone();
         let mut log = read_log(&self.files.log_config, disk, self.snapshot_op())?;
         let recorded = self.files.superblock.record;
-        // Damage just above the recorded commit point may hide acknowledged ops.
+        // Unreadable bytes may hide acknowledged ops just above the recorded commit point, so
+        // `heed_commit` marks those ops as damaged.
         log.heed_commit(recorded.map_or(Op::ZERO, |record| record.commit_max));
         // The log is first written after the first superblock. So a witness without a superblock
         // means that the superblock was lost, and that this is no first boot.
@@ -262,6 +269,7 @@ impl FolderContents {
         suffix: &str,
     ) -> Result<Vec<DiskOp>, OpenError> {
         let (snapshot_op, config) = (self.snapshot_op(), &self.files.log_config);
+        // This is the last op up to which all records are intact and chained.
         let head = self.files.log.contiguous_head();
         if head >= self.files.log.head() {
             return Ok(Vec::new());
@@ -277,6 +285,7 @@ impl FolderContents {
         let kept: Vec<u8> = kept.collect();
         let mut left = MemoryDisk::new();
         left.put(&config.path, &kept);
+        // This reads the whole file, with placeholder bytes for unreadable sectors.
         let old = read_around_damage(disk, &config.path).map_err(JournalError::from)?;
         let replace = |path, bytes: Vec<u8>| DiskOp::Replace {
             path,
@@ -314,7 +323,7 @@ fn read_log(
     disk: &dyn DiskView,
     snapshot_op: Op,
 ) -> Result<Recovered, OpenError> {
-    // `Strict` means that a record which the witness does not name was never acknowledged.
+    // `Strict` means that a record which the witness does not list was never acknowledged.
     Ok(recover_witnessed(
         config,
         Witnessing::Strict,
@@ -327,7 +336,7 @@ fn read_log(
 fn damaged_ops(log: &Recovered) -> Vec<RangeInclusive<Op>> {
     let mut runs: Vec<RangeInclusive<Op>> = Vec::new();
     let damaged = log.entries.iter().filter(|it| it.message().is_none());
-    // The floor is the snapshot's op. It is not needed, because the snapshot contains its effect.
+    // `floor` is the snapshot's op. Its record is not needed, because the snapshot has its effect.
     for op in damaged.map(Entry::op).filter(|op| *op > log.floor) {
         match runs.last_mut() {
             Some(run) if run.end().next() == op => *run = *run.start()..=op,

@@ -1,11 +1,14 @@
-//! The plane's background work: the tick, checkpoints, the deletion of expired access tokens, the
-//! completion of revocations, and retries of logouts.
+//! The work of the metadata plane that no client request triggers: timers, checkpoints that keep
+//! the log from filling up, the deletion of expired access tokens, the completion of revocations,
+//! and retries of logouts.
 //!
 //! This file also handles the frames and timeouts of logins and logouts that a backup forwards to
-//! the primary.
+//! the primary. A `token` there is the host's id for the request, and `Typed` is a frame whose
+//! header has been validated. `ReplyTo::Nobody` marks a request that the plane made itself.
 //!
-//! `machine` is the replicated state: the metadata and the client table. `liveness` tracks which
-//! peers answer, and `credential_ages` how many ticks ago each user and access token was created.
+//! `replica` is the consensus core, and `machine` the replicated state: the metadata and the client
+//! table. `liveness` tracks which peers answer, and `credential_ages` how many ticks ago each user
+//! and access token was created.
 
 use biplane_vsr as vsr;
 use biplane_vsr::sessions::REQUEST_DISCONNECT;
@@ -27,7 +30,8 @@ use crate::sessions;
 use crate::snapshot::encode_snapshot;
 
 /// The most access tokens that one scan collects, for each of the two ways to expire: by timestamp,
-/// or by having existed here for their whole lifetime in ticks.
+/// or *by age*, after existing here for their whole lifetime in ticks. The second way is needed
+/// when a fast clock has left the log's timestamps ahead of real time.
 const EXPIRED_TOKENS_MAX: usize = 256;
 
 impl MetadataPlane {
@@ -35,7 +39,8 @@ impl MetadataPlane {
     pub(super) fn on_tick(&mut self, wall_micros: u64, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
         self.ticks += 1;
-        // The timeouts of all parts adapt to the measured link delays.
+        // `heed_delays` adapts a part's timeouts to the measured link delays. A replica catches up
+        // from the primary, so `behind` selects the delays of that link.
         self.replica
             .heed_delays(&self.delays, &mut self.core_outputs);
         let primary_delays = self.delays.behind(self.replica.primary());
@@ -47,8 +52,8 @@ impl MetadataPlane {
         self.step_core(vsr::Input::Tick { wall_micros });
         self.liveness.tick(&self.replica, self.ticks, out);
         self.advance_first_boot();
-        // A peer is gone once a quorum has lost its links to it. It is then replaced as primary
-        // without a timeout.
+        // A peer is gone once a quorum has lost its links to it. The core then replaces it as
+        // primary without waiting for a timeout.
         for peer in self.gone_peers().iter() {
             self.replica.note_gone(peer);
         }
@@ -66,9 +71,11 @@ impl MetadataPlane {
         }
         self.with_disk(out, |storage, disk| storage.tick(disk));
         // A primary whose disk is full can commit nothing, and blocks the whole group. It stops its
-        // heartbeats, so that the backups elect another primary.
+        // heartbeats (it is *mute*), so that the backups elect another primary.
         let is_mute = self.storage.log_full_ticks() > self.replica.config().timers.heartbeat;
         self.replica.set_mute(is_mute);
+        // A replica that cannot write its superblock cannot change views, so it halts after a
+        // timeout.
         let limit = self.config.timers.superblock_stuck_ticks;
         if limit != 0 && self.storage.superblock_stuck_ticks() > limit {
             return self.halt(HaltReason::SuperblockStuck, out);
@@ -79,7 +86,8 @@ impl MetadataPlane {
         self.retry_logouts(out);
         self.credential_ages.tick(&self.machine.state, self.ticks);
         self.expire_tokens();
-        // A rebalance of a consumer group adds a temporary member, which must leave again.
+        // To even out a consumer group's partitions, the primary lets a placeholder client join the
+        // group. That client must log out again.
         self.log_out_rebalance_client();
         self.tick_transfer(out);
         self.tick_repair(out);
@@ -90,10 +98,13 @@ impl MetadataPlane {
         let margin = self.config.limits.checkpoint_margin();
         let op = self.replica.commit_min();
         let newest = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
+        // `saved` is the newest snapshot, and `free_slots` the number of ops that still fit into
+        // the log.
         let idle = !self.storage.is_checkpointing() && self.install.is_none();
         if !idle || op <= newest || self.storage.free_slots() > margin {
             return;
         }
+        // `image` converts the client table to the form that a snapshot stores.
         let table = sessions::image(&self.machine.client_table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
         let saved = SavedSnapshot::new(op, payload.into());
@@ -139,9 +150,9 @@ impl MetadataPlane {
         let Some((user_id, name)) = self.expired_tokens.last().cloned() else {
             return;
         };
-        // If the expiry timestamp is still in the future, apply would not see the token as expired,
-        // so the deletion must be unconditional. It must then not follow a request that creates a
-        // new token with the same name.
+        // If the expiry timestamp is still in the future, the state machine would not see the token
+        // as expired, so the deletion must be unconditional. Such a deletion must not follow a
+        // request that creates a new token with the same name.
         let token = self.machine.state.users().token(user_id, &name);
         let is_expired_by_age =
             token.is_some_and(|it| self.is_expired(it) && it.expiry > Some(self.wall_micros));
@@ -151,6 +162,7 @@ impl MetadataPlane {
         let Ok(name) = Name::new(&name) else {
             return;
         };
+        // A `Prepared` body is the replicated form of a request.
         let body = DeletePersonalAccessTokenPrepared {
             user_id,
             name,
@@ -169,6 +181,7 @@ impl MetadataPlane {
         if is_pending && self.replica.is_caught_up_primary() {
             let operation = Operation::CompleteConsumerGroupRevocation;
             let request = RequestNumber(u64::MAX);
+            // `proposer` is a client id that is derived from the consumer group and the partition.
             self.propose(operation, key.proposer(), 1, request, &key.body());
         }
     }
@@ -183,6 +196,7 @@ impl MetadataPlane {
         request: RequestNumber,
         body: &[u8],
     ) -> bool {
+        // `own_request` builds the request frame, as no client has sent one.
         let frame = own_request(operation, client, session, request, 0, body);
         // At a first boot, the primary appends nothing until enough peers have become members.
         self.first_boot_members

@@ -1,21 +1,22 @@
 //! Decides whether a partition was created while this node was up, and so is certainly empty.
 //!
-//! A node that lost its disk repairs the log from its beginning. It then applies the creation of
-//! partitions that its peers have had for long, and that it may have had itself. It must not open
-//! such a partition as never written: if the node is the primary of the partition's first view, it
-//! would lead with an empty log.
+//! A node that lost its disk repairs the metadata log from its beginning. It then applies the
+//! creation of partitions that its peers have had for a long time, and that it may have had itself.
+//! It must not open such a partition as never written: if the node is the primary of the
+//! partition's first view, it would lead with an empty log.
 //!
-//! So an op counts as new only if it is above everything that could have been committed when this
-//! node entered its view. The bound depends on how the node entered the view:
+//! So a metadata op counts as *new* only if it is above all ops that could have been committed when
+//! this node entered its view. The others are *old*. The bound between them depends on how the node
+//! entered the view:
 //!
 //! - It adopted the view, or won the election. The bound is the head of the view's log at that
 //!   time, which covers all that the primary had reported as committed.
-//! - It is a backup in the view in which it was opened. The bound is the first commit point that it
+//! - It is a backup in the view in which it booted. The bound is the first commit point that it
 //!   hears from the primary. That primary has been up since the view began, because no replica
 //!   leads the same view again after a restart, and no replica has applied more than its commit
 //!   point.
-//! - It is the primary of the view in which it was opened. The bound is its head, because no
-//!   replica has been asked to commit anything in that view.
+//! - It is the primary of the view in which it booted. The bound is its head, because no replica
+//!   has been asked to commit anything in that view.
 //!
 //! Ops that were in flight during a view change count as old. Their partitions then query their
 //! peers first, which is the only cost. A bound taken once at boot is unsafe: a node with an empty
@@ -32,12 +33,13 @@ pub(super) struct NewOpBound {
     /// Ops up to this one may have been committed before the node entered its view. `None` while
     /// the bound is unknown, and then no op is new.
     last_old_op: Option<Op>,
-    /// The topology revision at the first time when all old ops were applied.
+    /// The topology revision when the replica had first applied all old ops. No partition from
+    /// before this boot has a higher one.
     last_old_revision: Option<u64>,
 }
 
 impl NewOpBound {
-    /// Returns the initial bound for a replica that was just opened.
+    /// Returns the initial bound for a replica that has just booted.
     pub(super) fn of(replica: &Replica) -> Self {
         Self {
             view: replica.is_normal().then(|| replica.view()),

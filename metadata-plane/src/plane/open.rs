@@ -2,16 +2,21 @@
 //! snapshot, and replays the committed ops of the log (protocol specification, chapter 04, sections
 //! 5.3 and 5.4).
 //!
-//! The fields of `MetadataPlane` and `StateMachine` that are only initialized here are described at
-//! their definitions. These names decide how the plane starts:
+//! These types decide how the plane starts:
 //!
 //! - `FirstBoot` says when an amnesic replica may conclude that the cluster is new: never, once all
-//!   or a majority of the replicas are blank, or (`Restored`) once all are still in the view 0 of a
-//!   restored backup.
+//!   or a majority of the replicas are blank, or (`Restored`) once all are still in view 0 after a
+//!   restore from a copy that `biplane backup` made.
 //! - `MetadataLoss` says what the replica lacks: only its snapshot (`State`), what happened since a
 //!   restore (`SinceRestore`), or ops that it acknowledged.
 //! - `FirstBootMembers` are the peers that have become members. At a first boot the primary waits
 //!   for enough of them.
+//! - `Start` tells the consensus core whether the replica has no peers (`Single`), never ran
+//!   (`Fresh`), or may have run before and must probe for the view (`Used`).
+//!
+//! An `Identity` here is the folder's owner, not a prepare's checksum. `Recovered` is the content
+//! of the prepare log (`Wal`, write-ahead log), and a `DiskView` gives read-only access to the
+//! disk.
 
 use biplane_journal::{DiskOp, DiskView, Entry, Identity, Pairing, Recovered, WalConfig};
 use biplane_repair::{Budget, PlaneKind as RepairPlane, RepairLimits, Requester, RequesterConfig};
@@ -62,8 +67,9 @@ impl MetadataPlane {
         Self::boot(config, None, disk, wall_micros)
     }
 
-    /// Like [`MetadataPlane::start`], but without the views of deleted partitions. With the default
-    /// options, a majority of empty replicas forms a new cluster.
+    /// Like [`MetadataPlane::start`], but without the view floor, which keeps a new partition from
+    /// accepting the frames of a deleted one. With the default options, a majority of empty
+    /// replicas forms a new cluster.
     ///
     /// # Errors
     ///
@@ -95,6 +101,7 @@ impl MetadataPlane {
         };
         let options = options.unwrap_or_default();
         let first_boot = match options.first_boot_waits_for_all {
+            // Other files show that this node has run before, so the cluster is not new.
             _ if options.has_run => FirstBoot::Never,
             true => FirstBoot::AllReplicas,
             false => FirstBoot::Majority,
@@ -116,6 +123,7 @@ impl MetadataPlane {
         // Nodes that start together may have data from different times. The first election waits
         // for all connected peers, so that the newest data wins.
         replica.hear_all_first();
+        // A restart during a first boot must remember which peers were blank along with this node.
         replica.recall_cofounders(storage.recovery_mark().first_boot_peers());
         if options.force_lead {
             replica.force_lead();
@@ -123,9 +131,11 @@ impl MetadataPlane {
         // `GroupNumbers` allocates a unique number and the first view for each new partition.
         let mut numbers = GroupNumbers::above(state.streams().consensus_group_id_max());
         numbers.views = CreatedViews::new(config.replica_count);
-        // The snapshot does not show which partitions were deleted before it, so assume some were.
+        // This records the snapshot's numbers and views. It does not show whether partitions were
+        // deleted before it, so the allocator assumes that some were.
         numbers.note_state(state.streams());
         let snapshot_op = found.snapshot_op();
+        // This becomes the timestamp of the last applied op.
         let mut applied_timestamp = 0;
         // Include the uncommitted prepares: they may still commit, so their numbers are in use.
         for prepare in found.files.log.entries.iter().filter_map(Entry::message) {
@@ -143,13 +153,16 @@ impl MetadataPlane {
             // The last op whose effects a transferred client table already contains.
             client_table_op: Op::ZERO,
             caught_up: false,
+            // The logins that are prepared and not applied.
             registers_in_flight: 0,
             // Retries that count as new, although a later request of their client has committed.
             requests_not_in_log: std::collections::BTreeMap::new(),
+            // `Some` makes a full client table refuse logins, and counts them.
             logins_refused: None,
             // The highest op that fits into the log before the next checkpoint.
             op_limit: storage.op_limit(),
             has_log_capacity: true,
+            // The records found at boot must be synced before they are acknowledged.
             is_boot_log_synced: false,
         };
         // The log keeps the entry at the snapshot's op, if it can be trusted.
@@ -174,7 +187,8 @@ impl MetadataPlane {
         // This replays the committed ops of the log.
         plane.settle(&mut out);
         plane.applied_at_boot = plane.commit_min();
-        // No partition opens until the log's deletions are applied or truncated.
+        // This node may already have executed deletions in the log that are not known to be
+        // committed (*unresolved*). No partition opens until they are applied or truncated.
         plane.find_unresolved_deletions(found.files.log.entries.iter().filter_map(Entry::message));
         match take_halt_reason(&mut out) {
             Some(HaltReason::Undecodable { op, reason }) => {
@@ -204,6 +218,7 @@ impl MetadataPlane {
             plane: RepairPlane::Metadata,
             limits: RepairLimits {
                 retry_ticks: config.timers.repair_retry_ticks,
+                // How long a hole in the log must last before its repair starts.
                 gap_debounce_ticks: config.timers.repair_gap_debounce_ticks,
                 ..RepairLimits::default()
             },
@@ -237,18 +252,22 @@ impl MetadataPlane {
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         let random = seeds.next_u64();
         Self {
+            // Tracks the links to the peers, and whether they answer.
             liveness: PeerLiveness::new(&replica, random),
             first_boot_members,
             read_index_rounds: super::ReadIndexRounds::new(!random),
+            // Tracks whether the replica stays behind the commit point.
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
             committed_at_boot: replica.commit_max(),
+            // Set if the ops committed here turn out to contradict the cluster's log.
             conflict: None,
             config,
             replica,
             machine,
             storage,
             repair_requester: requester,
+            // A budget limits what many groups fetch at once, and this plane has only one.
             repair_budget: Budget::unlimited(),
             transfer_puller: puller,
             last_catch_up_error: None,
@@ -257,12 +276,14 @@ impl MetadataPlane {
             transfer_provider: provider,
             install: None,
             forwarding,
+            // The admitted requests that wait for their op to commit.
             waiters: Waiters::default(),
             queued_requests: RequestQueue::new(),
             stale_grants,
             // When this replica applied the creation of each user and access token.
             credential_ages: CredentialAges::default(),
             removed_tokens: Default::default(),
+            // Counts the ops that may have deactivated a user or deleted an access token.
             user_updates: 0,
             is_silent: false,
             pending_logouts: PendingLogouts::default(),
@@ -293,6 +314,7 @@ fn read(
         replica: config.replica,
         replica_count: config.replica_count,
     };
+    // `QUEUE_LOG` is the log's disk queue, and `journal_slots` its capacity in ops.
     let log_config = WalConfig::metadata(
         QUEUE_LOG,
         config.cluster,
@@ -306,6 +328,7 @@ fn read(
     let suffix = format!(".{:016x}.fenced", xxh3(&config.incarnation.to_le_bytes()));
     let mut steps = Vec::new();
     let mark = if config.replica_count == 1 {
+        // Without peers, a damaged snapshot or superblock cannot be fetched again.
         if let Some(refusal) = found.refusal.take() {
             return Err(refusal);
         }
@@ -374,8 +397,8 @@ fn open_replica(
     let start = match (config.replica_count, is_fresh) {
         (1, _) => Start::Single,
         (_, true) => Start::Fresh { view: View(0) },
-        // Without a superblock, the log's last prepare bounds the view, and the log view is
-        // unknown.
+        // Without a superblock, the log view is unknown, and the view of the log's last prepare is
+        // a lower bound for the replica's view (`view_floor` here).
         (_, false) => {
             let view_floor = if superblock.is_none() {
                 log.last_view()
@@ -383,6 +406,7 @@ fn open_replica(
                 View(0)
             };
             Start::Used {
+                // Whether a state transfer must finish before the replica acknowledges ops.
                 await_transfer: amnesic.is_none() || found.has_data(),
                 view_floor,
             }
@@ -406,7 +430,8 @@ fn open_replica(
         replica: config.replica,
         replica_count: config.replica_count,
         group: GroupId::METADATA,
-        // Without peers a prepare is never sent, so an op whose append fails can be rolled back.
+        // `forward` says when a prepare goes to the next replica. `AfterDurable` lets a replica
+        // without peers roll back an op whose append fails.
         forward: match config.replica_count {
             1 => Forward::AfterDurable,
             _ => Forward::Immediately,
@@ -439,7 +464,8 @@ fn open_replica(
 /// and the entry an old one that never committed. The entry is then trusted only if an unbroken
 /// hash chain leads to a later prepare whose commit point covers it.
 fn check_snapshot_op_record(config: &Config, found: &FolderContents) -> SnapshotOpRecord {
-    // `SnapshotNewer`: a crash came between the writes of the snapshot and of the superblock.
+    // `pairing` says whether the superblock refers to the snapshot. `SnapshotNewer` means that a
+    // crash came between the writes of the two.
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
         return SnapshotOpRecord::Committed;
     }

@@ -1,10 +1,11 @@
 //! Delivers the result of a request, login or logout after the consensus core has committed,
 //! canceled or denied it. The result goes to the host, or to the backup that forwarded the request.
+//! The core *cancels* a request whose op's outcome it will not learn, as at a view change, and
+//! *denies* a queued one that will never become an op.
 //!
 //! A `Waiter` is the receiver of a result, stored under the `number` with which the request was
 //! given to the core. `OwnOpWithoutReply` is the waiter of an op that the plane has proposed
-//! itself. `machine` is the replicated state machine, and `answer_from_table` answers a request
-//! unless the client table reports it as new.
+//! itself. A `token` is the host's id for a request, and `machine` is the replicated state machine.
 
 use biplane_vsr::{DenyReason, Refusal};
 use biplane_wire::{
@@ -47,8 +48,8 @@ impl From<Refusal> for Failure {
 }
 
 impl Failure {
-    /// Returns the client's status: `TransientNotAccepted` if the request had no effect, and
-    /// `TransientNotCommitted` if it may have one.
+    /// Returns the error code for the client: `TransientNotAccepted` if the request had no effect,
+    /// and `TransientNotCommitted` if it may have one.
     pub(super) fn code(self) -> ErrorCode {
         match self {
             Self::NotPrimary | Self::Full | Self::Unreachable | Self::OwnedByAnother => {
@@ -58,6 +59,7 @@ impl Failure {
         }
     }
 
+    /// Returns the code for the answer to a backup that forwarded a login.
     fn register_outcome(self) -> ForwardRegisterOutcome {
         match self {
             Self::NotPrimary | Self::Unreachable => ForwardRegisterOutcome::NotPrimary,
@@ -68,6 +70,7 @@ impl Failure {
         }
     }
 
+    /// Returns the code for the answer to a backup that forwarded a logout.
     fn logout_outcome(self) -> ForwardLogoutOutcome {
         match self {
             Self::NotPrimary | Self::Unreachable => ForwardLogoutOutcome::NotPrimary,
@@ -181,6 +184,7 @@ impl MetadataPlane {
                 token,
                 request_header,
             }) => {
+                // The client table answers a retry or an invalid session, but not a new request.
                 if !self.answer_from_table(token, &request_header, out) {
                     self.refuse(
                         token,
@@ -191,13 +195,15 @@ impl MetadataPlane {
                 }
             }
             Some(Waiter::Register { reply_to, client }) => {
+                // A `RoutedRequestHeader` is a request header that also names the target group.
                 let header = request.header::<RoutedRequestHeader>();
                 debug_assert!(
                     header.operation() == Operation::Register,
                     "a login was denied"
                 );
                 // A login is denied if its 0.12 session already exists, if another user owns the
-                // client id, or if the table is full.
+                // client id, or if the client table is full. In the first case the login succeeds
+                // with that session (`reusable_session`).
                 let reusable = self.machine.reusable_session(client, header.user_id());
                 let reusable = reusable.map(|it| (it.epoch, it.watermark.0));
                 let failure = match self.machine.client_table.get(client) {
@@ -268,6 +274,7 @@ impl MetadataPlane {
                 let message = self.forwarding.logout_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }
+            // The plane made this request itself, and needs no answer.
             ReplyTo::Nobody => {}
         }
     }

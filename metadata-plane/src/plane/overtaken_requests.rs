@@ -4,6 +4,9 @@
 //! The client table stores only the highest number of each client, and reports all lower ones as
 //! applied. So the primary searches the log to see whether the request was really executed. Every
 //! replica applies an overtaken request like any other, but caches no reply for it.
+//!
+//! A `RoutedRequestHeader` is a request header that also names the target group, and a `token` is
+//! the host's id for a request.
 
 use biplane_vsr::sessions::Check;
 use biplane_wire::{ErrorCode, FrameBuffer, Op, RoutedRequestHeader};
@@ -22,9 +25,9 @@ enum LogSearchResult {
 }
 
 impl MetadataPlane {
-    /// Submits a request like [`Input::Submit`], when the host knows that it is none of the ops up
-    /// to `absent_through`. If it is no later op either, it is executed even though a higher
-    /// request number of its client has committed.
+    /// Submits a request like [`Input::Submit`], when the host knows that no op up to
+    /// `absent_through` contains it. If no later op does either, the request is executed even
+    /// though a higher request number of its client has committed.
     pub fn submit_overtaken(
         &mut self,
         absent_through: Op,
@@ -48,7 +51,8 @@ impl MetadataPlane {
             }
             LogSearchResult::Uncertain | LogSearchResult::Applied => {}
         }
-        // The default `Expected` sets no preconditions.
+        // `route_request` answers a retry from the client table, and admits a new request. The
+        // default `Expected` sets no preconditions.
         self.route_request(token, request, Expected::default(), out);
         // A conflict means that the local ops contradict the cluster's, and the plane has halted.
         if self.conflict.is_none() {
