@@ -2,18 +2,17 @@
 //! lack some, and decides when repair is not enough (spec chapter 04 sections 2.5 and 2.8). The
 //! repair crate has the protocol, and this file connects it to the partition.
 //!
-//! A replica never skips an op. If its peers have evicted one, it falls back to a state transfer.
+//! A replica never skips an op. If its peers no longer have one in their logs (they have *evicted*
+//! it), it falls back to a state transfer.
 //!
-//! - A repair *session* is one exchange with one peer, and a *gap* is a run of ops that the log
-//!   lacks.
+//! - A *session* here is one repair exchange with one peer, not a client's. In the repair crate's
+//!   names, a *gap* is a hole in the log, and a *held* op is one that the log has.
 //! - `GroupView` and `ServeFacts` describe the replica to the repair crate. Their `purge_deferred`
 //!   means that a committed purge is not applied yet.
 //! - `next_offset` is the offset that the next batch must have, and `committed_next` is the one
 //!   after the last committed message.
-//! - `purge.applied()` is the purge generation of the files.
-//! - `while_busy` returns a wake of every tick if its condition holds, and none otherwise.
-//! - `cx.peers.delays` has the measured link delays; `catch_up` is the time that a request and its
-//!   answer may take.
+//! - `Purge` and `Transfer` are the partition's state machines for purges and state transfers.
+//!   `purge.applied()` is the purge generation of the files.
 
 use biplane_repair::{
     self as repair, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PrepareSource,
@@ -38,10 +37,11 @@ use crate::transfer::pull::Transfer;
 
 /// The number of ticks for which repair runs after a replica becomes Normal, even if it is idle.
 const ACTIVE_TICKS: u64 = 2;
-/// How long a backup rejects the primary's batches for their offsets before it escalates.
+/// How long a backup rejects the primary's batches for their offsets before it gives up on repair.
 const REFUSING_TICKS: u64 = ticks_from_millis(1_500);
 
-/// The size at which an answer ends. The peer requests the rest at once.
+/// The size in bytes at which an answer to a repair request ends. The peer requests the rest at
+/// once.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// The journal repair state machine of one partition.
@@ -60,7 +60,7 @@ pub(crate) struct Repair {
 
 /// An input of the requester.
 pub(crate) enum RepairStep<'a> {
-    /// A tick: it advances a repair session, or opens one for a gap in the log that persists.
+    /// A tick: it advances a repair session, or opens one for a hole in the log that persists.
     Tick,
     /// The log may have changed.
     Advance,
@@ -89,6 +89,7 @@ impl Repair {
             plane: repair::PlaneKind::Partition,
             limits: RepairLimits {
                 retry_ticks: cx.limits.repair_retry_ticks,
+                // How long a hole in the log must last before its repair starts.
                 gap_debounce_ticks: cx.limits.repair_gap_debounce_ticks,
                 ..RepairLimits::default()
             },
@@ -114,6 +115,7 @@ impl Repair {
         };
         // `offset_mismatch` is set when a batch does not continue this replica's offsets.
         let lacks_state = part.needs_state_transfer() || part.state.offset_mismatch.is_some();
+        // `while_busy` asks for every tick if its condition holds, and for none otherwise.
         while_busy(is_active || lacks_state || self.requester.has_session())
     }
 
@@ -129,6 +131,7 @@ impl Repair {
         self.normal_since = tick;
     }
 
+    /// Forgets that a batch was rejected for its offsets.
     pub(crate) fn forget_refusal(&mut self, part: &mut Partition) {
         (self.refusing_since, part.state.offset_mismatch) = (None, None);
     }
@@ -144,7 +147,7 @@ impl Repair {
         self.requester.prompt(repair_from);
     }
 
-    /// Steps the requester. Each output must be passed to [`Self::carry_out`].
+    /// Gives the requester one input. Each output must be passed to [`Self::carry_out`].
     pub(crate) fn step(
         &mut self,
         step: RepairStep<'_>,
@@ -152,6 +155,8 @@ impl Repair {
         (purge, transfer): (&Purge, &Transfer),
         cx: &mut Context,
     ) -> Vec<RepairOutput> {
+        // `scratch` has reusable buffers. `repair_need` names the ops that the replica lacks, and
+        // the budget limits the concurrent repairs of all groups.
         let mut out = std::mem::take(&mut cx.scratch.repair);
         let (view, need) = (
             group_view(part, purge, transfer),
@@ -161,7 +166,8 @@ impl Repair {
             (&mut self.requester, need.as_ref(), &mut cx.budgets.repairs);
         let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
         requester.skip_ticks((cx.now - last_step).saturating_sub(1));
-        // Wait longer for answers on a slow link to the primary.
+        // `behind` selects the measured delays of the link to the primary, and `heed_delays`
+        // lengthens the timeouts by them.
         requester.heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match step {
             RepairStep::Tick => requester.tick(&view, need, budget, &mut out),
@@ -177,6 +183,7 @@ impl Repair {
         out
     }
 
+    /// Executes one output of the requester.
     pub(crate) fn carry_out(
         &mut self,
         output: RepairOutput,
@@ -186,8 +193,9 @@ impl Repair {
         let group = part.id();
         match output {
             RepairOutput::Send { to, message } => cx.send(&part.spec, to, message),
-            // Repair cannot complete the log.
+            // Repair cannot complete the log, so the requester asks for ("arms") a state transfer.
             RepairOutput::ArmTransfer { from } => return Some(Escalation::Transfer(from)),
+            // This deprecated output would skip the ops that no peer has.
             #[allow(deprecated)]
             RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
             RepairOutput::Opened {
@@ -207,8 +215,8 @@ impl Repair {
 
     /// Escalates when a backup keeps rejecting the primary's batches for their offsets, because it
     /// could never acknowledge again by itself. If it lacks messages, it requests a state transfer.
-    /// If it has messages that the primary does not know, it has diverged. Only an older primary or
-    /// damage causes either case.
+    /// If it has messages that the primary does not know, it has diverged. Only damage, or an older
+    /// peer as primary, causes either case.
     pub(crate) fn check_refused_batches(
         &mut self,
         part: &mut Partition,
@@ -222,7 +230,8 @@ impl Repair {
         let refused = state
             .offset_mismatch
             .filter(|it| is_stuck && is_current(it));
-        // Allow time for a repair that may be fetching the ops below the batch.
+        // Allow time for a repair that may be fetching the ops below the batch. `catch_up` is the
+        // measured time that a request and its answer may take.
         let timeout = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
         if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < timeout {
             return None;
@@ -240,8 +249,9 @@ impl Repair {
             .then_some(Escalation::Diverged(Divergence::UnknownMessages { from }))
     }
 
-    /// Handles a `RepairPrepare`, which still has that command in its header. The replica ingests
-    /// it only if it `fits` into the prepare log.
+    /// Handles a `RepairPrepare`, the frame in which a peer sends a requested prepare. The replica
+    /// *ingests* it, that is, verifies it and adds it to its log, only if it `fits` into the
+    /// prepare log.
     pub(crate) fn on_prepare(
         &mut self,
         (from, message, fits): (ReplicaId, Message, bool),
@@ -252,6 +262,7 @@ impl Repair {
         let prepare = message.repair_to_prepare();
         let header = prepare.header::<PrepareHeader>();
         let (op, view) = (header.op(), group_view(part, purge, transfer));
+        // The prepare must belong to the open session, or have been requested by its identity.
         let is_wanted =
             self.requester.admits(&view, header).is_ok() || part.replica.has_asked_for(header);
         if purge.is_running() || !is_wanted {
@@ -289,8 +300,8 @@ pub(crate) fn serve(
         return cx.send(&part.spec, from, message);
     }
     let (status, log) = (part.replica.status(), part.replica.log());
-    // A log that an older release began may start from existing messages (a *base*), or from a
-    // purge that has no marker. So op 1 is not served, and a peer without any op uses state
+    // A log that an older release began may start on top of existing messages, or after a purge
+    // that has no marker. Op 1 is then not served, so that a peer without any op uses state
     // transfer.
     let first_servable = Op(1 + u64::from(
         part.state.stored_messages.has_messages_at_op_zero() || purge.applied() > 0,
@@ -299,7 +310,8 @@ pub(crate) fn serve(
     let (frames_max, mut bytes_left) = if request.from_op() >= retained_from {
         (cx.limits.repair_chunk_max, ANSWER_BYTES_MAX)
     } else if cx.peers.quick_to_transfer.contains(from) {
-        // Such a peer starts a state transfer at `RangeEvicted`, and would drop any prepares.
+        // Such a peer starts a state transfer as soon as it hears that an op is evicted
+        // (`RangeEvicted`), and would drop any prepares.
         (0, 0)
     } else {
         // Apache Iggy starts a state transfer only once it has all retained prepares, and never

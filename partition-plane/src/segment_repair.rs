@@ -1,5 +1,6 @@
 //! Segment repair: finds damage in the files of a running replica, and overwrites it from any good
-//! copy. A segment with a sign of damage is a *suspect*, and a verified bad range is a *hole*.
+//! copy. That keeps a few bad bytes from costing a whole state transfer. A segment with a sign of
+//! damage is a *suspect*, and a verified bad range is a *hole*.
 //!
 //! ```text
 //!   startup, poll, peer ─► suspect ─┐                  ┌─► memory ────┐
@@ -11,7 +12,9 @@
 //! acknowledging, voting and leading, and rejects only the polls that begin in a hole.
 //!
 //! The `Verifier` reads segments to find holes, the `Repairer` fills the holes, and the `Server`
-//! answers the requests of damaged peers. `ScrubMode` says why the scrub visits the partition.
+//! answers the requests of damaged peers. `ScrubMode` says why the scrub visits the partition, and
+//! `ScrubStep` whether it has started a read, must wait or is done. `Storage` has the state
+//! machines that write the partition's files.
 
 mod estimate;
 mod fetch;
@@ -43,7 +46,7 @@ pub(crate) struct RepairConditions {
     pub(crate) generation_tag: u16,
     /// Whether a purge, an install or a restart is changing the files.
     pub(crate) is_locked: bool,
-    /// Whether the local messages are not the group's, or are about to be purged.
+    /// Whether the local messages differ from the group's, or are about to be purged.
     pub(crate) has_obsolete_messages: bool,
     /// Whether a state transfer is being pulled. A repair request to an older peer would end it.
     pub(crate) is_pulling: bool,
@@ -58,8 +61,8 @@ pub(crate) struct SegmentRepair {
     verifier: Verifier,
     repairer: Repairer,
     server: Server,
-    /// The last request of each peer, which waits while deferred messages are being flushed. If it
-    /// were told that they are not here, the peer might treat them as lost.
+    /// The last request of each peer, which waits while the messages of deferred ops are being
+    /// flushed. If the peer were told that the messages are not here, it might treat them as lost.
     postponed: BTreeMap<ReplicaId, ReplicaFrame>,
     /// Whether an operator has accepted the loss of what cannot be repaired.
     accepts_loss: bool,
@@ -92,7 +95,7 @@ impl SegmentRepair {
             && self.postponed.is_empty()
     }
 
-    /// Returns the next tick at which these state machines must run.
+    /// Returns the next tick at which these state machines must run: 0 for at once, or `NEVER`.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         if part.faults.suspects.is_empty() && part.faults.to_verify.is_empty() {
             if self.verifier.has_result() {
@@ -109,8 +112,8 @@ impl SegmentRepair {
 
     /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
-        // The repairer is exhausted after so many failed rounds that no replica seems to have a
-        // copy.
+        // The repairer is exhausted once it has asked all peers so often in vain that no replica
+        // seems to have a good copy.
         let is_exhausted = self.repairer.is_exhausted() && !part.faults.holes.is_empty();
         if is_exhausted && !self.accepts_loss {
             Some(Unready::DamageUnrepaired)
@@ -134,6 +137,7 @@ impl SegmentRepair {
             self.verifier.abandon();
             return self.repairer.abandon();
         }
+        // New damage restarts the repairer's attempts.
         if self.verifier.advance(part, storage, cx) {
             self.repairer.start_over();
         }
@@ -163,6 +167,7 @@ impl SegmentRepair {
         if conditions.is_locked {
             self.repairer.abandon();
         }
+        // The verifier's only writes are the index files that it rebuilds.
         self.verifier.on_written(done, part);
         let written = self.repairer.on_disk(done, part, cx);
         if let Some(Some(segment)) = written {
@@ -174,8 +179,8 @@ impl SegmentRepair {
             || self.server.on_read(done, conditions, part, cx)
     }
 
-    /// Whether a frame is for [`Self::on_frame`]: a state transfer frame whose nonce has the mark
-    /// of segment repair, `Mark::Heal`.
+    /// Whether a frame is for [`Self::on_frame`]: a state transfer frame whose nonce mark is
+    /// `Mark::Heal`, which stands for segment repair.
     pub(crate) fn owns(frame: &ReplicaFrame) -> bool {
         Mark::of(frame.message().header_bytes()) == Some(Mark::Heal)
     }

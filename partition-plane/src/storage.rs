@@ -7,12 +7,14 @@
 //! completions. A *checkpoint* records which op the files have reached.
 //!
 //! A partition with peers has either a prepare log or a log in memory (`has_memory_log`). In the
-//! second case `Checkpoints` appends an *entry* to a file for each checkpoint, and at a stop one
-//! with the log above it. That file is *broken* when only a sync round can bring it up to date.
+//! second case `Checkpoints` appends an *entry* to a file for each checkpoint, and at a stop a
+//! *stop entry*, which also saves the ops above the checkpoint. That file is *broken* when only a
+//! sync round can bring it up to date.
 //!
 //! Deferred ops are *waiting* until they are *released* for their flush, and `has_all` says that a
-//! log has every op that the files lack. The `Syncer` is *forced* once the node is about to stop. A
-//! *tombstone* replaces the file of a deleted consumer offset while the segment manifest lists it.
+//! log has every op that the files lack. The `Syncer` is *forced* once the node is about to stop.
+//! `part.manifest` is the segment manifest, and its `synced.next` the offset up to which the
+//! segments are durable. The `cx.files` are shared by all partitions of the node.
 
 pub(crate) mod checkpoints;
 mod deferral;
@@ -57,19 +59,24 @@ const FAILURES_MAX: u32 = 3;
 /// The state machines that write one partition folder. The group starts none of them while a purge
 /// or the install of transferred state moves files.
 pub(crate) struct Storage {
+    /// Stores the views. `has_files` is false while the partition is dormant.
     pub(crate) superblock: Superblock,
     pub(crate) log: PrepareLog,
     pub(crate) flusher: Flusher,
     pub(crate) deferred: DeferredOps,
-    /// Measures whether the partition is quiet enough for the tail log.
+    /// Measures whether the partition writes little enough to use the tail log.
     pub(crate) traffic: Traffic,
+    /// Tracks this partition's records in the tail log, until they are covered.
     pub(crate) tail_records: TailRecords,
     pub(crate) checkpoints: Checkpoints,
+    /// Writes the files of the consumer offsets.
     pub(crate) offsets: OffsetWriter,
+    /// Runs the sync rounds.
     pub(crate) syncer: Syncer,
     pub(crate) retention: Retention,
     /// Splits segments to remove gap batches.
     pub(crate) splitter: SegmentSplitter,
+    /// Saves the sessions' receipts at a stop.
     pub(crate) receipts: ReceiptWriter,
     /// Reserves the disk space of whole segments, if the topic asks for that.
     pub(crate) preallocation: Preallocation,
@@ -102,7 +109,7 @@ impl Storage {
         }
     }
 
-    /// Returns the next tick at which any of the state machines has work to do.
+    /// Returns the next tick at which any of the state machines has work to do, or `NEVER`.
     pub(crate) fn wake(&self, part: &Partition, cx: &Context) -> u64 {
         // The pattern has no `..`, so a new state machine cannot be forgotten here.
         let Self {
@@ -122,6 +129,7 @@ impl Storage {
             preallocation: _,
             reported_backlog: _,
         } = self;
+        // The small files are those of the consumer offsets and the checkpoints.
         let small_files = if deferred.is_waiting() {
             NEVER
         } else if part.state.offsets.is_dirty() {
@@ -190,7 +198,8 @@ impl Storage {
         if written < op || !self.superblock.has_files() {
             return false;
         }
-        // A single node with a `persisted` policy syncs everything in the flush, without a round.
+        // A node without peers and with a `persisted` policy needs no round: its flush syncs
+        // everything, including the *end file* of the segment manifest, `segments.end`.
         let is_synced = part.manifest.synced.next >= end
             && (part.syncs_end_file_on_flush(cx) || self.syncer.has_synced(op, part));
         if !is_synced {
@@ -202,6 +211,7 @@ impl Storage {
     /// Whether the disk hangs, has no space for a due flush, or keeps failing this group's writes
     /// or syncs.
     pub(crate) fn is_failing(&self, part: &Partition, cx: &Context) -> bool {
+        // `pace` says whether the disk keeps up with the node's write backlog.
         cx.disk.pace == DiskPace::Stalled
             || !self.deferred.is_waiting() && self.must_spare_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
@@ -216,6 +226,7 @@ impl Storage {
 
     /// Whether the state of the files and of memory allows the group to defer a flush.
     pub(crate) fn may_defer(&self, cx: &Context) -> bool {
+        // A prepare log that needs a checkpoint to free its space waits for the flush.
         !self.log.awaits_files(cx)
             && !self.syncer.is_forced()
             && !self.checkpoints.is_broken()
@@ -249,6 +260,7 @@ impl Storage {
             self.checkpoints.on_tail_record(header.op(), views);
             self.tail_records.append(prepare, views, part, cx);
         }
+        // The checkpoint records that the folder may be incomplete without the tail log.
         self.checkpoints.on_tail_log_use(is_deferred, part, cx);
         is_deferred
     }
@@ -268,6 +280,7 @@ impl Storage {
     /// The group's other records stay in the tail log too until its next sync round, because the
     /// files that made them obsolete may not be synced yet.
     pub(crate) fn replay(&mut self, records: &[Record], part: &mut Partition, cx: &mut Context) {
+        // Records have rising serial numbers, and this is the partition's last one.
         let Some(serial) = cx.files.tail_log.recovered_records.take(part.incarnation()) else {
             return;
         };
@@ -293,10 +306,11 @@ impl Storage {
     /// them.
     pub(crate) fn advance_deferral(&mut self, part: &Partition, cx: &mut Context) {
         let log = part.replica.log();
-        // An op that has left memory is safe: only ops whose messages are in the segments are
-        // evicted.
+        // An op that has left memory is safe, because it is dropped only once its messages are in
+        // the segments.
         let is_synced = |op| log.is_durable(op) || !log.contains(op);
-        // If the commit point cannot be recorded, only a flush can show that the ops are committed.
+        // `poll_deadlines` returns a commit point that is due to be recorded. If that is not
+        // possible, only a flush can show a restart that the ops are committed.
         if let Some(op) = self.deferred.poll_deadlines(is_synced, cx)
             && !(self.log.may_restart_at(op) && self.superblock.record_commit(op, part, cx))
         {
@@ -349,6 +363,7 @@ impl Storage {
 
     /// Reports to the plane which applied data the disk still lacks, and since when.
     pub(crate) fn report_backlog(&mut self, part: &Partition, cx: &mut Context) {
+        // The times are ticks, and `earlier` returns the lower of two optional ones.
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
         let unwritten = unwritten.filter(|_| !self.deferred.has_all(part));
@@ -382,7 +397,7 @@ impl Storage {
         cx.disk.backlog.update(&mut self.reported_backlog, backlog);
     }
 
-    /// Removes this partition's share from the plane's write backlog.
+    /// Removes this partition's part from the plane's write backlog.
     pub(crate) fn clear_backlog(&mut self, cx: &mut Context) {
         cx.disk
             .backlog
@@ -409,7 +424,8 @@ impl Storage {
         }
     }
 
-    /// Whether deferred messages stay in their log because only the disk's reserve is left.
+    /// Whether the messages of deferred ops stay in their log because only the disk's reserve is
+    /// left.
     ///
     /// The reserve goes to the partitions that have acknowledged an op which no log has. They must
     /// flush, because a checkpoint can record a consumer offset only after all earlier messages.
@@ -418,6 +434,8 @@ impl Storage {
         {
             return false;
         }
+        // `precedes_client_op` says that a send or a consumer offset was applied after the deferred
+        // ops. The tail log does not have that op.
         let has_synced_records = self.deferred.is_replayed() || self.tail_records.is_synced(cx);
         part.state.has_prepare_log()
             || has_synced_records && !self.deferred.precedes_client_op(part)
@@ -446,12 +464,15 @@ impl Storage {
         }
     }
 
-    /// Starts the checkpoints and syncs that are due. While `is_locked`, no file may be written.
+    /// Starts the checkpoints and syncs that are due. While `is_locked`, a purge or an install is
+    /// moving files, and none may be written.
     pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
         self.tail_records.cover_synced(&self.syncer, part, cx);
         if is_locked {
             return;
         }
+        // The segment manifest's table lists the consumer offset files. A *tombstone* replaces the
+        // file of a deleted offset until a sync round has removed it from that list.
         self.offsets.update_table(&mut self.syncer, part, cx);
         self.log.checkpoint(
             part,
@@ -487,6 +508,7 @@ impl Storage {
             is_stopping,
             cx,
         ) {
+            // This copies the group's views from the node's shared file to its own superblock.
             self.superblock.write_shared_views(part, cx);
         }
         // This comes after the start of the round, because a round without disk work completes at

@@ -2,6 +2,9 @@
 //! with a `persisted` policy has one: a replica writes each prepare there before it acknowledges
 //! the op (spec chapter 06 section 3.3). The journal crate implements the log itself, as `Wal`
 //! (write-ahead log).
+//!
+//! A `DiskView` gives read-only access to the disk, and `RecoveryOptions` is what the host tells
+//! the recovery about its setup and the last stop.
 
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
@@ -39,13 +42,14 @@ impl RecoveredLog {
         floor: Op,
     ) -> Result<Self, LogError> {
         let found = journal::recover_witnessed(config, witnessing(options), disk, floor)?;
+        // `fenced` lists the files that keep the unreadable bytes which were cut out of the log.
         for path in found.fenced() {
             tracing::warn!(%path, "quarantined unreadable bytes of a prepare log");
         }
         Ok(Self { found: Some(found) })
     }
 
-    /// Opens the log for writing.
+    /// Opens the log for writing, and appends its first outputs, such as disk requests, to `out`.
     pub(crate) fn open(
         &self,
         config: WalConfig,
@@ -78,8 +82,8 @@ impl RecoveredLog {
         entries.map(convert).collect()
     }
 
-    /// Tells the recovered log that the ops up to `commit` are committed, so that it counts
-    /// unreadable bytes as ops that may lie above that point.
+    /// Tells the recovered log that the ops up to `commit` are committed. Unreadable bytes may hide
+    /// acknowledged ops just above that point, so the log marks those ops as damaged.
     pub(crate) fn set_commit_point(&mut self, commit: Op) {
         if let Some(found) = &mut self.found {
             found.heed_commit(commit);
@@ -104,17 +108,21 @@ pub(crate) fn directory(spec: &GroupSpec) -> String {
     format!("prepares-{}", spec.created_revision)
 }
 
+/// Returns the location and the size limits of a partition's log, whose writes run in `queue`.
+/// `node` has the ids of the cluster and of this replica.
 pub(crate) fn config(
     node: NodeIdentity,
     limits: &Limits,
     spec: &GroupSpec,
     queue: QueueId,
 ) -> Result<WalConfig, LogError> {
+    // Every record of the log must carry this cluster and group.
     let scope = LogScope {
         cluster: node.cluster,
         group: spec.group,
     };
     let frame_max = u32::try_from(limits.wal_prepare_bytes_max).unwrap_or(u32::MAX);
+    // `unpack` splits a group id into the ids of stream, topic and partition.
     let paths = Paths::new(spec.group.unpack().expect("only partitions have one"));
     let (dir, revision, bytes_max) = (paths.dir(), spec.created_revision, limits.wal_bytes_max);
     let config = WalConfig::partition(dir, revision, queue, scope, bytes_max, frame_max)?;
@@ -130,6 +138,7 @@ impl DiskView for NoFiles {
     }
 
     fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
+        // The `verb` is the kind of operation that has failed.
         let (verb, path) = (DiskVerb::Read, path.clone());
         Err(DiskError {
             verb,

@@ -1,9 +1,11 @@
-//! Plans to move or copy the data that recovery takes out of a partition into a quarantine folder
-//! beside it, `{partition}.fenced.{n}`. An operator can then still inspect that data. Recovery
-//! writes nothing itself, so each step is added to the planned disk ops in `found.fixups`.
+//! Preserves the data that crash recovery takes out of a partition, so that an operator can still
+//! inspect it. The data is moved or copied into a quarantine folder beside the partition's own,
+//! `{partition}.fenced.{n}`. Recovery writes nothing itself, so each step is added to the planned
+//! disk ops in `found.fixups`.
 //!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. A `RemovalReason` says why messages may be removed, and builds the disk ops that do so.
+//! `Folder` has the inputs for the recovery of one partition folder, among them read-only access to
+//! the disk (`DiskView`). `found` collects the result. A `RemovalReason` says why messages may be
+//! removed, and builds the disk ops that do so; `move_away` is a rename.
 
 use std::ops::Range;
 
@@ -44,6 +46,7 @@ impl Folder<'_> {
             }
         }
         if let Some(target) = target {
+            // A rename is durable only once both directories are synced.
             let syncs = [paths::sync_dir(target), self.paths.sync_dir()];
             found.fixups.extend(syncs);
         }
@@ -59,6 +62,7 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(), DiskError> {
         let len = bytes.end.saturating_sub(bytes.start);
+        // `scan::read` returns zeros for unreadable disk blocks.
         let copy = scan::read(self.disk, &self.paths.file(file), bytes.start, len)?;
         if copy.iter().any(|byte| *byte != 0) {
             let path = paths::quarantined_bytes_file(
@@ -66,6 +70,7 @@ impl Folder<'_> {
                 file,
                 bytes.start,
             );
+            // `replace` creates the file atomically.
             found.fixups.push(paths::replace(path, copy));
         }
         Ok(())

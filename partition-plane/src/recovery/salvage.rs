@@ -1,12 +1,15 @@
 //! Salvages the tail log records of a partition that has lost its checkpoint.
 //!
 //! Without a checkpoint, nothing says which op the records continue, so they cannot be replayed:
-//! they are *stranded*. But their batches still continue the segments by offset, and their consumer
-//! offset stores still name offset files. Recovery writes both to those files, so that they count
-//! in an election that compares the number of messages. This does not give the replica a position.
+//! they are *stranded*. But a batch can still be appended if it starts at the segments' end offset,
+//! and a consumer offset can still be written to its file. Recovery does both, which keeps the data
+//! and lets the messages count in an election that compares their number. The replica still has no
+//! position.
 //!
-//! `Recovered` is what recovery has found in the partition's folder. A *store* is an op that sets a
-//! consumer offset.
+//! `Recovered` is what recovery has found in the partition's folder. Its `manifest` is the segment
+//! manifest, and `checkpoints` is the file that has the checkpoint. A *store* is an op that sets a
+//! consumer offset (`OffsetRequest`). A segment's `next` is the offset after its last message, and
+//! a batch's `meta` has its offsets, timestamp and size.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +27,8 @@ use crate::format::tail_log::Record;
 
 impl Recovered {
     /// Returns, in order, those `records` whose effect the files may lack, if the replica has no
-    /// position. Any such record shows that `checkpoints` is damaged, so this also reports that
-    /// file as lost.
+    /// position. Any such record shows that `checkpoints` is damaged, so this also adds that file
+    /// to `lost_files`, the damaged files that may have cost data.
     pub(crate) fn stranded(&mut self, records: &[Record]) -> Vec<Record> {
         let has_lost_position = self.checkpoint.is_none() && !self.is_install_unfinished;
         let Some(last) = self.segments.last().filter(|_| has_lost_position) else {
@@ -38,7 +41,8 @@ impl Recovered {
                 if meta.next_offset() <= end {
                     continue;
                 }
-                // A batch that is older than the segments is from before a state transfer.
+                // The batch must continue the segments. One with an earlier timestamp than their
+                // last message is from before a state transfer.
                 if meta.base_offset != end || meta.base_timestamp < last.max_timestamp {
                     break;
                 }
@@ -49,7 +53,7 @@ impl Recovered {
             }
         }
         if !stranded.is_empty() && !self.lost_files.contains(&CHECKPOINTS_FILE) {
-            // Redundant files are the damaged ones that cost no data, which no longer holds here.
+            // `redundant_files` are damaged files that cost no data, so this one is not among them.
             self.redundant_files
                 .retain(|name| *name != CHECKPOINTS_FILE);
             self.lost_files.push(CHECKPOINTS_FILE);
@@ -65,7 +69,7 @@ impl Recovered {
         for record in &stranded {
             if let Some((index, offset)) = self.file_of_store(record) {
                 let (key, stored) = &mut self.offsets[index];
-                // An auto-commit never moves an offset back.
+                // An auto-commit, which has a reserved client id, never moves an offset back.
                 let is_automatic = record.header().client().0 == AUTO_COMMIT_CLIENT;
                 *stored = if is_automatic {
                     offset.max(*stored)
@@ -75,13 +79,14 @@ impl Recovered {
                 changed.insert(*key, *stored);
             }
         }
+        // `true` makes each write an atomic, synced replacement.
         let write = |(key, offset)| paths.write_offset(key, offset, true);
         self.fixups.extend(changed.into_iter().map(write));
     }
 
     /// Returns the newest record and its ancestors, oldest first. It leaves out the ops that a
-    /// purge has discarded or a sync has covered, because their stores may be older than the offset
-    /// files.
+    /// purge has discarded or that a synced checkpoint includes, because their stores may be older
+    /// than the offset files.
     fn newest_chain<'a>(&self, records: &'a [Record]) -> Vec<&'a Record> {
         let covered = self.manifest.purge_floor.max(self.manifest.checkpoint_op);
         let by_op = BTreeMap::from_iter(records.iter().map(|it| (it.header().op(), it)));
@@ -96,8 +101,8 @@ impl Recovered {
     }
 
     /// If the record stores a consumer offset that has a file, returns its index in `offsets` and
-    /// the new value. The tail log never has a consumer's first offset, so a key without a file was
-    /// deleted later.
+    /// the new value. The tail log never has a consumer's first offset, so a consumer (`key`)
+    /// without a file had its offset deleted later.
     fn file_of_store(&self, record: &Record) -> Option<(usize, u64)> {
         let request = OffsetRequest::decode(record.header().operation(), record.prepare.body());
         let OffsetRequest { key, offset } = request.ok()?;
@@ -126,6 +131,7 @@ impl Recovered {
         let index_position = segment.index_size;
         segment.index_size += entries.len() as u64;
         let [log, index] = paths.segment(segment.start);
+        // The last argument says whether the write is synced.
         self.fixups.extend([
             paths::write(log, position, bodies, true),
             paths::write(index, index_position, vec![Chunk::from(entries)], false),

@@ -1,6 +1,7 @@
-//! Blocking reads for recovery, which tolerate missing files and bad disk blocks. This file also
-//! has the test for a torn write, and the bounded list of recent batch ids with which a restarted
-//! replica detects that it has diverged.
+//! Blocking reads for a partition's crash recovery. They tolerate missing files and bad disk
+//! blocks, so that damage costs only the data that it has hit. A `DiskView` gives read-only access
+//! to the disk. This file also has the test for a torn write, and the bounded list of recent batch
+//! ids with which a restarted replica detects that it has diverged.
 
 use std::ops::Range;
 
@@ -39,7 +40,7 @@ pub(crate) fn push_batch_id(ids: &mut Vec<BatchId>, id: BatchId) {
     }
 }
 
-/// Whether a failed read means that the medium is damaged, and not that the process lacks a
+/// Whether a failed read means that the storage medium is damaged, and not that the process lacks a
 /// permission or a resource.
 pub(crate) fn is_medium_error(error: &DiskError) -> bool {
     const EIO: i32 = 5;
@@ -78,7 +79,8 @@ pub(super) fn read(
     Ok(bytes)
 }
 
-/// Runs a segment walk to its end.
+/// Runs a segment walk to its end, and calls `on_batch` with the byte position and header of each
+/// good batch. The `Walk` does no I/O: it names the bytes to read, and verifies what it is fed.
 pub(super) fn run_walk(
     disk: &dyn DiskView,
     path: &DiskPath,
@@ -92,17 +94,20 @@ pub(super) fn run_walk(
 }
 
 /// Whether bytes that are not a valid batch resemble a write that did not reach the disk: the file
-/// ends within the batch, or a sector is all zeros.
+/// ends within the batch, or a sector is all zeros. The first test applies only with `is_at_end`,
+/// for the end of the last segment.
 pub(super) fn looks_unwritten(
     disk: &dyn DiskView,
     path: &DiskPath,
     bytes: &Range<u64>,
     is_at_end: bool,
 ) -> Result<bool, DiskError> {
-    /// A valid header may begin with zeros, but has a timestamp within this many bytes.
+    /// A valid batch header may begin with zeros, but has a timestamp within this many bytes. So a
+    /// shorter run of zeros proves nothing.
     const NONZERO_WITHIN: usize = 24;
     let len = (bytes.end - bytes.start).min(16 * READ_BYTES as u64);
     let found = read(disk, path, bytes.start, len)?;
+    // The range may begin within a sector, so `head` is the part up to the first boundary.
     let head = (SECTOR - bytes.start % SECTOR) as usize;
     let (head, rest) = found.split_at(head.min(found.len()));
     let is_blank =

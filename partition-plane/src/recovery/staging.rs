@@ -4,6 +4,8 @@
 //!
 //! `Folder` has the inputs for the recovery of one partition folder, and `found` is its result.
 //! `removal::discard` plans the deletion of a file, and `removal::trim` its truncation.
+//! `scan::read` reads a missing file as empty, and `Unreadable` is the error for a folder that
+//! recovery cannot read.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +16,14 @@ use crate::format::removal;
 use crate::format::staged::{PROGRESS_LOG_BYTES_MAX, PROGRESS_LOG_NAME, ProgressLog};
 
 impl Folder<'_> {
+    /// Plans to remove all `.staging` and `.tmp` entries, except those of a resumable transfer.
     pub(super) fn remove_temporary_files(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let mut entries = self.disk.list(self.paths.dir())?;
         entries.retain(|entry| entry.name.ends_with(STAGING) || entry.name.ends_with(".tmp"));
         let has_progress_log = entries
             .iter()
             .any(|entry| entry.name == PROGRESS_LOG_NAME && !entry.is_dir);
+        // A node without peers cannot resume a transfer.
         let kept = if has_progress_log && self.node.replica_count > 1 {
             self.read_progress_log(found)?
         } else {
@@ -46,10 +50,13 @@ impl Folder<'_> {
     fn read_progress_log(&self, found: &mut Recovered) -> Result<BTreeSet<String>, Unreadable> {
         let path = self.paths.file(PROGRESS_LOG_NAME);
         let bytes = scan::read(self.disk, &path, 0, PROGRESS_LOG_BYTES_MAX)?;
+        // `recorded` has the staged segments. The revision excludes a log of another incarnation.
         let (progress_log, recorded) = ProgressLog::decode(&bytes, self.spec.created_revision);
         let mut kept = BTreeSet::new();
         let mut truncations = vec![removal::trim(path, progress_log.bytes())];
         for staged in recorded {
+            // A segment has two files: its batches (`log`) and their offset index. It is dropped if
+            // either is shorter than recorded.
             let [log, index] = self.paths.staged(staged.segment.start);
             let files = [
                 (self.disk.len(&log)?, staged.log_bytes(), log),

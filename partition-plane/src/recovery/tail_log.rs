@@ -5,7 +5,12 @@
 //! checkpoint.
 //!
 //! A checkpoint has `invalidates_tail_log` set if the replica had diverged, so that no record may
-//! continue it. The `views` of a checkpoint or a record are the view and log view at its op.
+//! continue it. The `views` of a checkpoint or a record (`OpViews`) are the view and log view at
+//! its op.
+//!
+//! The tail log consists of several files, each identified by a `Name`. Its own *manifest* lists
+//! them with their synced lengths, so that a missing or shortened file is noticed. `Recovered` is
+//! what recovery has found in one partition's folder.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +30,12 @@ pub(crate) struct Found {
     pub(crate) files: BTreeMap<Name, Content>,
     /// The synced lengths in the manifest, or `None` without a manifest.
     pub(crate) listed: Option<Lengths>,
+    /// The files that were quarantined earlier, and are not read.
     pub(crate) quarantined: Vec<DiskPath>,
 }
 
-/// Returns the paths of the files that [`read`] reads. The manifest among them, which lists the
-/// others, may not exist. `view` is read-only access to the disk.
+/// Returns the paths of the files that [`read`] reads. The manifest is among them even if it does
+/// not exist. `view` is read-only access to the disk.
 pub(crate) fn paths(view: &dyn DiskView) -> Result<Vec<DiskPath>, DiskError> {
     let entries = view.list(&tail_log::folder())?;
     let names = entries.iter().filter_map(|entry| Name::parse(&entry.name));
@@ -80,6 +86,7 @@ pub(crate) fn stranded(
     (records, chain): (&[Record], &[Record]),
     is_log_damaged: bool,
 ) -> Vec<Record> {
+    // A folder that is quarantined as a whole was not read, so it has no checkpoint either.
     let is_unread = matches!(found.outcome, RecoveryOutcome::Quarantine { .. });
     let has_lost_checkpoint = is_unread || found.checkpoint.is_none();
     // A purge or an install makes all records obsolete, even before it is finished.
@@ -99,6 +106,7 @@ pub(crate) fn stranded(
     let obsolete_view = next.map(|record| record.views.log_view);
     let purged = found.purge_floor.map(|floor| floor.op);
     let is_stranded = |record: &&Record| {
+        // `found.manifest` is the segment manifest, and `synced.next` its synced end offset.
         let is_in_segments = BatchHeader::of_prepare(&record.prepare)
             .is_some_and(|batch| batch.base_offset < found.manifest.synced.next);
         Some(record.header().op()) > purged.max(Some(op))
@@ -118,13 +126,15 @@ pub(crate) fn continuing(checkpoint: &Checkpoint, records: &[Record]) -> Vec<Rec
     }
     let mut chain = Vec::new();
     let mut op = checkpoint.op;
+    // This is the parent that the first record must name, or `None` if no record may follow.
     let mut identity = checkpoint.tail_log_parent();
     let mut views = checkpoint.views();
     let mut end = checkpoint.next_offset;
     while let Some(&record) = newest.get(&op.next()) {
         let batch = BatchHeader::of_prepare(&record.prepare);
-        // The view of the position began at or below the current op. So that view does not contain
-        // later ops from any earlier view.
+        // A record must chain to the previous op, and its batch must start at the end offset. It
+        // must not come from before `views.view` either: that view began at or below the current
+        // op, so it contains no later op of an earlier view.
         let is_obsolete = identity != Some(record.header().parent())
             || record.views.log_view < views.view
             || batch.is_some_and(|batch| batch.base_offset != end);
@@ -158,6 +168,7 @@ mod tests {
         header.frame.set_checksum(Checksum(identity));
         Record {
             revision: 1,
+            // The serial number orders a partition's records, and does not matter here.
             serial: 0,
             views: OpViews {
                 view: View(view),

@@ -1,13 +1,15 @@
-//! Corrects the index of the active segment after a power cut.
+//! Corrects the index of the active segment after a power cut. An index maps offsets to byte
+//! positions in its segment, and is *torn* if only some of its writes reached the disk.
 //!
 //! That index is not synced, so it may be shorter than the segment manifest (`segments.end`) says,
 //! or contain zeros. Recovery keeps only its good entries, and flushes append after them. The index
-//! is then correct but sparse, until the scrub or the first poll that needs it triggers a read of
-//! the segment.
+//! is then correct but lacks entries (it is *sparse*). It is rebuilt from the segment when the
+//! scrub gets there, or when a poll first needs it.
 //!
 //! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. `manifest.synced` is the part of the last segment that is recorded as synced. If the
-//! operating system's page cache has survived since the last process, no unsynced write was lost.
+//! result. `manifest.synced` describes the last segment as far as it is recorded as synced: its
+//! `start` offset, its `size`, and the size of its index. If the operating system's page cache has
+//! survived since the last process, no unsynced write was lost.
 
 use biplane_journal::Chunk;
 
@@ -16,12 +18,12 @@ use super::{Folder, Recovered, scan};
 use crate::format::paths;
 use crate::format::segments::{INDEX_BYTES_MAX, INDEX_ENTRY_BYTES, IndexEntry};
 
-/// A larger index is checked only if writes may have been lost.
+/// An index above this size is checked only if writes may have been lost, to keep startup fast.
 const SMALL_BYTES: u64 = 4096;
 
 impl Folder<'_> {
     /// Drops the bad entries from the index of the last synced segment, and corrects its size in
-    /// the segment manifest.
+    /// the segment manifest. It fails with `Unreadable` if the disk cannot be read.
     pub(super) fn shorten_torn_index(
         &self,
         page_cache_survived: bool,
@@ -35,6 +37,7 @@ impl Folder<'_> {
             return Ok(());
         }
         let entries = IndexEntry::decode_all(&scan::read(self.disk, &path, 0, counted)?);
+        // A good entry points beyond the previous good one, and into the synced bytes.
         let mut reached = None;
         let mut continues = |entry: &IndexEntry| {
             let fits = reached < Some(entry.position) && entry.position < synced.size;
@@ -59,6 +62,7 @@ impl Folder<'_> {
         found.has_wrong_index_entries = good.len() < written.count();
         // `segments.end` has a copy of the last entry.
         good.extend(synced.index.last().copied().filter(continues));
+        // Only the entries from the first difference on have to be rewritten.
         let unmoved = good
             .iter()
             .zip(&entries)
@@ -70,9 +74,11 @@ impl Folder<'_> {
             .collect();
         let position = (unmoved * INDEX_ENTRY_BYTES) as u64;
         synced.index_size = position + bytes.len() as u64;
+        // Memory has only the end of this index, so polls depend on the sparse file.
         if synced.has_index_entries_only_on_disk() {
             found.faults.sparse_indexes.insert(synced.start);
-            // Move the scrub back to this segment. It has verified the offsets below `below`.
+            // Move the scrub back to this segment. `below` is the offset up to which it has
+            // verified.
             found.manifest.scrub_position.below =
                 found.manifest.scrub_position.below.min(synced.start);
         }

@@ -1,10 +1,13 @@
 //! The offline check behind `biplane verify`. Unlike recovery, it reads every byte of a stopped
 //! partition, and lists what is damaged.
 //!
-//! `Recovered` is what the recovery of a normal start finds in a folder. Among the damaged or
-//! missing files, its `lost_files` may have cost data, and its `redundant_files` have content that
-//! other files have too. A segment's `next` is the offset after its last message. An `IndexCheck`
-//! compares the entries of an index file with the batches of a segment walk.
+//! `Recovered` is what the recovery of a normal start finds in a folder. It has three lists of
+//! damaged or missing files: a start replaces the `damaged_files`, the `lost_files` may have cost
+//! data, and the `redundant_files` have content that other files have too.
+//!
+//! A segment's `start` is its first offset, and `next` the offset after its last message. Its index
+//! file maps offsets to byte positions, and an `IndexCheck` compares those entries with the batches
+//! that a segment walk (`Walk`) finds.
 
 use biplane_journal::{DiskError, DiskOp, DiskView};
 
@@ -16,8 +19,9 @@ use crate::format::paths::Paths;
 use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
 
-/// Lists the damage in the folder of a partition, without writing anything. It calls `progress`
-/// with each further number of segment bytes checked. Gaps and torn writes do not count as damage.
+/// Lists the damage in the folder of a partition, without writing anything. `node` has the ids of
+/// the cluster and the replica, and `disk` gives read-only access. `progress` receives the number
+/// of segment bytes checked since its last call. Gaps and torn writes do not count as damage.
 ///
 /// # Errors
 ///
@@ -66,7 +70,7 @@ pub(crate) fn verify_found(
         let listed = verify_segment(segment, spec, found, disk, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);
     }
-    // Report messages that a single node had written, and no longer has.
+    // Report the messages that a node without peers had written, and no longer has.
     if let (Some(last), Some(end)) = (found.segments.last(), found.lost_messages_end) {
         damage.extend((end > last.next).then(|| Damage {
             offsets: Some(last.next..end),
@@ -84,9 +88,10 @@ fn verify_segment(
     disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, DiskError> {
+    // `unpack` splits a group id into the ids of stream, topic and partition.
     let key = spec.group.unpack().expect("only partitions have segments");
     let [log, index] = Paths::new(key).segment(segment.start);
-    // Recovery has planned a fixup, a disk op, for an index that it rebuilds.
+    // If recovery rebuilds this index, it has planned a disk op (a fixup) for the file.
     let is_rebuilt = |op: &DiskOp| *op.path() == index;
     let entries = scan::read(disk, &index, 0, segment.index_size.min(INDEX_BYTES_MAX))?;
     let (mut check, mut done) = (IndexCheck::new(&entries), 0);
@@ -98,21 +103,23 @@ fn verify_segment(
         progress(end - std::mem::replace(&mut done, end));
     })?;
     progress(segment.size - done);
-    // `good` is the segment as far as it has verified. Whatever follows is a hole too.
+    // `good` is the part of the segment that the walk has verified. Whatever follows is a hole too.
     let (good, mut holes) = walk.finish();
     holes.extend(Hole::after_good_prefix(&good, segment));
     let mut damage: Vec<_> = holes
         .iter()
         .map(|it| Damage::of_hole(spec.group, it))
         .collect();
-    // An index is synced only once its segment is sealed, so an incomplete one is not damage before
-    // that. All segments before `manifest.synced` are completely synced.
+    // An index is synced only once its segment is sealed, so an incomplete (*torn*) one is not
+    // damage before that. `manifest.synced` is the last segment that the segment manifest records
+    // as synced, and all earlier ones are complete.
     let is_torn = segment.start >= found.manifest.synced.start
         && check.is_good_as_far_as_written()
         && disk.len(&index)?.is_some();
     // Recovery has found entries in that segment's index that are wrong, not merely unwritten.
     let has_wrong_entries =
         found.has_wrong_index_entries && segment.start == found.manifest.synced.start;
+    // `good_bytes` is the size of the entries, if each of them matches a batch.
     let is_unusable = !is_torn
         && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
         && !found.fixups.iter().any(is_rebuilt);

@@ -2,13 +2,16 @@
 //! chapter 06 section 18).
 //!
 //! With the `replicated` policy, a quorum that fails at once can lose acknowledged ops, and the
-//! group continues without them. The consensus core detects that if a `StartView` names the applied
-//! op. Otherwise the parent of the primary's next op shows it. The replica then detaches, and
-//! fetches the primary's state.
+//! group continues without them. The consensus core detects that if a `StartView` has a header for
+//! the last applied op. Otherwise the parent of the primary's next op shows it. The replica then
+//! becomes detached, and fetches the primary's state.
 //!
 //! With a prepare log, divergence needs a quorum restored from old copies, or a forced lead. The
-//! consensus core merely ignores the `StartView` of such a log, so [`DivergenceDetector`] checks
-//! it.
+//! consensus core merely ignores a `StartView` that contradicts such a log, so
+//! [`DivergenceDetector`] checks it.
+//!
+//! A `Divergence` is the evidence that a check has found. `Recovered` is what crash recovery found
+//! in the partition's folder, and `Typed` is a frame whose header has been validated.
 
 use biplane_vsr::Status;
 use biplane_wire::{Op, PrepareHeader, ReplicaId, StartViewHeader, Suffix, Typed};
@@ -67,7 +70,8 @@ impl DivergenceDetector {
         let is_of_primary = header.frame.cluster() == config.cluster
             && header.frame.replica() == view.primary(config.replica_count)
             && view >= replica.view();
-        // No quorum elects the first primary, which may have restarted with an empty disk.
+        // No quorum elects the primary of the group's first view (`created_view`), and it may have
+        // restarted with an empty disk. So its log is evidence only once it has committed an op.
         let has_quorum = view > part.spec.created_view || header.commit() > Op::ZERO;
         if !(part.state.has_prepare_log() && is_of_primary && has_quorum) {
             return None;
@@ -82,6 +86,7 @@ impl DivergenceDetector {
             // Later prepares of the same view may have overtaken this message.
             Op::ZERO
         };
+        // The new log ends below an op that is committed here.
         if header.op() < applied {
             return Some(Divergence::OtherLog { view, applied });
         }
@@ -102,8 +107,9 @@ pub(crate) fn in_prepare(header: &PrepareHeader, part: &Partition) -> Option<Div
     found.filter(|_| is_of_view && header.identity_is_valid())
 }
 
-/// Checks a repaired prepare that the log rejected. It is evidence only if it is known to belong to
-/// the group's log.
+/// Checks a prepare from journal repair that the log rejected. It is evidence only if it is known
+/// to belong to the group's log: this replica expects its identity at that op, or the primary has
+/// sent it as a committed op.
 pub(crate) fn in_repair(
     from: ReplicaId,
     header: &PrepareHeader,

@@ -1,9 +1,11 @@
-//! Lets a backup follow an *older* primary: Apache Iggy, or a Biplane release without checkpoints.
+//! Lets a backup follow an *older* primary: Apache Iggy, or a Biplane release without partition
+//! checkpoints.
 //!
 //! Such a primary restarts its log at op 0 on top of whatever messages it has, and may purge
-//! without a marker. So op 0 says nothing about its *base*, the state from which its log begins.
-//! When the backup or its primary is at op 0, the backup queries the primary and compares their
-//! messages instead. The consensus core has corresponding rules for elections.
+//! without a marker. So the op number says nothing about its *base*, the messages from which its
+//! log begins. When the backup or its primary is at op 0, the backup sends the primary a peer
+//! query, and compares how many messages each of them has. The consensus core has corresponding
+//! rules for elections.
 //!
 //! A *current* release is one that is not older. `has_shown_release` says whether a peer is known
 //! to run either kind. A purge is *pending* if metadata has committed it and the log has not
@@ -25,6 +27,7 @@ pub(crate) struct OlderPrimaryQuery {
     /// Whether the replica started at op 0 in a group that ran before, and no primary has since
     /// confirmed that the state at op 0 is empty.
     may_lack_base_state: bool,
+    /// The query that awaits its answer.
     asked: Option<Box<PeerQuery>>,
     /// The tick at which the next query may be sent.
     due: u64,
@@ -64,7 +67,7 @@ impl OlderPrimaryQuery {
         (self.asked, self.due) = (None, 0);
     }
 
-    /// Returns the next tick at which this state machine must run.
+    /// Returns the next tick at which this state machine must run, or `NEVER`.
     pub(crate) fn wake(&self, part: &Partition) -> u64 {
         let may_ask =
             self.may_lack_base_state || part.replica.is_detached() || part.state.has_pending_purge;
@@ -85,7 +88,7 @@ impl OlderPrimaryQuery {
         self.may_lack_base_state &= !cx.peers.current_release().contains(primary);
         let is_known = cx.peers.has_shown_release(primary);
         let is_needed = if replica.is_detached() {
-            // The query also tells a current primary that even an empty state is worth offering.
+            // The query also tells a primary of a current release to offer even an empty state.
             replica.commit_max() == Op::ZERO
         } else {
             self.may_lack_base_state || part.state.has_pending_purge && !is_known
@@ -103,7 +106,8 @@ impl OlderPrimaryQuery {
         }
     }
 
-    /// Handles the primary's answer. Returns `None` if the frame does not answer this query.
+    /// Handles the primary's answer, which arrives as a `StateTransferTarget` frame. Returns `None`
+    /// if the frame does not answer this query.
     pub(crate) fn on_answer(
         &mut self,
         header: &StateTransferTargetHeader,
@@ -126,16 +130,20 @@ impl OlderPrimaryQuery {
         })
     }
 
-    /// Compares the messages of an older primary with the local ones. `has_offered` says whether
-    /// its answer was an offer.
+    /// Compares the messages of an older primary with the local ones. `older` is the status in its
+    /// answer, and `has_offered` says whether that answer was an offer of a state transfer, which
+    /// the header calls `available`.
     fn compare(&mut self, older: &Standing, has_offered: bool, part: &Partition) -> QueryAction {
         let has_log = older.commit_max > Op::ZERO;
+        // A primary with a log is compared with an empty base, and any other with the local
+        // messages.
         let own = if has_log {
             0
         } else {
             part.state.committed_next
         };
-        // Apache Iggy does not report its last offset, and offers no messages without a log.
+        // Apache Iggy does not report its extent, so its offer counts as a sign of more messages.
+        // Without a log it offers none.
         let has_more = older.extent.map_or(has_offered, |extent| extent > own);
         let is_detached = part.replica.is_detached();
         // The local messages are incomplete after an interrupted install.

@@ -1,8 +1,12 @@
 //! Replaces the estimated end of a damaged segment with what a peer knows.
 //!
-//! Without `segments.table`, startup knows only which offsets are missing between two segments, and
-//! not their size. They may be the end of the first segment, whole further segments, or skipped
-//! offsets whose empty segment was lost.
+//! Without the segment manifest's `segments.table`, startup knows only which offsets are missing
+//! between two segments, and has to estimate their size in bytes. They may be the end of the first
+//! segment, whole further segments, or offsets that a jump skipped. An empty segment marks such a
+//! gap, and may have been lost. Segment repair writes in place, so it needs the true sizes.
+//!
+//! A segment is identified by its `start` offset, and `next` is the offset after its last message.
+//! A `Hole` has the range of its damaged `bytes`, and that of their `offsets`.
 
 use crate::format::gap;
 use crate::format::segments::Segment;
@@ -20,7 +24,8 @@ pub(super) fn is_estimated(hole: &Hole, part: &Partition) -> bool {
         && segment.is_some_and(|segment| segment.next == hole.offsets.end)
 }
 
-/// Adopts the bounds of a peer's segment at `start`, if they are consistent with the local hole.
+/// Takes over the bounds of a peer's segment at `start`, if they are consistent with the local
+/// hole.
 pub(super) fn adopt_peer_bounds(
     start: u64,
     (size, following): SegmentBounds,
@@ -37,6 +42,7 @@ pub(super) fn adopt_peer_bounds(
     let next = following.unwrap_or(segment.next);
     let bytes = size.checked_sub(hole.bytes.start);
     let count = next.checked_sub(hole.offsets.start);
+    // The hole's new size must be large enough for its number of messages.
     let fits = bytes
         .zip(count)
         .is_some_and(|(bytes, count)| gap::can_contain_messages(bytes, count));
@@ -60,11 +66,12 @@ pub(super) fn restore_gap(hole: &Hole, end: u64, part: &mut Partition, cx: &mut 
         None => part.segments.insert(empty),
     }
     part.stats.messages_count = part.stats.messages_count.saturating_sub(end - first);
-    // A failure is harmless: `segments.table` lists the segment, or the next startup asks again.
+    // A failure to create the files is harmless: `segments.table` lists the segment, or the next
+    // startup asks again.
     for step in part.paths.create_segment(first) {
         cx.submit(part.queues.files(), step);
     }
-    // An offer of the old segments is no longer valid.
+    // A state transfer offer that lists the old segments is no longer valid.
     cx.transfer_provider.forget(part.id());
     cx.findings.scrub.repaired += 1;
     tracing::info!(group = %part.id(), first, last = end - 1, "missing offsets were skipped ones");
@@ -82,15 +89,17 @@ fn end_segment(start: u64, (size, next): (u64, u64), unexplained: u64, part: &mu
         max_timestamp: segment.max_timestamp,
         ..Segment::empty(unexplained)
     };
+    // The estimate is the size of the gap batches that would fill these offsets.
     rest.extend_to(gap::bytes_for(segment.next - unexplained), segment.next);
     part.stats.size_bytes = (part.stats.size_bytes + size + rest.size).saturating_sub(segment.size);
     segment.extend_to(size, next);
+    // Forget the segment's known damage, and have it verified again as a suspect.
     part.faults.retain(|other| other != start);
     part.faults.suspects.insert(start);
     if rest.size > 0 {
         part.faults.suspects.insert(unexplained);
         part.faults.estimated_sizes.insert(unexplained);
-        // The gap batches of the new segment are not known yet.
+        // It is not known yet whether the new segment contains gap batches.
         part.segments.gap_runs.mark_runs_unknown(unexplained);
         part.segments.insert(rest);
     }

@@ -2,6 +2,9 @@
 //! front edge of the peer's hole, or end at its back edge. Byte positions are of no use when the
 //! two replicas began their segments at different offsets. The owner of a `Lookup` performs the
 //! reads.
+//!
+//! A segment's batches are in its `log` file, and its index file maps some offsets to byte
+//! positions.
 
 use std::ops::Range;
 
@@ -16,6 +19,7 @@ use crate::node::context::Context;
 
 /// One request by offset, from its first read to its answer.
 pub(super) struct Lookup {
+    /// Whether the answer begins at `offset` (`Front`), or ends just before it (`Back`).
     pub(super) edge: HoleEdge,
     pub(super) offset: u64,
     /// The maximum size of the answer.
@@ -30,7 +34,7 @@ pub(super) struct Lookup {
     asked: u64,
 }
 
-/// What the caller does next.
+/// What the owner of the lookup does next.
 pub(super) enum LookupStep {
     Read(DiskOp),
     /// Send these bytes to the peer. An empty answer is a refusal.
@@ -67,6 +71,7 @@ impl Lookup {
             // continue.
             return LookupStep::Answer(range_request::encode_skip(end).into());
         }
+        // `locate` finds the segment, and a byte position at or before the wanted batch.
         let Some(location) = part
             .segments
             .locate(wanted)
@@ -79,6 +84,7 @@ impl Lookup {
             .search
             .take()
             .filter(|search| search.segment == self.segment);
+        // The index file may have a closer entry than memory. `Start::Offset` is the search key.
         self.search = search.or_else(|| {
             IndexSearch::new(
                 part.segments.get(self.segment)?,
@@ -106,6 +112,7 @@ impl Lookup {
         self.read(bytes, 0, part, cx)
     }
 
+    /// Requests the next chunk of `bytes`, enlarged to `needed` bytes if one batch is that long.
     fn read(
         &mut self,
         bytes: Range<u64>,
@@ -137,6 +144,7 @@ impl Lookup {
         if part.segments.get(self.segment).is_none() {
             return REFUSAL;
         }
+        // Without a range to search, the read was one of the index file.
         let Some(bytes) = self.bytes.take() else {
             self.search.iter_mut().for_each(|search| search.feed(read));
             return self.begin(part, cx);
@@ -159,13 +167,15 @@ impl Lookup {
         {
             return LookupStep::Answer(read[self.select(&boundaries).unwrap_or_default()].to_vec());
         }
+        // The wanted batch lies further on. Continue unless the bytes are bad or nothing is left.
         let rest = bytes.start + good as u64..bytes.end;
         let needed = BatchHeader::read(&read[good..]).map_or(0, |header| header.length);
         let advances = good > 0 || needed > self.asked;
         if error == BatchError::Incomplete && advances && needed <= rest.end - rest.start {
             return self.read(rest, needed, part, cx);
         }
-        // The local segment may be damaged too, so have it verified.
+        // The peer's request found no good batch (a *miss*). The local segment may be damaged too,
+        // so have it verified.
         part.faults.on_peer_miss(self.segment, rest.start);
         REFUSAL
     }

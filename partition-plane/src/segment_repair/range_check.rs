@@ -3,9 +3,10 @@
 //! failure, the whole segment is verified after all.
 //!
 //! A `Walk` is a segment walk, and its `segment` is the part that it has verified, while `whole` is
-//! the entire segment. `IndexCheck` has the entries of the index file. A `SuspectRange` is the only
-//! part of a segment that needs to be verified; it `is_unexplained` if a read has failed there and
-//! no known hole accounts for that.
+//! the entire segment. `IndexCheck` has the entries of the segment's index file, which map offsets
+//! to byte positions. A `SuspectRange` is the only part of a segment that needs to be verified; it
+//! `is_unexplained` if a read has failed there and no known hole accounts for that. A segment's
+//! `start` is its first offset, and `next` the offset after its last message.
 
 use crate::format::segments::Segment;
 use crate::format::walk::{Hole, IndexCheck, Walk};
@@ -27,7 +28,8 @@ impl RangeCheck {
     /// Returns a limited check, or `None` if the whole segment has to be verified.
     pub(super) fn of(segment: &Segment, part: &Partition, cx: &Context) -> Option<Self> {
         let range = part.faults.suspect_ranges.get(&segment.start)?.clone();
-        // A segment that awaits verification for another reason is read in full.
+        // A segment is read in full if it is small, if its sum is unknown, or if it awaits
+        // verification for another reason.
         let is_enough = segment.size > WHOLE_READS_MAX * cx.limits.read_chunk_bytes as u64
             && part.segments.sums.of(segment).is_some()
             && !part.faults.to_verify.contains(&segment.start);
@@ -54,6 +56,7 @@ impl RangeCheck {
     pub(super) fn finish(self, walk: Walk, whole: &Segment, part: &mut Partition) -> u64 {
         let group = part.id();
         let faults = &mut part.faults;
+        // If the good batches end before the range does, all that follows them is one more hole.
         let rest =
             Hole::after_good_prefix(&walk.segment, whole).filter(|_| !self.is_passed_by(&walk));
         let holes: Vec<_> = walk.holes.into_iter().chain(rest).collect();
@@ -64,7 +67,9 @@ impl RangeCheck {
         let is_explained =
             !self.range.is_unexplained || holes.iter().any(|hole| faults.is_new(hole));
         if !is_start_confirmed || !is_explained || !walk.gap_runs.is_empty() {
-            // The segment stays a suspect without a range, so it is verified completely next.
+            // The result is inconclusive, or includes gap batches, which only a complete walk
+            // records. The segment stays a suspect without a range, so it is verified completely
+            // next.
             faults.suspect_ranges.remove(&whole.start);
             return 0;
         }

@@ -6,7 +6,9 @@
 //!
 //! A `Fetch` is one exchange with a peer, which begins with the peer's transfer manifest. An
 //! `IoSequence` runs disk requests in order. `RepairConditions` is the state of the group's other
-//! state machines. `part.manifest` is the segment manifest.
+//! state machines. `part.manifest` is the segment manifest. A segment is identified by its start
+//! offset, and `next` is the offset after its last message. A `Hole` has the range of its damaged
+//! `bytes`, and that of their `offsets`. A `ConsumerKey` names a consumer or a consumer group.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskReply};
 use biplane_state_transfer::ConsumerOffsets;
@@ -41,8 +43,8 @@ const ROUNDS_OFFSETS: u32 = 20;
 pub(super) struct Repairer {
     stage: Stage,
     fetch: Option<Fetch>,
-    /// The position in the round: the peer, and the segment and byte from which on it has not been
-    /// asked yet.
+    /// The progress of the round: the current peer, and the first segment and byte that have not
+    /// been requested from it yet.
     cursor: (u8, (u64, u64)),
     /// The rounds completed in status Normal since damage was last found or repaired.
     rounds: u32,
@@ -65,7 +67,8 @@ enum Stage {
     Idle,
     /// Waiting for a peer to send this hole or, with `None`, the consumer offsets.
     Fetching(Option<Hole>),
-    /// Reading the damaged bytes, to quarantine them before this gap batch replaces them.
+    /// Reading the damaged bytes, to quarantine them before this gap batch replaces them. The
+    /// number is the token that identifies the read.
     ReadingDamage(u64, Hole, Vec<u8>),
     /// Writing batches over this part of a hole.
     Writing(IoSequence, Hole, Patch),
@@ -114,6 +117,7 @@ impl Repairer {
         cx: &mut Context,
     ) {
         match &mut self.stage {
+            // The peer has not answered by the deadline.
             Stage::Fetching(_) if self.fetch.as_ref().is_none_or(|it| cx.now >= it.until) => {
                 // Skip the peer for this round, or each further hole would wait for its timeout.
                 self.cursor = (self.cursor.0 + 1, (0, 0));
@@ -150,8 +154,8 @@ impl Repairer {
             if accepts_loss && is_out_of_rounds && self.accept_loss(part, cx) {
                 return;
             }
-            // Wait during a state transfer, and while the local messages are not the group's or are
-            // about to be purged.
+            // Wait during a state transfer, and while the local messages differ from the group's or
+            // are about to be purged.
             if conditions.is_pulling || conditions.has_obsolete_messages {
                 self.pause_until = cx.now + 1
             } else {
@@ -178,6 +182,7 @@ impl Repairer {
         {
             return self.cursor = (peer.0 + 1, (0, 0));
         }
+        // A `RangeRequest` tells the peer which segment the exchange is about.
         let mut request = RangeRequest::default();
         request.segment = hole
             .as_ref()
@@ -186,7 +191,8 @@ impl Repairer {
         request.lineage = conditions.generation_tag;
         request.insists = self.rounds >= ROUNDS_BEFORE_ANY_SOURCE;
         self.cursor.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
-        // The size of a segment whose end is lost is an estimate, which the peer's list corrects.
+        // The size of a segment whose end is lost is an estimate, which the peer's transfer
+        // manifest corrects.
         let needs_manifest = part.faults.estimated_sizes.contains(&request.segment);
         // Reuse the open exchange if it is with the same peer about the same segment.
         self.fetch
@@ -210,6 +216,7 @@ impl Repairer {
         (self.cursor, self.fetch) = ((0, (0, 0)), None);
         self.has_asked_all = cx.peers.disconnected().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
+        // `is_replicated` says that the node has peers. Without any, further rounds are useless.
         self.rounds = if cx.is_replicated() {
             self.rounds.saturating_add(part.replica.is_normal().into())
         } else {
@@ -227,6 +234,7 @@ impl Repairer {
             for key in std::mem::take(&mut part.faults.lost_consumer_offsets) {
                 tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);
+                // The damaged file no longer matches the state in memory, so it must be updated.
                 part.state.offsets.mark_dirty(key);
             }
         }
@@ -318,7 +326,8 @@ impl Repairer {
         true
     }
 
-    /// Overwrites a part of a hole, after the given `steps`.
+    /// Overwrites a part of a hole, after the given `steps`. Every disk op that may destroy
+    /// messages has to state a `RemovalReason`.
     fn write(
         &mut self,
         (filled, bytes): (Hole, Vec<u8>),
@@ -378,6 +387,8 @@ impl Repairer {
                     .as_ref()
                     .is_err_and(|it| it.kind != DiskErrorKind::NoSpace)
                 {
+                    // After a failed sync, the file's other unsynced bytes must be written again
+                    // too.
                     part.manifest.on_failed_sync();
                 }
                 if part.segments.get(filled.segment).is_none() {
@@ -387,7 +398,8 @@ impl Repairer {
                     self.stage = Stage::Writing(sequence, filled, patch);
                     return Some(None);
                 }
-                // Progress lowers the count, but the rest of the hole may still come from any peer.
+                // Progress lowers the count of rounds, but only so far that the rest of the hole
+                // may still come from any peer.
                 if patch == Patch::Messages {
                     self.rounds = self.rounds.min(ROUNDS_BEFORE_ANY_SOURCE);
                 }
@@ -405,6 +417,7 @@ impl Repairer {
 /// Returns the part at the start of a hole that one gap batch fills, and that batch.
 fn gap_batch(hole: &Hole, part: &Partition) -> Option<(Hole, Vec<u8>)> {
     let batch = hole.gap_batches(part.key.partition).next()?;
+    // This returns the part of the hole that the batch fills. `true` accepts gap batches.
     let filled = fetch::verify_for_hole(hole, (hole.bytes.start, &batch), true, part).ok()?;
     Some((filled, batch))
 }
@@ -423,6 +436,7 @@ fn is_in_skipped_run(hole: &Hole, part: &Partition) -> bool {
 /// Whether retention has dropped the hole's messages. They remain on this replica if their segment
 /// ends later than the primary's did.
 fn is_dropped(hole: &Hole, part: &Partition) -> bool {
+    // This is the offset below which the applied drop markers remove messages.
     let below = part.state.drop_markers.applied;
     let segment = part.segments.get(hole.segment);
     hole.offsets.end <= below && segment.is_some_and(|segment| segment.next > below)
@@ -467,7 +481,7 @@ fn shrink_hole(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Conte
         .into_iter()
         .filter(|it| !it.bytes.is_empty());
     faults.holes.splice(at..=at, rest);
-    // The bytes have changed, so the offers to peers are obsolete.
+    // The bytes have changed, so the state transfer offers to peers are obsolete.
     cx.transfer_provider.forget(group);
     // Gap batches differ from the original bytes, so the digest and the sum no longer apply.
     if let Some(segment) = part
@@ -499,7 +513,8 @@ fn shrink_hole(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Conte
     }
 }
 
-/// Returns those of a peer's consumer offsets that this replica has lost.
+/// Returns those of a peer's consumer offsets that this replica has lost. A *row* is one consumer
+/// or consumer group with its offset.
 fn lost_among(theirs: &ConsumerOffsets, part: &Partition) -> Vec<(ConsumerKey, u64)> {
     let (consumers, groups) = (theirs.consumers.iter(), theirs.groups.iter());
     let consumers = consumers.map(|row| (ConsumerKey::Consumer(row.id), row.offset));

@@ -2,18 +2,19 @@
 //! sign of damage (a suspect) is read at once; the scrub reads the others at its own rate.
 //!
 //! The result replaces what was known about the segment's holes, index, digest and sum. A bad index
-//! file is rebuilt.
+//! file, which maps offsets to byte positions, is rebuilt. A segment is identified by its `start`
+//! offset, and `next` is the offset after its last message.
 //!
 //! - A *job* here is the verification of one segment, and a token is the number by which a disk
 //!   completion is matched to its request.
-//! - A `ScrubPosition` has the time at which a pass began, and the offset below which it has
-//!   verified the segments.
+//! - A *pass* is one run of the scrub over all segments. A `ScrubPosition` has the time at which
+//!   the pass began, and the offset below which it has verified the segments.
 //! - A `Walk` is a segment walk, and `IndexCheck` compares the index file with the batches that it
 //!   finds.
 //! - A *medium error* is a failed read that means a damaged disk. Reads fail in units of `BLOCK`
 //!   bytes.
-//! - A segment's `summary` is a copy with only the last index entry.
-//! - The `syncer` schedules the sync rounds, which also write the segment manifest.
+//! - In `Storage`, the `flusher` writes batches to the segments, and the `syncer` schedules the
+//!   sync rounds, which also write the segment manifest.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -180,6 +181,7 @@ impl Verifier {
             }
             self.job.as_mut().and_then(|job| job.read(part, cx));
         } else if let Some(gone) = urgent.copied() {
+            // The segment no longer exists, so forget its damage.
             part.faults.retain(|start| start != gone);
         }
         is_new
@@ -211,7 +213,8 @@ impl Verifier {
         read.map_or(ScrubStep::Waiting, ScrubStep::Read)
     }
 
-    /// Handles the completed write of a rebuilt index, if it is one. Memory then need not keep it.
+    /// Handles the completed write of a rebuilt index, if it is one. The index is then no longer
+    /// pinned in memory, because polls can use the file.
     pub(super) fn on_written(&mut self, done: &DiskCompletion, part: &mut Partition) {
         if let Some(start) = self.rebuilding.remove(&done.token)
             && done.result.is_ok()
@@ -233,6 +236,8 @@ impl Verifier {
                 let bytes = bytes.as_bytes().get(skip as usize..);
                 job.on_data(bytes.unwrap_or_default(), asked, cx);
             }
+            // A missing file or an unreadable index reads as empty. A medium error in the segment
+            // is retried block by block, and a block that keeps failing reads as zeros.
             Ok(DiskReply::Done) => job.on_data(&[], asked, cx),
             Err(error) if error.kind == DiskErrorKind::NotFound => job.on_data(&[], asked, cx),
             Err(error) if scan::is_medium_error(error) && job.index.is_none() => {
@@ -247,6 +252,7 @@ impl Verifier {
                 job.on_data(&vec![0; asked as usize], asked, cx);
             }
             Err(error) => {
+                // `disk_pause` gives the backoff between the retries of a disk request.
                 job.backoff.fail(cx.now, cx.limits.disk_pause());
                 if job.backoff.failures().is_power_of_two() {
                     tracing::warn!(%error, "verifying a segment failed, will retry");
@@ -261,6 +267,7 @@ impl Job {
     fn new(segment: &Segment, is_paced: bool, part: &Partition) -> Self {
         let empty = Segment::empty(segment.start);
         Self {
+            // A `summary` is a copy of the segment with only its last index entry.
             whole: Segment {
                 sealed: segment.sealed,
                 ..segment.summary()
@@ -276,7 +283,8 @@ impl Job {
         }
     }
 
-    /// Whether the job's segment is gone, or a peer has corrected its estimated size.
+    /// Whether the job's segment is gone or has another size. That happens when startup had to
+    /// estimate the size of a damaged segment, and a peer has since corrected it.
     fn is_outdated(&self, part: &Partition) -> bool {
         let segment = part.segments.get(self.whole.start);
         segment.is_none_or(|it| self.whole.sealed && it.size != self.whole.size)
@@ -352,7 +360,8 @@ impl Job {
             return report(found, part, storage, cx);
         }
         let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
-        // Keep the hash state of the last segment, so that a state transfer can continue it.
+        // Keep the digest of the last segment's verified bytes, so that a state transfer can
+        // continue from it.
         if !self.is_paced
             && part
                 .segments
@@ -370,6 +379,7 @@ impl Job {
         let sum = self.walk.sum.wrapping_add(appended);
         let gap_runs = std::mem::take(&mut self.walk.gap_runs);
         let (mut good, mut holes) = self.walk.finish();
+        // `good` is the part that the walk has verified. Whatever follows is one more hole.
         if let Some(rest) = Hole::after_good_prefix(&good, &whole) {
             good.extend_to(whole.size, whole.next);
             holes.push(rest);
@@ -377,7 +387,7 @@ impl Job {
         let is_whole = holes.is_empty();
         let found = faults.set_holes(group, whole.start, holes);
         faults.to_verify.remove(&whole.start);
-        // The index is rebuilt below if it lacks entries.
+        // An index that lacks entries (a *sparse* one) is rebuilt below.
         faults.sparse_indexes.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
@@ -389,11 +399,13 @@ impl Job {
         let before = segment.summary();
         segment.index.retain(|entry| entry.position >= whole.size);
         segment.index.splice(..0, good.index);
+        // This tells the host how much memory the loaded index takes.
         cx.record_loaded(group, size_of_val(&segment.index[..]));
         if is_whole && segment.size == whole.size {
             (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
             faults.estimated_sizes.remove(&whole.start);
         }
+        // `good_bytes` is the size of the index file's entries, if each of them matches a batch.
         let good_bytes = self
             .index
             .filter(|index| !index.is_too_sparse)

@@ -1,5 +1,6 @@
-//! Appends to, syncs and replaces a group's `checkpoints` file. Each entry records an op that the
-//! segments have reached. A *full* entry has the whole state, and any other only its changes.
+//! Appends to, syncs and replaces a partition's `checkpoints` file, from which a replica without a
+//! prepare log learns at a restart which op its segments have reached. A *full* entry has the whole
+//! checkpoint, and any other only the changes since the previous entry.
 //!
 //! On a busy disk, even the sync of one block takes longer than a flush may wait. So a sync round
 //! uses a background queue, where it also writes the replacement of a long file under a temporary
@@ -26,7 +27,7 @@ const DRAFT_FILE: &str = "checkpoints.tmp";
 pub(super) enum Condition {
     #[default]
     Intact,
-    /// An older release wrote the folder, and that release had no such file.
+    /// The file does not exist, because an older release wrote the partition's folder.
     Absent,
     /// A write has failed or the entries are outdated, so the file must be replaced.
     Broken,
@@ -53,8 +54,8 @@ enum SyncStage {
     Syncing,
 }
 
-/// The state of the file. The methods that begin a sync return the tokens that the round waits for.
-/// The round then calls [`Self::continue_sync`] until that returns none.
+/// The state of the file. The methods that begin a sync return the tokens that the sync round waits
+/// for. The round then calls [`Self::continue_sync`] until that returns none.
 #[derive(Debug, Default)]
 pub(super) struct File {
     condition: Condition,
@@ -93,6 +94,7 @@ impl File {
         self.requests.is_empty()
     }
 
+    /// Returns the tick at which the oldest append in flight began.
     pub(super) fn writing_since(&self) -> Option<u64> {
         self.appends.front().map(|(_, tick)| *tick)
     }
@@ -102,7 +104,8 @@ impl File {
         self.condition = Condition::Broken;
     }
 
-    /// Returns the disk operation that leaves only `entry` in the file. The caller submits it.
+    /// Returns the disk operation that atomically replaces the file's content with `entry`. The
+    /// caller submits it.
     pub(super) fn restart_with(&mut self, entry: Vec<u8>, part: &Partition) -> DiskOp {
         self.condition = Condition::Intact;
         self.len = entry.len() as u64;
@@ -114,6 +117,7 @@ impl File {
         let offset = self.len;
         self.len += entry.len() as u64;
         self.is_unsynced = true;
+        // The last argument of `paths::write` says whether the write is synced.
         let write = paths::write(part.paths.checkpoints(), offset, vec![entry], false);
         let token = cx.submit(part.queues.files(), write);
         self.requests.push(token);
@@ -132,7 +136,8 @@ impl File {
     /// Begins to make the entries durable in a draft that starts with the full entry `base`.
     pub(super) fn draft(&mut self, base: Vec<u8>, part: &Partition, cx: &mut Context) -> Vec<u64> {
         let writes = [
-            // Entries left from an earlier draft would pass as valid after the new ones.
+            // Delete an earlier draft first: its remaining entries would look valid after the new
+            // ones.
             removal::discard(draft_path(part)),
             paths::write(draft_path(part), 0, vec![Chunk::from(base.clone())], true),
         ];
@@ -166,8 +171,8 @@ impl File {
         self.submit(SyncStage::Syncing, part.queues.files(), [replace], cx)
     }
 
-    /// Starts the next step of a sync. `beyond` returns the entries that lead from the base of a
-    /// draft to the current state.
+    /// Starts the next step of a sync. `beyond` returns the entries that lead from a draft's first
+    /// entry to the current state.
     pub(super) fn continue_sync(
         &mut self,
         beyond: impl FnOnce(&[u8]) -> Vec<Chunk>,
@@ -220,6 +225,7 @@ impl File {
         self.submit(SyncStage::Renaming(len), part.queues.files(), [rename], cx)
     }
 
+    /// Syncs the entries that are already written, in the background queue.
     fn sync_written(
         &mut self,
         // The sync of the folder, which makes a rename durable.
