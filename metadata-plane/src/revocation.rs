@@ -1,5 +1,7 @@
 //! Identifies a pending revocation: a partition that a member of a consumer group still owns, but
-//! must give to another member. The host uses the key to ask the primary to complete the move.
+//! must give to another member. The host watches for the owner to finish its messages in flight,
+//! and then passes a `RevocationKey` to the metadata primary, which proposes the op that completes
+//! the move.
 
 use biplane_wire::request::CompleteConsumerGroupRevocation;
 use biplane_wire::{ClientId, Codec, Identifier};
@@ -16,7 +18,7 @@ pub struct RevocationKey {
     pub group: u64,
     /// Client id of the member that owns the partition.
     pub client: ClientId,
-    /// Partition it must give up.
+    /// The partition that the member must give up.
     pub partition: u32,
 }
 
@@ -33,9 +35,9 @@ impl RevocationKey {
         .encode()
     }
 
-    /// Returns the client id under which a server proposes the completion. It is derived from the
-    /// group id and the partition, so each pair has its own (protocol specification, chapter 05,
-    /// section 6.6).
+    /// Returns the client id under which the primary proposes the completion, since no real client
+    /// sends it. The id is derived from the consumer group id and the partition, so each pair has
+    /// its own (protocol specification, chapter 05, section 6.6).
     pub fn proposer(&self) -> ClientId {
         let group = u128::from(self.group & 0xFFFF_FFFF) << 32;
         ClientId(u128::from(u64::MAX) << 64 | group | u128::from(self.partition))

@@ -1,9 +1,10 @@
 //! Encodes and decodes a snapshot of the metadata state and the client table, as MessagePack.
 //!
-//! State transfer sends this payload, and the snapshot file stores it in front of a trailer that
-//! verifies it. This release writes version 5, and reads versions 3 to 5. Two replicas with the
-//! same state may write different bytes, because the payload contains the writer's clock and the
-//! salted hash of root's password (protocol specification, chapter 04, section 4.1).
+//! A snapshot lets a replica drop the older part of its log. State transfer sends the encoded bytes
+//! (the *payload*), and the snapshot file stores them in front of a trailer that verifies them.
+//! This release writes version 5, and reads versions 3 to 5. Two replicas with the same state may
+//! write different bytes, because the payload contains the writer's clock and the salted hash of
+//! root's password (protocol specification, chapter 04, section 4.1).
 
 mod convert;
 mod fields;
@@ -40,14 +41,15 @@ pub enum SnapshotError {
     Inconsistent(&'static str),
 }
 
-/// A session or a fence as a snapshot stores it, with only its newest reply.
+/// An *image* of a session or a fence: the plain data that a snapshot stores, with only the newest
+/// reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionImage {
-    /// Client.
+    /// The client id.
     pub client: u128,
     /// The op of the `Register` that created the session.
     pub epoch: u64,
-    /// User.
+    /// The id of the session's user.
     pub user_id: u32,
     /// Highest committed request number.
     pub watermark: u64,
@@ -57,7 +59,7 @@ pub struct SessionImage {
     pub reply: Vec<u8>,
 }
 
-/// The client table as a snapshot keeps it.
+/// The image of the client table, as a snapshot stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableImage {
     /// The sessions, each with the index of its place (slot) in the table.
@@ -73,9 +75,9 @@ pub struct Snapshot {
     pub created_at: u64,
     /// The last op whose effects the state contains.
     pub op: Op,
-    /// Metadata.
+    /// The streams, topics, partitions, consumer groups and users.
     pub state: MetadataState,
-    /// Sessions.
+    /// The client table.
     pub table: TableImage,
 }
 
@@ -86,6 +88,7 @@ pub fn encode_snapshot(
     state: &MetadataState,
     table: &TableImage,
 ) -> Vec<u8> {
+    // `Top` is the outermost serialized record. The format calls the op its sequence number.
     let top = records::Top {
         version: VERSION,
         created_at,

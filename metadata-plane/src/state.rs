@@ -1,5 +1,6 @@
-//! The replicated metadata: streams, topics, partitions, consumer groups, users and access tokens,
-//! and the one function that changes them.
+//! Defines the replicated metadata: streams, topics, partitions, consumer groups, users and access
+//! tokens, and the one function that changes them. In this file, a *group* and a *member* are those
+//! of a consumer group, and a *token* is an access token.
 //!
 //! [`MetadataState::apply`] is a pure function of the state and a prepare. It reads no clock except
 //! the prepare's timestamp, no configuration and no randomness. So all replicas that apply the same
@@ -40,7 +41,7 @@ pub struct Prepared<'a> {
     pub operation: Operation,
     /// Client of the prepare.
     pub client: ClientId,
-    /// The acting user. 0 is root, which servers also use for their own ops.
+    /// The acting user. 0 is root, which a primary also uses for the ops that it proposes itself.
     pub user_id: u32,
     /// Timestamp of the prepare, in microseconds since the Unix epoch.
     pub timestamp: u64,
@@ -55,7 +56,8 @@ pub struct Applied {
     pub rejection: Option<ErrorCode>,
     /// The bytes that follow the result code in the reply to a successful operation.
     pub payload: Vec<u8>,
-    /// The changes that the partition plane must make, in order.
+    /// The changes that the partition plane must make, in order, such as creating or purging a
+    /// partition.
     pub topology: Vec<TopologyChange>,
 }
 
@@ -87,7 +89,8 @@ impl Applied {
     }
 }
 
-/// Decodes the body of a prepare, and checks the rules that the wire decoder does not check.
+/// Decodes the body of a prepare into a `MetadataBody`, which has a variant for each operation.
+/// Also checks the rules that the wire decoder does not check.
 ///
 /// # Errors
 ///
@@ -186,7 +189,7 @@ impl MetadataState {
             MetadataBody::CompleteConsumerGroupRevocation(body) => {
                 Ok(self.complete_revocation(body))
             }
-            // This deletes a partition's messages below an offset.
+            // This deletes a partition's oldest segments, up to an offset.
             MetadataBody::TruncatePartition(body) => self.truncate_partition(body),
             MetadataBody::CreateStream(body) => self.create_stream(body, now),
             MetadataBody::UpdateStream(body) => self.update_stream(body),

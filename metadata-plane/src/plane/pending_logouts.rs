@@ -18,7 +18,7 @@ const GIVE_UP_TICKS: u64 = ticks_from_secs(60);
 /// The sessions that must be logged out.
 #[derive(Debug, Default)]
 pub(crate) struct PendingLogouts {
-    /// The age of each entry in ticks, by client and epoch.
+    /// The ticks since each session's connection ended, by client id and epoch.
     open: BTreeMap<(ClientId, u64), u64>,
 }
 
@@ -34,7 +34,7 @@ impl PendingLogouts {
     }
 
     /// Advances by one tick. Forgets the sessions that have ended or timed out, and returns those
-    /// whose logout must be retried now.
+    /// whose logout must be retried now. `is_open` says whether a session still exists.
     pub(crate) fn due(&mut self, is_open: impl Fn(ClientId, u64) -> bool) -> Vec<(ClientId, u64)> {
         let mut due = Vec::new();
         self.open.retain(|(client, session), age| {

@@ -1,8 +1,10 @@
-//! Preconditions of a request: it takes effect only on one incarnation of a stream, topic or user
-//! (one creation under a name or id), or only on a topic with certain partitions. They make a late
-//! retry harmless.
+//! Checks the preconditions of a metadata request. With them, the request takes effect only on one
+//! incarnation of a stream, topic or user (one creation under a name or id), or only on a topic
+//! with certain partitions. Names and ids are reused, so a late retry could otherwise change
+//! another object.
 //!
-//! Names and ids are reused. `created_at` is unique, because the timestamps of ops rise strictly.
+//! `created_at` identifies an incarnation, because the timestamps of ops rise strictly. An
+//! `Identifier` is a name or a numeric id, and `Partition` here is a partition's metadata.
 
 use biplane_wire::request::TopicRequest;
 use biplane_wire::{Codec as _, ErrorCode, Identifier, Operation};
@@ -21,8 +23,9 @@ pub struct Expected {
     pub created_at: Option<u64>,
     /// The partition count of the topic that the request purges or resizes.
     pub partitions_count: Option<u32>,
-    /// The [incarnation](Partition::incarnation) of that topic's last partition: a number that
-    /// changes when the partition is created again or purged.
+    /// The [number](Partition::incarnation) that identifies the incarnation and the purge
+    /// generation of that topic's last partition. It changes when the partition is created again or
+    /// purged.
     pub last_incarnation: Option<u64>,
 }
 
@@ -37,6 +40,7 @@ impl Expected {
     /// applied.
     pub(super) fn is_outdated(self, state: &MetadataState, user_id: u32, body: &[u8]) -> bool {
         if self.expects_partitions()
+            // `TopicRequest` is the stream and the topic with which the body begins.
             && let Ok(named) = TopicRequest::decode(body)
             && let Ok((stream, topic)) = state.streams().topic(&named.stream, &named.topic)
             && state.is_allowed(user_id, Action::ManageTopic(stream.id, topic.id))
@@ -52,7 +56,8 @@ impl Expected {
     }
 }
 
-/// Whether a topic may have other partitions, or other incarnations of them, after this operation.
+/// Whether a topic may have other partitions, or purged ones, after this operation.
+/// `WithAssignments` is the replicated form of a creation, which also lists the new partitions.
 pub(super) fn changes_partitions(operation: Operation) -> bool {
     use Operation as O;
     matches!(
@@ -97,6 +102,7 @@ pub(super) fn check(
                 ErrorCode::StreamIdNotFound,
             )
         }
+        // `TruncatePartition` deletes a partition's oldest segments.
         O::UpdateTopic
         | O::DeleteTopic
         | O::PurgeTopic

@@ -1,15 +1,17 @@
-//! Rebalances a consumer group whose members own uneven numbers of partitions.
+//! Rebalances an *uneven* consumer group: one whose members' partition counts differ by more than
+//! one.
 //!
 //! A join ignores partitions whose revocation is pending, so overlapping joins can leave one member
 //! with two partitions and another with none (chapter 05 section 6.6). Every replica, Apache Iggy's
 //! too, must apply a join in the same way, and the protocol has no operation that only rebalances.
 //! So the primary lets a placeholder client join and log out, and that logout reassigns all
-//! partitions.
+//! partitions. Outside a rebalance, the same logout serves as a no-op.
 //!
-//! In this file, a group and a member are those of a consumer group, and a `GroupAddress` is the
-//! ids of its stream, its topic and itself. `machine` is the replicated state. The plane's
-//! `conflict` is set if the ops committed here contradict the cluster's log. `REQUEST_DISCONNECT`
-//! is the request number of a logout that a server issues itself.
+//! In this file, a group and a member are those of a consumer group, and a `GroupAddress` has the
+//! ids of a stream, a topic and a group. `machine` is the replicated state machine, and `replica`
+//! the consensus core. The plane's `conflict` is set if the ops committed here contradict the
+//! cluster's log. `REQUEST_DISCONNECT` is the request number of a logout that a server issues
+//! itself.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +24,8 @@ use crate::io::Output;
 use crate::preflight::encode_list;
 use crate::state::GroupAddress;
 
-/// The placeholder's client id. It has no session, and lies in the range of ids under which servers
-/// propose revocations.
+/// The placeholder's client id. The id has no session, and lies in the range under which a primary
+/// proposes the completion of revocations.
 pub(super) const REBALANCE_CLIENT: ClientId = ClientId(u128::MAX - 1);
 
 impl MetadataPlane {
@@ -65,6 +67,7 @@ impl MetadataPlane {
         if self.may_propose()
             && let Some(body) = self.placeholder_join(address)
         {
+            // The 1 stands in for the session epoch, which the placeholder lacks.
             self.propose(
                 Operation::JoinConsumerGroup,
                 REBALANCE_CLIENT,
@@ -82,6 +85,7 @@ impl MetadataPlane {
         found.groups().get(&group).filter(|it| it.is_uneven())?;
         // List all partitions as in flight, so that the join itself moves none.
         let all = encode_list(&found.partition_ids());
+        // `Prepared` is the replicated form of a join, which adds the client and that list.
         let join = JoinConsumerGroupPrepared {
             stream: Identifier::Numeric(stream),
             topic: Identifier::Numeric(topic),
@@ -107,7 +111,9 @@ impl MetadataPlane {
     }
 
     /// Commits an op that changes nothing but `applied_timestamp`, the timestamp of the last
-    /// applied op. Does nothing unless this replica is a primary with no op in flight.
+    /// applied op. The host needs a recent one, because it derives from it the view numbers that it
+    /// tells 0.12 clients. Does nothing unless this replica is a caught-up primary with no op in
+    /// flight.
     #[doc(hidden)]
     pub fn renew_timestamp(&mut self, out: &mut Vec<Output>) {
         if self.halted || self.conflict.is_some() {

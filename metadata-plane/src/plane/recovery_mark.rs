@@ -1,14 +1,16 @@
-//! The recovery mark: a file which records that this node may have lost data. It makes a restart
-//! during the recovery begin the recovery again.
+//! Reads, writes and removes the recovery mark: a file which records that this node may have lost
+//! data. The mark makes a restart during the recovery begin the recovery again.
 //!
-//! `metadata/recovering` exists from before the first write of such a replica until the replica is
-//! refilled. It is empty, or contains `state` if only the snapshot was lost. Older builds treat
-//! both as a lost disk. Afterwards, `metadata/refilled` has the topology revision up to which the
-//! node may have run partitions before the loss: 8 bytes, little-endian, and their XXH3.
+//! `metadata/recovering` exists from before the first write of the node's metadata replica until
+//! the replica is refilled. It contains `state` if only the snapshot was lost, and is normally
+//! empty otherwise. Older builds treat both as a lost disk. After the refill, `metadata/refilled`
+//! has the topology revision up to which the node may have run partitions before the loss: 8 bytes,
+//! little-endian, and their XXH3.
 //!
 //! In a *first boot by majority*, a majority of empty nodes forms a new cluster without the absent
 //! ones. The mark then lists the peers that this node saw empty, with a bit for each, in the format
-//! of `metadata/refilled`. A *backup* here is a copy made by `biplane backup`.
+//! of `metadata/refilled`. A second mark, `metadata/restored`, shows that the folder was restored
+//! from a copy made by `biplane backup`.
 
 use biplane_journal::retry::{Pause, Steps};
 use biplane_journal::{
@@ -24,8 +26,9 @@ use super::paths::{MEDIUM_ERROR, folder};
 /// The path of the recovery mark, relative to the data folder. Creating it as an empty file while
 /// the node is stopped makes the node recover from its peers, as if it had lost its disk.
 pub const RECOVERY_MARK: &str = "metadata/recovering";
-/// The path of the file that marks a folder as restored from a backup, in view 0. The node recovers
-/// from its peers, unless all of them answer that the cluster has not run since the restore.
+/// The path of the file that marks a folder as restored from a `biplane backup` copy, in view 0.
+/// The node recovers from its peers, unless all of them answer that the cluster has not run since
+/// the restore.
 pub const RESTORED_MARK: &str = "metadata/restored";
 const REFILLED: &str = "metadata/refilled";
 const FILE_BYTES_MAX: u64 = 4096;
@@ -38,8 +41,8 @@ pub(super) enum MetadataLoss {
     /// The replica has lost its snapshot. It still knows its view and the ops that it acknowledged,
     /// so it votes.
     State,
-    /// The replica lacks what the cluster has done since a backup was restored, if it has run at
-    /// all.
+    /// The replica lacks what the cluster has done since the restore from a `biplane backup` copy,
+    /// if the cluster has run at all.
     SinceRestore,
     /// The replica may have lost its view or ops that it acknowledged, so it is amnesic.
     AcknowledgedOps,
@@ -64,6 +67,7 @@ pub(crate) enum RecoveryMarkState {
 pub(super) struct RecoveryMark {
     state: RecoveryMarkState,
     loss: MetadataLoss,
+    /// The topology revision in `metadata/refilled`, or 0 if there is none.
     refilled_revision: u64,
     /// The peers that this node saw empty during a first boot by majority.
     first_boot_peers: ReplicaSet,
@@ -73,8 +77,9 @@ pub(super) struct RecoveryMark {
 }
 
 impl RecoveryMark {
-    /// Reads the mark files, and schedules the mark's write if they or `found` show a loss. The
-    /// `renames` that quarantine damaged files run only after the mark is durable.
+    /// Reads the mark files, and schedules the mark's write if they show a loss, or if loading the
+    /// other files has `found` one. `DiskView` offers blocking reads during startup. The `renames`
+    /// that quarantine damaged files run only after the mark is durable.
     pub(super) fn read(
         disk: &dyn DiskView,
         found: MetadataLoss,
@@ -199,7 +204,8 @@ impl RecoveryMark {
         ]);
     }
 
-    /// Returns the next disk request, if one is pending and none is in flight.
+    /// Returns the next disk request, if one is pending and none is in flight. Its completion will
+    /// carry `token`.
     pub(super) fn next_step(&mut self, queue: QueueId, token: u64) -> Option<DiskRequest> {
         self.steps.submit(queue, 0, || token)
     }
@@ -216,7 +222,7 @@ impl RecoveryMark {
             self.steps.fail(0, Pause::Fixed(0));
             if is_sync {
                 // A retried sync may report success for changes that the failed one dropped. So
-                // write and remove the mark again first.
+                // write and remove the mark again first. `precede` puts a step at the front.
                 let path = path_of(self.loss);
                 self.steps.precede(DiskOp::Remove { path });
                 self.steps.precede(set(self.loss));

@@ -1,4 +1,5 @@
-//! Queues a request on the primary until the conflicting ops in flight are applied.
+//! Queues a client's request on the metadata primary until the conflicting ops in flight are
+//! applied.
 //!
 //! Permissions refer to users, streams and topics by id, and ids are reused. Also, some checks run
 //! only at admission. Both need a state that no op in flight is about to change:
@@ -15,9 +16,9 @@
 //!
 //! Requests keep their order, so none starves.
 //!
-//! `machine` is the replicated state machine, and `waiters` has the requests that the core has not
-//! answered. `answer_from_table` answers a request unless the client table reports it as new. A
-//! *manager* is an active user who may manage users.
+//! This queue comes before the consensus core's own, in which admitted requests wait for the
+//! pipeline. `replica` is that core, `waiters` has the requests that it has not answered, and
+//! `machine` is the replicated state machine.
 
 use std::collections::VecDeque;
 
@@ -52,6 +53,7 @@ pub(super) struct Submission {
 }
 
 impl Submission {
+    /// Returns the request's header. It is "routed" because the server has added the group to it.
     fn header(&self) -> &RoutedRequestHeader {
         self.request.header()
     }
@@ -64,8 +66,8 @@ pub(super) fn changes_permissions(operation: Operation) -> bool {
 }
 
 impl MetadataPlane {
-    /// Whether an operation that matches the predicate is queued in the core, or is in the log and
-    /// not applied.
+    /// Whether an operation that matches the predicate is *in flight*: queued in the core, or in
+    /// the log and not applied.
     pub(super) fn is_in_flight(&self, predicate: impl Fn(Operation) -> bool) -> bool {
         let open = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
         let logged = open.filter_map(|op| self.replica.log().get(Op(op)));
@@ -74,8 +76,8 @@ impl MetadataPlane {
     }
 
     /// Whether there are stale grants that the primary may remove now. It does not while an older
-    /// peer is connected, which might not apply an `UpdatePermissions` that no client made. The
-    /// mutation never removes them.
+    /// peer is connected, which might not apply an `UpdatePermissions` that no client made.
+    /// `GrantsOutliveIds` is the simulator's mutation in which they are never removed.
     fn can_remove_stale_grants(&self) -> bool {
         !self.stale_grants.is_empty()
             && !self.liveness.has_older_peer()
@@ -158,7 +160,8 @@ impl MetadataPlane {
             && let Some(submission) = self.queued_requests.pop_front()
         {
             // The previous request may have filled the log, so update the state machine's copy of
-            // its capacity. This request may have become a duplicate while it waited.
+            // its capacity. This request may have become a duplicate while it waited, and is then
+            // answered from the client table.
             self.refresh_machine_status();
             if !self.answer_from_table(submission.token, submission.header(), out) {
                 self.check_and_prepare(&submission, out);
@@ -200,7 +203,8 @@ impl MetadataPlane {
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
         // The op must enter the log at once: `is_in_flight` does not see the plane's own proposals
-        // in the core's queue.
+        // in the core's queue. `prepare_queue_depth` is the pipeline's capacity, and client id 0
+        // marks an op that the primary proposes itself.
         if self.replica.status().requests_queued == 0
             && self.replica.op_head().0 - self.replica.commit_min().0
                 < self.config.limits.prepare_queue_depth.into()
@@ -232,6 +236,7 @@ impl MetadataPlane {
             expected,
         } = *submission;
         let header = *submission.header();
+        // This is "not found" if the target is not the incarnation that the request expects.
         let replaced = expected.created_at.and_then(|created_at| {
             preconditions::check(
                 &self.machine.state,
@@ -259,7 +264,8 @@ impl MetadataPlane {
         }
     }
 
-    /// Returns the error for a request that would leave no active user who can manage users.
+    /// Returns the error for a request that would leave no *manager*: an active user who may manage
+    /// users.
     fn last_manager_error(&self, header: &RoutedRequestHeader, body: &[u8]) -> Option<ErrorCode> {
         let state = &self.machine.state;
         let manages = |user: &&User| {
@@ -281,8 +287,8 @@ impl MetadataPlane {
             }
             _ => return None,
         };
-        // Refuse only what would succeed. Apply itself refuses to delete root or to change its
-        // permissions, and it refuses every requesting user but the last manager.
+        // Refuse only what would succeed. The state machine itself refuses to delete root or to
+        // change its permissions, and it refuses every requesting user but the last manager.
         let target = state.users().user(&target)?.id;
         let is_possible =
             target != crate::state::users::ROOT_USER_ID || operation == Operation::UpdateUser;

@@ -2,6 +2,10 @@
 //!
 //! A client with a fixed id keeps its cached replies across logins, but may count from 1 again.
 //! Without this check, its new request would get the cached reply of an old one and never run.
+//!
+//! A `RoutedRequestHeader` is the header of a client's request, to which the server has added the
+//! group. Its `session` is the session's epoch, and its `request_checksum` is an optional checksum
+//! of the body, which the client supplies.
 
 use biplane_vsr::sessions::ClientTable;
 use biplane_wire::{Message, Operation, ReplyHeader, RoutedRequestHeader, v12};

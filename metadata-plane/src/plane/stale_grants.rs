@@ -1,4 +1,5 @@
-//! Tracks stale grants: permission entries for a stream or topic that has been deleted.
+//! Tracks stale grants: entries of a user's permissions for a stream or topic that has been
+//! deleted.
 //!
 //! Ids are reused, and a deletion does not change permissions, so such an entry would apply to the
 //! next stream or topic with that id. Every replica therefore marks the entries that a deletion
@@ -30,6 +31,7 @@ pub(super) struct Grant {
 /// Returns the entries whose stream or topic does not exist.
 fn dangling(state: &MetadataState) -> BTreeSet<Grant> {
     let mut found = BTreeSet::new();
+    // Root is skipped, because its permissions cannot be changed.
     for (&user, record) in state.users().by_id().range(ROOT_USER_ID + 1..) {
         for (&stream, entry) in record.permissions.iter().flat_map(|it| &it.streams) {
             let grant = |topic| Grant {
@@ -72,7 +74,8 @@ impl StaleGrants {
         self.stale.is_empty()
     }
 
-    /// Before a deletion, records the entries that already dangle, so that it does not mark them.
+    /// Before a deletion, records the entries that already dangle, so that `after_apply` does not
+    /// mark them.
     pub(super) fn before_apply(&mut self, operation: Operation, state: &MetadataState) {
         if matches!(operation, Operation::DeleteStream | Operation::DeleteTopic) {
             self.before = dangling(state);
@@ -89,6 +92,8 @@ impl StaleGrants {
         use Operation as O;
         let operation = header.operation();
         let is_deletion = matches!(operation, O::DeleteStream | O::DeleteTopic);
+        // These ops can make a mark obsolete. `WithAssignments` is the replicated form of a topic's
+        // creation.
         let may_clear = matches!(
             operation,
             O::CreateStream | O::CreateTopicWithAssignments | O::DeleteUser | O::UpdatePermissions
@@ -130,6 +135,7 @@ impl StaleGrants {
                 _ => _ = permissions.streams.remove(&grant.stream),
             }
         }
+        // A `PermissionsBlock` is a user's permissions in their wire format.
         let block = permissions.encode();
         let update = UpdatePermissions {
             user: Identifier::Numeric(user),

@@ -1,13 +1,15 @@
 //! The replicated state machine of the metadata group: the metadata, the client table, and the
-//! numbers for new partitions.
+//! allocator of partition numbers.
 //!
 //! Committed prepares are applied here. The consensus core also calls it, through the `Plane`
 //! trait, to ask whether it may accept a prepare or release a queued request.
 //!
-//! The *numbers* of partitions are their `consensus_group_id`s. Every replica raises its counter to
-//! those in the prepares that it appends, so that a new primary allocates none twice. "The table"
-//! is the client table, and *memberships* are those in consumer groups. Client id 0 marks an op
-//! that the primary has proposed itself.
+//! Each new partition gets a unique serial *number* (`consensus_group_id`), which routing does not
+//! use. Every replica raises its counter to the numbers in the prepares that it appends, so that a
+//! new primary allocates none twice. "The table" is the client table, and *memberships* are those
+//! in consumer groups. Client id 0 marks an op that the primary has proposed itself. A
+//! `RoutedRequestHeader` is the header of a client's request, to which the server has added the
+//! group.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +27,7 @@ use crate::reply;
 use crate::state::topology::TopologyChange;
 use crate::state::{MetadataState, Prepared, decode_prepared};
 
-/// The code with which a queued request is denied. It is a dummy: when the core returns the
+/// The code with which a queued request is denied. The value is a dummy: when the core returns the
 /// request, the plane chooses the real answer.
 const ANSWERED_BY_PLANE: u32 = 0;
 
@@ -48,10 +50,11 @@ pub(crate) struct StateMachine {
     /// Whether a full pipeline of prepares fits into the log above its head, and the log is not
     /// waiting for disk space.
     pub(crate) has_log_capacity: bool,
-    /// Whether the records that the log had at boot are synced and listed in the witness.
+    /// Whether the records that the log had at boot are synced and listed in the witness. Until
+    /// then the replica acknowledges nothing.
     pub(crate) is_boot_log_synced: bool,
-    /// The number of Registers that a primary has prepared and not applied. They are counted only
-    /// while the table is nearly full.
+    /// The number of `Register` ops that a primary has prepared and not applied. They are counted
+    /// only while the table is nearly full.
     pub(crate) registers_in_flight: usize,
     /// The number of logins that have found the table full. `None` if the host lets such a login
     /// evict a session instead.
@@ -64,9 +67,11 @@ pub(crate) struct StateMachine {
 /// The result of applying a committed prepare.
 pub(crate) struct Committed {
     pub(crate) reply: Message,
+    /// The result code: 0, or the error with which the op was rejected.
     pub(crate) code: u32,
     /// The changes of partitions that the host must carry out.
     pub(crate) topology: Vec<TopologyChange>,
+    /// The session that the op has created or ended, if any.
     pub(crate) session: Option<SessionChange>,
 }
 
@@ -75,6 +80,7 @@ impl StateMachine {
     pub(crate) fn commit(&mut self, prepare: &Message) -> Result<Committed, DecodeError> {
         let header = prepare.header::<PrepareHeader>();
         let operation = header.operation();
+        // `Prepared` has the parts of a prepare that the metadata needs.
         let applied = self.state.apply(&Prepared {
             operation,
             client: header.client(),
@@ -160,7 +166,7 @@ impl StateMachine {
             .insert(request.client(), request.request());
     }
 
-    /// Whether that many more sessions would evict one.
+    /// Whether the table would have to evict a session to take `registers` more.
     pub(crate) fn would_evict_after_logins(&self, registers: usize) -> bool {
         self.client_table.len() + registers > self.client_table.capacity()
     }
@@ -188,8 +194,8 @@ impl StateMachine {
                 .check_register(request.client(), request.user_id())
                 .is_ok(),
             Operation::Logout => self.has_session(request.client(), request.session()),
-            // A server proposes these ops itself, so they have no session. The rebalance client is
-            // a temporary member that evens out a consumer group.
+            // The primary proposes these ops itself, so they have no session. The rebalance client
+            // is a temporary member that evens out a consumer group.
             Operation::CompleteConsumerGroupRevocation => true,
             _ if [ClientId(0), REBALANCE_CLIENT].contains(&request.client()) => true,
             _ => matches!(self.check(request), Check::New),
@@ -202,7 +208,8 @@ impl Plane for StateMachine {
         Durability::Disk
     }
 
-    /// Is called on the primary for each new prepare, whose body it could still change.
+    /// The core calls this on the primary for each new prepare, so that a partition can stamp its
+    /// batch. Metadata has nothing to stamp.
     fn stamp(&mut self, header: &PrepareHeader, body: &mut [u8]) {
         // Bodies are final before admission, so this only updates the bookkeeping.
         self.partition_numbers.raise_from(header.operation(), body);

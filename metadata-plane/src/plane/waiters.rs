@@ -2,8 +2,8 @@
 //! core.
 //!
 //! The core knows a request only by a number that the plane assigns. The number stands for a
-//! request of a local client, for a local or forwarded login or logout, or for a proposal of the
-//! plane itself, which gets no answer.
+//! request of a local client, for a login or logout (local, or forwarded by a backup), or for a
+//! proposal of the plane itself, which gets no answer.
 //!
 //! `Admission` is the core's immediate answer: whether it has accepted the request.
 
@@ -17,7 +17,7 @@ use biplane_wire::{ClientId, Operation, ReplicaId, RoutedRequestHeader};
 pub(crate) enum ReplyTo {
     /// The host submitted it, with this token.
     Host(u64),
-    /// Another replica forwarded it, with this nonce.
+    /// A backup forwarded it to this primary, and matches the answer by this nonce.
     ForwardingBackup { replica: ReplicaId, nonce: u128 },
     /// The plane submitted it itself, and needs no answer.
     Nobody,
@@ -26,7 +26,8 @@ pub(crate) enum ReplyTo {
 /// The receiver of a request's result.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
-    /// A client request, with its header for the answer.
+    /// A client's request, with the host's token and the header from which the answer is built. The
+    /// header is "routed" because the server has added the group to it.
     Request {
         token: u64,
         request_header: Box<RoutedRequestHeader>,
@@ -35,7 +36,7 @@ pub(crate) enum Waiter {
     Register { reply_to: ReplyTo, client: ClientId },
     /// A logout.
     Logout { reply_to: ReplyTo, client: ClientId },
-    /// A proposal of the plane.
+    /// An op that the plane has proposed itself, such as the completion of a revocation.
     OwnOpWithoutReply,
 }
 

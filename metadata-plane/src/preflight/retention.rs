@@ -1,9 +1,11 @@
-//! Adds the hidden option `prompt_retention` (`PROMPT_RETENTION_KEY`) to a request that sets a
-//! topic's expiry or size limit. Only topics with that option roll segments before they are full,
-//! so that retention can remove messages sooner. An upgrade alone therefore deletes no messages.
+//! Adds the option `prompt_retention`, which is hidden from clients, to a request that sets a
+//! topic's message expiry or size limit. Only topics with that option roll segments before they are
+//! full, so that retention can remove messages sooner. Topics from an earlier release lack the
+//! option, so an upgrade alone deletes no messages.
 //!
-//! The option travels in the prepare; for a new topic, among the `derived` options, which the
-//! primary adds. Older replicas store unknown options and ignore them.
+//! The option travels in the prepare. The replicated form of a topic's creation
+//! (`CreateTopicWithAssignments`) has it among the `derived` options, which the primary adds to the
+//! client's. Replicas of older releases store unknown options and ignore them.
 
 use biplane_wire::request::{CreateTopicWithAssignments, UpdateTopic};
 use biplane_wire::{Codec as _, Operation, Options, TlvBuilder, TlvKind};
@@ -36,6 +38,8 @@ pub(crate) fn with_prompt_retention(operation: Operation, body: &[u8]) -> Option
     }
 }
 
+/// Whether the options set an expiry or a size limit. A `Setting` is one parsed option. The values
+/// 0 and `u64::MAX` set no limit.
 fn sets_limit(options: &Options<'_>) -> bool {
     options
         .iter()
@@ -47,6 +51,7 @@ fn sets_limit(options: &Options<'_>) -> bool {
         })
 }
 
+/// Returns the TLV block of `options`, with `prompt_retention` appended.
 fn with_hidden_option(options: &Options<'_>) -> Vec<u8> {
     let mut hidden_option = TlvBuilder::new();
     hidden_option.option(PROMPT_RETENTION_KEY, TlvKind::STRING, b"true");

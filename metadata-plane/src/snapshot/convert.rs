@@ -5,7 +5,8 @@
 //!
 //! Here `Group` and `Member` are a consumer group and its member, `Partition` is a partition's
 //! metadata, and an *image* is a session or the client table as plain data. A `Token` is an access
-//! token, and a member's `pending` are its revocations.
+//! token, and a member's `pending` are its revocations. A *slot* is a session's index in the client
+//! table. The records follow Apache Iggy's format, so some have fields that Biplane does not use.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +54,7 @@ pub(super) fn users_record(users: &Users) -> UsersRecord {
                 (*owner, tokens)
             })
             .collect(),
-        // The format has a field for an index of permissions, which is written empty.
+        // The *permissioner* is Apache Iggy's index of permissions. Biplane writes it empty.
         permissioner: Default::default(),
     }
 }
@@ -258,6 +259,7 @@ fn stream_record(stream: &Stream) -> StreamRecord {
         id: stream.id,
         name: stream.name.clone(),
         created_at: stream.created_at,
+        // The counts of bytes, messages and segments are only informational, and stay zero.
         stats: StatsRecord::default(),
         topics: topics
             .map(|topic| (topic.id.into(), topic_record(topic)))
@@ -289,18 +291,20 @@ fn topic_record(topic: &Topic) -> TopicRecord {
 fn partition_record(partition: &Partition) -> PartitionRecord {
     PartitionRecord {
         id: partition.id,
-        // A unique number from the partition's creation. Routing does not use it.
+        // The primary allocated this serial number at the creation. Routing does not use it.
         consensus_group_id: partition.consensus_group_id,
         created_at: partition.created_at,
         created_revision: partition.created_revision,
-        // A client has asked to delete the messages below this offset.
+        // A client has asked to delete the sealed segments that end at or before this offset.
         deleted_up_to_offset: partition.deleted_up_to_offset,
         purge_generation: partition.purge_generation,
+        // The partition's consensus group starts in this view.
         created_view: partition.created_view,
     }
 }
 
 fn group_record(group: &Group) -> GroupRecord {
+    // The `target` is the key (the number within the group) of the member that gets the partition.
     let revocation =
         |entry: &Revocation| RevocationRecord(entry.partition, entry.target, entry.created_at);
     let member = |key: u32, member: &Member| MemberRecord {
@@ -311,6 +315,7 @@ fn group_record(group: &Group) -> GroupRecord {
     };
     GroupRecord {
         id: group.id,
+        // The generation counts the changes of the assignment.
         generation: group.generation,
         name: group.name.clone(),
         members: group
@@ -329,6 +334,8 @@ pub(super) fn streams(record: StreamsRecord) -> Decoded<Streams> {
             "the key of a stream is not its id",
         )?;
         require(
+            // A `GroupId` names a partition's consensus group. It packs the ids of the stream, the
+            // topic and the partition into 64 bits, which limits each of them.
             record.id < GroupId::STREAM_COUNT_MAX,
             "a stream id is too large",
         )?;
@@ -448,6 +455,7 @@ pub(super) fn table_record(table: &TableImage) -> ClientTableRecord {
         epoch: image.epoch,
         user_id: image.user_id,
         watermark: image.watermark,
+        // This is the checksum of the request whose number is the watermark.
         watermark_checksum: BigEndianU128(image.watermark_checksum),
         reply: Bytes(image.reply.clone()),
     };

@@ -1,5 +1,6 @@
-//! Custom serde implementations for the snapshot fields whose format differs from serde's default:
-//! 128-bit numbers, byte strings and option maps.
+//! Serializes the fields of a metadata snapshot for which serde's default encoding differs from
+//! Apache Iggy's format: 128-bit numbers, byte strings, and the options of a stream, topic or user.
+//! Both servers must be able to read each other's snapshots.
 
 use std::fmt;
 
@@ -46,7 +47,7 @@ impl<'de> Deserialize<'de> for BigEndianU128 {
     }
 }
 
-/// A byte string.
+/// A byte string, which serde would otherwise write as an array of numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Bytes(pub(super) Vec<u8>);
 
@@ -92,7 +93,7 @@ impl<'de> Deserialize<'de> for Skipped {
     }
 }
 
-/// The names of the kinds that a value in a TLV block can have, from kind 1 on.
+/// The names of the kinds (data types) that a value in a TLV block can have, from kind 1 on.
 const KIND_NAMES: [&str; 15] = [
     "raw", "string", "bool", "int8", "int16", "int32", "int64", "int128", "uint8", "uint16",
     "uint32", "uint64", "uint128", "float32", "float64",
@@ -107,8 +108,9 @@ fn kind_of(name: &str) -> Option<TlvKind> {
     u8::try_from(at + 1).ok().map(TlvKind)
 }
 
-/// Stored options: a map from [kind, base64] to [[kind, base64], explicit]. `explicit` says that a
-/// client set the option.
+/// The options of a stream, topic or user, written as a map from `[kind, key]` to `[[kind, value],
+/// explicit]`. Keys and values are in base64. `explicit` says that a client set the option, and not
+/// the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OptionsRecord(pub(super) OptionsMap);
 

@@ -1,5 +1,5 @@
-//! The serialized records of a snapshot. Their fields are in wire order, which must not change,
-//! because other releases read these snapshots.
+//! Defines the serialized records of a metadata snapshot. The order of their fields must not
+//! change, because Apache Iggy and other Biplane releases read these snapshots.
 //!
 //! Every record is a positional array. Fields are only ever appended; a field that older
 //! writers lack has a default (protocol specification, chapter 04, section 4.1).
@@ -30,10 +30,12 @@ pub(super) struct Top {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct UsersRecord {
+    /// The users, each with its id.
     pub(super) items: Vec<(u64, UserRecord)>,
+    /// The access tokens, by user id and then by name.
     pub(super) tokens: Vec<(u32, Vec<(String, TokenRecord)>)>,
-    /// An index of permissions that readers rebuild. Biplane writes it empty, and ignores it when
-    /// reading.
+    /// Apache Iggy's index of permissions, which a reader can rebuild from the users. Biplane
+    /// writes it empty, and ignores it when reading.
     pub(super) permissioner: [Skipped; 6],
 }
 
@@ -79,6 +81,7 @@ pub(super) struct TokenRecord {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct StreamsRecord {
     pub(super) items: Vec<(u64, StreamRecord)>,
+    /// The topology revision.
     pub(super) revision: u64,
 }
 
@@ -118,11 +121,12 @@ pub(super) struct TopicRecord {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct PartitionRecord {
     pub(super) id: u32,
-    /// A number that the primary allocated at the creation; routing does not use it.
+    /// A serial number that the primary allocated at the creation; routing does not use it.
     pub(super) consensus_group_id: u64,
     pub(super) created_at: u64,
     pub(super) created_revision: u64,
-    /// Messages below this offset must be deleted.
+    /// A client has asked to delete the sealed segments that end at or before this offset; 0 means
+    /// none.
     pub(super) deleted_up_to_offset: u64,
     pub(super) purge_generation: u64,
     /// The first view of the partition's consensus group.
@@ -139,6 +143,7 @@ pub(super) struct GroupRecord {
     pub(super) members: Vec<(u64, MemberRecord)>,
 }
 
+/// A member of a consumer group. `id` is its number within the group.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct MemberRecord {
     pub(super) id: u32,
@@ -148,7 +153,7 @@ pub(super) struct MemberRecord {
     pub(super) pending: Vec<RevocationRecord>,
 }
 
-/// A pending revocation: the partition, the key of the member that will get it, and the timestamp
+/// A pending revocation: the partition, the `id` of the member that will get it, and the timestamp
 /// of the join that caused the move.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct RevocationRecord(pub(super) u32, pub(super) u32, pub(super) u64);

@@ -1,10 +1,10 @@
 //! Assigns the partitions of a topic to the members of a consumer group.
 //!
-//! There are two algorithms, and both run inside apply, so they must be the same on all replicas.
-//! The eager one reassigns all partitions. The cooperative one moves only those that a new member
-//! needs, and leaves a partition that is still being read with its owner until its revocation
-//! completes. The order of every list is replicated state, because it decides which partitions move
-//! next (protocol specification, chapter 05, sections 6.4 to 6.6).
+//! There are two algorithms, and both run while a committed op is applied, so they must give the
+//! same result on all replicas. The eager one reassigns all partitions. The cooperative one moves
+//! only those that a new member needs, and leaves a partition that is still being read with its
+//! owner until its revocation completes. The order of every list is replicated state, because it
+//! decides which partitions move next (protocol specification, chapter 05, sections 6.4 to 6.6).
 //!
 //! Here `Group` and `Member` are a consumer group and its member. A member's *key* is its number in
 //! the group, and the *generation* counts changes of the assignment.
@@ -17,6 +17,7 @@ use super::groups::{Group, Member, Revocation};
 
 impl Group {
     /// Adds a member and assigns partitions to it. Returns false if the client is already a member.
+    /// `assign_cooperative` describes the other parameters.
     pub(crate) fn join(
         &mut self,
         client: ClientId,
@@ -113,7 +114,8 @@ fn assign_cooperative(group: &mut Group, partitions: &[u32], in_flight: &BTreeSe
     }
 }
 
-/// Completes the revocation of `partition` by the member under key `source`.
+/// Completes the revocation of `partition`: moves it from the member with the key `source` to the
+/// revocation's `target`, the member that is to get it.
 ///
 /// Returns false and changes nothing if no such revocation is pending.
 pub(crate) fn complete_revocation(group: &mut Group, source: u32, partition: u32) -> bool {
@@ -172,7 +174,8 @@ fn give_unowned(group: &mut Group, partitions: &[u32]) {
     }
 }
 
-/// Returns the members that own no partition and are the target of no revocation, by ascending key.
+/// Returns the *idle* members: those that own no partition and are the target of no revocation, by
+/// ascending key.
 fn idle_members(group: &Group) -> Vec<u32> {
     let targets: BTreeSet<u32> = group
         .members
@@ -187,8 +190,8 @@ fn idle_members(group: &Group) -> Vec<u32> {
         .collect()
 }
 
-/// Returns the partitions that members own beyond their fair share, as (partition, member key), in
-/// the order in which they are reassigned.
+/// Returns the partitions that members own beyond an even split, as (partition, member key), in the
+/// order in which they are reassigned.
 fn collect_excess(group: &Group, partition_count: usize) -> Vec<(u32, u32)> {
     let members = group.members.len();
     let fair = partition_count / members;
@@ -217,7 +220,8 @@ fn collect_excess(group: &Group, partition_count: usize) -> Vec<(u32, u32)> {
     excess
 }
 
-/// Returns the member's partitions that have no pending revocation, in list order.
+/// Returns the partitions that the member effectively keeps: those without a pending revocation, in
+/// list order.
 fn effective(member: &Member) -> Vec<u32> {
     let pending: BTreeSet<u32> = member.pending.iter().map(|entry| entry.partition).collect();
     member

@@ -1,12 +1,12 @@
-//! Checks that the user may execute an operation. The check runs inside apply, so every replica
-//! decides it against the same state.
+//! Checks that a user may execute a metadata operation. The check runs when the committed op is
+//! applied, so every replica decides it against the same state.
 //!
-//! The operation's target is resolved first. If it does not exist, the check passes and apply
-//! answers "not found", so a missing target is reported before a missing permission (protocol
-//! specification, chapter 05, section 8.1).
+//! The operation's target is looked up first, by its `Identifier` (a name or a numeric id). If it
+//! does not exist, the check passes and the operation fails with "not found", so a missing target
+//! is reported before a missing permission (protocol specification, chapter 05, section 8.1).
 //!
 //! An `Action` is what a user needs permission for, and `Rules` decides whether a user's
-//! permissions allow it.
+//! permissions allow it. A `MetadataBody` is the decoded body of a prepare.
 
 use super::MetadataState;
 use super::permissions::{Action, Rules};
@@ -18,7 +18,7 @@ impl MetadataState {
     /// Whether the user's permissions allow `action`.
     ///
     /// A user that is deleted or has no permissions is allowed nothing. Root needs no exemption
-    /// here, because it has every global permission.
+    /// here, because it has every global (server-wide) permission.
     pub fn is_allowed(&self, user_id: u32, action: Action) -> bool {
         self.users
             .permissions(user_id)
@@ -60,8 +60,8 @@ impl MetadataState {
             MetadataBody::DeleteStream(body) | MetadataBody::PurgeStream(body) => {
                 self.manage_stream(&body.stream)
             }
-            // `WithAssignments` is the replicated form of a creation, which includes the numbers of
-            // the new partitions.
+            // `WithAssignments` is the replicated form of a creation, which also lists the new
+            // partitions.
             MetadataBody::CreateTopicWithAssignments(body) => self
                 .streams
                 .stream_id(&body.request.stream)
@@ -74,6 +74,7 @@ impl MetadataState {
                 self.manage_topic(&body.request.stream, &body.request.topic)
             }
             MetadataBody::DeletePartitions(body) => self.manage_topic(&body.stream, &body.topic),
+            // This deletes a partition's oldest segments.
             MetadataBody::TruncatePartition(body) => self.manage_topic(&body.stream, &body.topic),
             MetadataBody::CreateConsumerGroup(body) => self.read_topic(&body.stream, &body.topic),
             MetadataBody::DeleteConsumerGroup(body) => self.read_topic(&body.stream, &body.topic),

@@ -1,13 +1,14 @@
 //! Applies the operations on consumer groups: create, delete, join, leave, and the completion of a
-//! revocation. Also lists the pending revocations, which the host must complete (protocol
-//! specification, chapter 05, section 6).
+//! revocation. Also lists the pending revocations, so that the host can complete each when the old
+//! owner has finished its messages in flight (protocol specification, chapter 05, section 6).
 //!
-//! Here `Group` is a consumer group, and a member's *key* is its number in the group. A body type
-//! whose name ends in `Prepared` is the replicated form of a request.
+//! Here a *group* and a *member* are those of a consumer group, and a member's *key* is its number
+//! in the group. `memberships` is the index of each client's groups. A body type whose name ends in
+//! `Prepared` is the replicated form of a request.
 //!
-//! A `GroupAddress` is the ids of a stream, a topic and a consumer group. `Applied` has an op's
-//! reply payload and the changes that the host must act on. `raise_revision` raises the topology
-//! revision.
+//! A `GroupAddress` has the ids of a stream, a topic and a consumer group. `Applied` has an op's
+//! reply payload and the changes that the host must act on (`TopologyChange`). `raise_revision`
+//! raises the topology revision.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +38,7 @@ impl MetadataState {
         topic.next_group_id = topic.next_group_id.wrapping_add(1);
         let group = Group::new(id, body.name.as_str().to_owned());
         let mut payload = Vec::new();
+        // The reply describes the new group.
         replies::put_group(&mut payload, topic, &group);
         topic.group_names.insert(group.name.clone(), id);
         topic.groups.insert(id, group);
@@ -69,6 +71,7 @@ impl MetadataState {
     ) -> Result<Applied, ErrorCode> {
         let (stream, topic, group) = self.group_mut(&body.stream, &body.topic, &body.group)?;
         let partitions = topic.partition_ids();
+        // These partitions have messages in flight, so they move only by a revocation.
         let in_flight: BTreeSet<u32> = body.in_flight.iter().collect();
         let address = (stream, topic.id, group);
         let group = topic.groups.get_mut(&group).expect("it was found");
@@ -172,7 +175,8 @@ fn leave(topic: &mut Topic, group: u64, client: ClientId) -> bool {
 /// A partition that a member still owns but must give up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingRevocation {
-    /// Identifies the revocation, also in the proposal that completes it.
+    /// The consumer group, the partition and its current owner. They identify the revocation, also
+    /// in the op that completes it.
     pub key: RevocationKey,
     /// Key of the member that gets the partition.
     pub target: u32,
