@@ -1,4 +1,4 @@
-//! Defers the flush of small ops while a log has them.
+//! Defers the flush of a partition's small ops while a log on disk has them, to save disk writes.
 //!
 //! # The problem
 //!
@@ -9,8 +9,8 @@
 //! find it in memory.
 //!
 //! The log of a `persisted` topic is the partition's prepare log, whose small writes share one sync
-//! in the node's redo file. All `replicated` topics of a node share its tail log. A single node
-//! defers nothing.
+//! in the node's redo file. All `replicated` topics of a node share its tail log. A cluster of one
+//! node has neither log, and defers nothing.
 //!
 //! # An example
 //!
@@ -47,11 +47,14 @@
 //! flush thresholds, an op that cannot be deferred, a lack of memory or disk space, and anything
 //! that needs the files, such as a stop. `docs/protocol/storage.md` has the full list.
 //!
+//! All groups of a plane share one *budget* of deferred bytes (`cx.deferrals`), and each deferred
+//! op is *charged* to it. That bounds the memory, and the work that a stop has to do.
+//!
 //! # Invariants
 //!
 //! Each is followed by the test that guards it, in `partition-plane/tests` unless the path says
-//! otherwise. In the names of the tests, "held" means deferred, a "holder" is a partition that
-//! defers, and "takes nothing" means that no message is lost.
+//! otherwise. In the names of the tests and in assertions, "held" means deferred, a "holder" is a
+//! partition that defers, and "takes nothing" means that no message is lost.
 //!
 //! - A deferral begins only when the files lack nothing else, and is released as a whole. Later ops
 //!   take the usual path until the files have caught up. So the files never have a hole. `held.rs`:
@@ -108,7 +111,7 @@ struct Deferral {
     /// The op whose sync in the prepare log is awaited. An op can be applied before that sync,
     /// because a quorum may commit without this replica.
     unsynced: Option<Applied>,
-    /// The tick at which the commit point is recorded next.
+    /// The tick at which the commit point is next recorded in `views.superblocks`.
     record_at: u64,
     /// Bytes of the deferred prepares from the first batch on, which cannot be evicted (dropped
     /// from memory).
@@ -166,6 +169,7 @@ fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
         // A batch that follows a roll marker creates a segment.
         Operation::SendMessages => (!part.is_after_roll_marker()).then_some(0),
         store @ Operation::StoreConsumerOffset => {
+            // The key names the consumer or consumer group whose offset is stored.
             let key = admission::stored_key(store, prepare.body())?;
             let offsets = &part.state.offsets;
             // A consumer's first offset creates a file.
@@ -200,6 +204,7 @@ impl DeferredOps {
     /// Whether the segments lack deferred messages.
     pub(crate) fn has_messages(&self, part: &Partition) -> bool {
         self.0.as_ref().is_some_and(|deferral| {
+            // The *unwritten* ops are the applied ones from the first that the segments lack.
             let oldest = part.unwritten_ops().next();
             oldest.is_some_and(|entry| entry.op <= deferral.newest.op)
         })
@@ -262,9 +267,10 @@ impl DeferredOps {
             return false;
         };
         // Prepares are evicted in order, so every op from the first unflushed batch on stays in
-        // memory.
+        // memory. A batch is *new* unless the segments have it already.
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
+        // A partition with a *memory log* has no prepare log, and so uses the tail log.
         let tail_log_bytes = if part.state.has_memory_log() {
             prepare.size() - bytes
         } else {
@@ -285,8 +291,8 @@ impl DeferredOps {
             op: header.op(),
             tick: cx.now,
         };
-        // `cx.deferrals` is the plane's budget for deferrals. If it admits the group, `join`
-        // returns the tick at which the group must flush.
+        // If the budget allows one more deferral, `join` returns the tick at which the group must
+        // flush.
         if self.is_empty()
             && part.is_flushed()
             && !part.state.offsets.is_dirty()
@@ -326,8 +332,8 @@ impl DeferredOps {
         }
     }
 
-    /// Releases the deferral on the next tick, whose conditions say whether the disk has space for
-    /// it.
+    /// Releases the deferral on the next tick, when the host has reported whether the disk has
+    /// space for the flush.
     pub(crate) fn release_soon(&mut self, now: u64) {
         if let Some(deferral) = &mut self.0 {
             deferral.release_at = deferral.release_at.min(now + 1);

@@ -1,16 +1,17 @@
-//! Flushes committed batches to the segment files, and evicts written ones from memory (chapter 06
-//! sections 3.1 and 14.3).
+//! Flushes committed batches to the segment files, and evicts written ones from memory, so that a
+//! partition's memory stays bounded (chapter 06 sections 3.1 and 14.3).
 //!
 //! A group has one flush in flight at a time. Whatever commits meanwhile goes into the next one, so
 //! a busy disk makes flushes larger, not more frequent. A flush writes the bodies directly from the
 //! prepares in memory. The end of the segments advances only when all its writes have completed.
 //! After a failure, the same bytes are written again at the same positions.
 //!
-//! `part.manifest` is the state of the segment manifest, whose file `segments.end` records how far
-//! the segments reach. It `has_uncertain_bytes` if bytes beyond its synced end were found at
-//! startup or failed to sync, and so may not be on the disk. `SyncBeforeRoll` says what a segment
-//! must sync before its successor may exist: nothing, its first batch (`EarlySync`), or all. A
-//! `Resident` is an applied prepare in memory.
+//! `part.manifest` is the state of the segment manifest, whose *end file*, `segments.end`, records
+//! how far the segments reach. The manifest `has_uncertain_bytes` if bytes beyond its synced end
+//! were found at startup or failed to sync, and so may not be on the disk. `SyncBeforeRoll` says
+//! what a segment must sync before its successor may exist: nothing, its first batch (`EarlySync`),
+//! or all. A `Resident` is an applied prepare in memory, and is *unwritten* until its flush. A
+//! segment consists of a `log` file with the batches, and an `index` file.
 
 use std::collections::BTreeSet;
 
@@ -77,6 +78,7 @@ enum Stage {
     #[default]
     Idle,
     Writing {
+        /// Which batches and index entries go where, with one *part* for each segment.
         plan: FlushPlan,
         /// The tokens of the disk requests that have not completed.
         waiting: Vec<u64>,
@@ -140,7 +142,8 @@ impl Flusher {
         };
     }
 
-    /// Removes the segments that only failed flushes have written to. No flush may be in flight.
+    /// Removes the segments that only failed flushes have written to, and logs the `reason`. No
+    /// flush may be in flight.
     pub(crate) fn remove_unfinished(
         &mut self,
         reason: RemovalReason,
@@ -178,6 +181,7 @@ impl Flusher {
     /// Whether the disk is so far behind that the group must accept nothing more into memory. While
     /// all groups together exceed the memory limit, each may keep only a small amount.
     pub(crate) fn is_overfull(&self, cx: &Context) -> bool {
+        // `resident_total` is the bytes of the prepares that all groups keep in memory.
         let is_memory_short = cx.resident_total > cx.limits.resident_bytes_max;
         let most = cx.limits.unflushed_bytes_max;
         self.bytes > most
@@ -191,6 +195,7 @@ impl Flusher {
         if !has_work || self.is_busy() || !self.backoff.is_over(cx.now) {
             return false;
         }
+        // `committed_next` is the offset after the last committed message.
         let waiting = (part.state.committed_next).saturating_sub(part.segments.next_offset());
         let options = &part.spec.options;
         self.is_forced
@@ -217,9 +222,9 @@ impl Flusher {
     /// Starts to write the committed batches that the segments lack.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = unflushed(part, &cx.limits);
-        // The offsets to skip, if an offset jump comes next.
+        // `jump` has the offsets to skip, if an offset jump comes next.
         let jump = part.next_jump();
-        // The plan has one part for each segment that the flush writes to.
+        // A part of the plan `creates` its segment if that does not exist yet.
         let mut plan = match &jump {
             Some(skipped) => part.segments.plan_jump(skipped.end),
             None if batches.is_empty() && !self.may_roll(part) => return,
@@ -247,8 +252,8 @@ impl Flusher {
         let sync = part.spec.options.needs_prepare_log();
         let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
         let needs_end_sync = part.syncs_end_file_on_flush(cx);
-        // A flush may be a single small batch, so not each one gets an index entry. `segments.end`
-        // or a checkpoint records each anyway.
+        // A flush may be a single small batch, so `thin_index` drops the index entries of most
+        // small flushes. `segments.end` or a checkpoint records each flush anyway.
         if !sync {
             plan.thin_index();
         }
@@ -293,13 +298,14 @@ impl Flusher {
             submit(paths::write(index, offset, data, false));
         }
         let last = plan.parts.last().map(|piece| piece.start);
-        // A synced message is durable only if the name of its segment is too.
+        // A synced message is durable only if the name of its segment is too. `dir_synced_for` is
+        // the segment that was active at the last sync of the folder.
         if sync && part.manifest.dir_synced_for != last {
             submit(part.paths.sync_dir());
         }
         if !cx.is_replicated() && !needs_end_sync {
-            // If the end of the segment is lost, `segments.end` still shows which offsets were
-            // used.
+            // This node has no peers. If the end of the segment is lost, `segments.end` still shows
+            // which offsets were used.
             part.manifest.written_end = end;
             let write = part.write_end_file(false, cx);
             waiting.push(cx.submit(queue, write));
@@ -419,7 +425,8 @@ fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
 /// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
 /// else distinguishes an acknowledged message from a torn write.
 fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
-    // Where the active segment will end after this flush, and its sum.
+    // A *summary* is a copy of a segment with only its last index entry. This one shows where the
+    // active segment will end after the flush.
     let (end, sum) = part.segments.summary_and_sum_after(plan);
     part.manifest.written_end = end.next;
     if !part.manifest.has_uncertain_bytes {
@@ -431,8 +438,8 @@ fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition,
 }
 
 /// Evicts written prepares from memory, except for a cache of the newest ones for repair and for
-/// readers of the end of the log. The `ring_*` limits bound that cache, which is larger while a
-/// peer is behind.
+/// readers of the end of the log. The limits call that cache the "ring", which is unrelated to the
+/// route of a prepare. It grows by the factor `ring_stretch` while a peer is behind.
 pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context) {
     let is_too_much = |state: &LogState, cx: &Context| {
         let (limits, bytes) = (&cx.limits, state.resident_bytes);

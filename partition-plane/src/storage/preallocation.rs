@@ -1,7 +1,11 @@
-//! Preallocates disk space for a topic with `preallocate_segments`.
+//! Preallocates disk space for the segments of a topic with the option `preallocate_segments`, so
+//! that the file system need not allocate it flush by flush.
 //!
-//! The space of a whole segment is reserved when the segment begins. If the segment is sealed
+//! The space of a whole segment is allocated when the segment begins. If the segment is sealed
 //! before it is full, the unused part is freed.
+//!
+//! `part.manifest` is the state of the segment manifest, and its `synced` is the newest segment
+//! that a sync has reached. `paths.log` is a segment's file of batches.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind};
 
@@ -11,16 +15,17 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::disk::queues;
 
-/// The number of sealed segments that the previous process may have left with reserved space: its
-/// active segment, and the empty one that marks a gap.
+/// The number of sealed segments that the previous process may have left with preallocated space:
+/// its active segment, and the empty one that marks a gap.
 const LEFTOVER_SEGMENTS: usize = 2;
 
-/// The reserved space of one group. No flush waits for its requests.
+/// Tracks the preallocated space of one group. No flush waits for the disk requests made here.
 #[derive(Debug, Default)]
 pub(crate) struct Preallocation {
-    /// The manifest epoch and the start offset of the last segment for which space was reserved.
+    /// The epoch of the segment manifest, and the start offset of the segment that was preallocated
+    /// last.
     active: Option<(u64, u64)>,
-    /// The start offsets of earlier segments that may still have reserved space.
+    /// The start offsets of earlier segments that may still have preallocated space.
     closed: Vec<u64>,
     /// The tokens of the truncations in flight.
     truncations: Vec<u64>,
@@ -31,7 +36,7 @@ impl Preallocation {
         self.truncations.is_empty()
     }
 
-    /// Reserves the space of a new active segment, and frees the unused space of earlier ones.
+    /// Preallocates a new active segment, and frees the unused space of earlier ones.
     pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) {
         let start = part.segments.active().start;
         let active = (part.manifest.epoch, start);
@@ -46,6 +51,7 @@ impl Preallocation {
         }
         self.free_unused(part, cx);
         let size = part.spec.options.segment_size;
+        // A write of no bytes at `size` allocates the space up to there.
         let reserve = paths::write(part.paths.log(start), size, Vec::new(), false);
         cx.submit(part.queues.files(), reserve);
     }
@@ -57,6 +63,8 @@ impl Preallocation {
         if part.manifest.has_uncertain_bytes || part.faults.is_damaged() {
             return;
         }
+        // Only a partition with a *memory log* (it has peers, and no prepare log) has to wait for a
+        // sync round.
         let is_synced =
             |start: &mut u64| !part.state.has_memory_log() || *start < part.manifest.synced.start;
         for segment in self
@@ -67,6 +75,7 @@ impl Preallocation {
             if segment.start < part.segments.active().start
                 && segment.size < part.spec.options.segment_size
             {
+                // Every truncation of a segment names its reason. `Unused` affects no messages.
                 let truncate =
                     RemovalReason::Unused.truncate(part.paths.log(segment.start), segment.size);
                 self.truncations
@@ -95,7 +104,7 @@ mod tests {
     fn a_truncation_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
         let ((mut part, mut cx), mut preallocation) = (partition(3), Preallocation::default());
         part.segments.begin_at(9);
-        // A summary is a copy with only the last index entry.
+        // A summary is a copy of a segment with only its last index entry.
         part.manifest.synced = part.segments.active().summary();
         for has_unsynced in [true, false] {
             part.manifest.has_uncertain_bytes = has_unsynced;

@@ -1,18 +1,22 @@
 //! Removes a partition's oldest segments: by age, by size, or at a client's request.
 //!
 //! The primary decides, and logs a drop marker. Every replica removes the segments that the marker
-//! names. A periodic *pass* finds the segments that are due. They are removed only if they are
-//! still due after a read index has confirmed the topic's options. A segment that ends above the
-//! lowest consumer offset is never removed, so a stuck consumer blocks retention.
+//! names, so that all keep the same messages. A periodic *pass* finds the segments that are due.
+//! They are removed only if they are still due after a read index has confirmed the topic's
+//! options. A segment that ends above the lowest consumer offset is never removed, so a stuck
+//! consumer blocks retention.
 //!
 //! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
-//! understand it, or on a full disk, where it may wait for the very write that needs the space.
+//! understand it, or on a full disk, where the marker may wait for the very write that needs the
+//! space.
 //!
-//! `rule` computes which segments are due, and the `Remover` runs the disk operations of a removal.
-//! `spec.deleted_up_to` is the offset up to which a client has asked to delete segments, or 0.
-//! *Unwritten* batches are applied and not yet flushed. The reason `Dropped` stands for a removal
-//! by a drop marker, and `DueUnlogged` for one by the replica's own pass. Under the mutation
-//! `RetentionUnconfirmed`, each replica removes segments by whatever options it has.
+//! The module `rule` computes which segments are due, and the `Remover` runs the disk operations of
+//! a removal. `spec.deleted_up_to` is the offset up to which a client has asked to delete segments,
+//! or 0. *Unwritten* batches are applied and not yet flushed. A segment's `next` is the offset
+//! after its last message. Each removal is logged with a `RemovalReason`: `Dropped` stands for a
+//! removal by a drop marker, and `DueUnlogged` for one by the replica's own pass. Under the
+//! mutation `RetentionUnconfirmed`, each replica removes segments by whatever options it has,
+//! without a read index.
 
 mod remover;
 pub(crate) mod rule;
@@ -60,12 +64,12 @@ struct Candidate {
     epoch: u64,
 }
 
-/// Whether metadata and the log have the same purge generation, so that an offset means the same
-/// message to both.
+/// Whether the metadata and the partition's log have the same purge generation, so that an offset
+/// means the same message to both.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PurgeGeneration {
     Current,
-    /// One of them has a purge that the other lacks.
+    /// One of the two has a purge that the other lacks.
     Changing,
 }
 
@@ -161,7 +165,8 @@ impl Retention {
         awaits_sync
     }
 
-    /// Removes the oldest `count` segments, whose messages a committed purge or deletion includes.
+    /// Removes the oldest `count` segments early, to free a full disk. They are "covered" by a
+    /// committed purge or deletion of the partition, which would remove them later anyway.
     pub(crate) fn remove_covered(
         &mut self,
         count: usize,
@@ -185,8 +190,9 @@ impl Retention {
         let mut pass = RetentionPass::of(part, cx);
         pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
         let mut below = unretained_below(pass.due_below(&part.segments), part);
-        // If the topic's segments roll by age, a full disk also removes the active segment once its
-        // unwritten batches have all expired.
+        // A group *rolls early* if it also rolls by age and by the topic's size limit. On a full
+        // disk, such a group removes even the active segment once its unwritten batches have all
+        // expired.
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
@@ -222,8 +228,8 @@ impl Retention {
             part.state.drop_markers.proposed = 0;
         }
         let drops = part.state.drop_markers;
-        // Repeat a client's request: a restart forgets the last marker, and a backup may have
-        // crashed before it removed the segments.
+        // If there are peers, repeat a client's request: a restart forgets the last marker, and a
+        // backup may have crashed before it removed the segments.
         if is_pass && cx.is_replicated() && part.spec.deleted_up_to > 0 {
             let requested = part.spec.deleted_up_to.saturating_add(1);
             below = below.max(requested.min(part.segments.start()));
@@ -286,7 +292,8 @@ impl Retention {
     }
 }
 
-/// Returns the end of the whole segments below `offset` that no consumer offset retains.
+/// Returns the end offset of the whole segments below `offset` that every consumer with a stored
+/// offset has read, or 0 if there are none.
 fn unretained_below(offset: u64, part: &Partition) -> u64 {
     // This runs after every input, so skip the expensive search for the lowest consumer offset
     // where possible.
@@ -315,8 +322,9 @@ fn remove_below(
     if wanted == part.segments.count() && !rule::ends_active_segment(part) && !is_rest_due {
         wanted -= 1;
     }
-    // Remove only synced segments: a restart could not go back to a checkpoint whose messages are
-    // gone.
+    // A partition with a *memory log* (it has peers, and no prepare log) restarts from a
+    // checkpoint, and could not go back to one whose messages are gone. So it removes only synced
+    // segments.
     let is_synced = |segment: &&Segment| {
         !part.state.has_memory_log() || segment.next <= part.manifest.synced.next
     };
@@ -352,6 +360,7 @@ fn remove_oldest(
     part.faults.retain(|start| start >= first);
     let mut steps = Vec::new();
     for segment in removed {
+        // Retention has now deleted all messages below this offset.
         part.state.retained_from = segment.next;
         part.stats.messages_count = part.stats.messages_count.saturating_sub(segment.messages);
         part.stats.size_bytes = part.stats.size_bytes.saturating_sub(segment.size);

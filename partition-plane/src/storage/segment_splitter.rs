@@ -1,4 +1,5 @@
-//! Splits a segment to remove gap batches that only stand for skipped offsets.
+//! Splits a segment to remove gap batches that only stand for skipped offsets, and so frees their
+//! disk space.
 //!
 //! The result is the layout that an offset jump leaves, in which an empty segment marks the gap and
 //! takes no space:
@@ -8,13 +9,15 @@
 //! ```
 //!
 //! The tail is copied while the group keeps running. Other writers wait only for its last bytes and
-//! for the renames. A restart ends a segment that the segment manifest does not list where the next
-//! segment begins. So a crash at any step leaves a valid chain of segments, also for older builds.
+//! for the renames. Before the renames, the old segment is *unlisted*: removed from the segment
+//! manifest. A restart takes an unlisted segment to end where the next one begins. So a crash at
+//! any step leaves a valid chain of segments, also for older builds.
 //!
 //! Here the *head* and the *tail* are the messages before and after the gap batches. `Split` builds
-//! the disk operations, and copies the tail to temporary ("staged") files. A `Job` is one split in
-//! progress. Only one group of a plane splits at a time: it holds the *split lock* in `cx.budgets`,
-//! which expires unless it is extended.
+//! the disk operations, and copies the tail to temporary files, which it calls "staged" as a state
+//! transfer does. `Job` here is one split in progress, not a job of the server's core. Only one
+//! group of a plane splits at a time: it holds the *split lock* in `cx.budgets`, which expires
+//! unless it is extended.
 
 mod split;
 
@@ -37,7 +40,7 @@ const RETRY_TICKS: u64 = ticks_from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileActivity {
     Idle,
-    /// A flush, a sync round or a removal is in flight.
+    /// A flush, a sync round or a removal of segments is in flight.
     Busy,
     /// The files are being replaced, or closed for a stop.
     Unavailable,
@@ -113,6 +116,8 @@ impl SegmentSplitter {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
+        // `all_support_jumps` says that every replica understands offset jumps, and so accepts a
+        // gap between segments.
         let may_copy =
             cx.peers.all_support_jumps && !cx.disk.is_full && files != FileActivity::Unavailable;
         if self.job.is_none() {
@@ -229,6 +234,7 @@ impl Job {
             return SplitProgress::Continued;
         }
         let truncations = self.split.apply(part);
+        // The offers of state transfers list the old segment, so they are dropped.
         cx.transfer_provider.forget(part.id());
         self.stage = Stage::Truncating(IoSequence::start_removal(part.queues, truncations, cx));
         SplitProgress::Moved

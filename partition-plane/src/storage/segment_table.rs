@@ -37,7 +37,8 @@ pub(super) enum TableAction {
 /// Remembers the inputs of the last encoded table, so that an unchanged one is not encoded again.
 #[derive(Debug, Default)]
 pub(super) struct TableWriter {
-    /// The table's checksum, the manifest's epoch, and the hash of the table without its segments.
+    /// The table's checksum, the epoch of the segment manifest, and the hash of the rest of the
+    /// table, without the list of segments.
     inputs: Option<[u64; 3]>,
     /// The count of changes to the segment list, the table's size, and the tick, at that encoding.
     changes: u64,
@@ -55,10 +56,12 @@ impl TableWriter {
     /// Decides whether the round that begins now rewrites the table. Only a change to the list of
     /// segments can be postponed.
     pub(super) fn decide(&mut self, part: &Partition, is_stopping: bool, now: u64) -> TableAction {
+        // The table names the partition's incarnation by this revision.
         let revision = part.spec.created_revision;
         // The rest of the table lists the gap batches, the damaged segments and the files of
         // consumer offsets.
         let rest_hash = xxh3(&part.table_without_segments().encode(revision));
+        // `manifest.table_checksum` is the checksum of the table on disk.
         if self.inputs == Some([part.manifest.table_checksum, part.manifest.epoch, rest_hash]) {
             if self.changes == part.segments.change_count() {
                 return TableAction::Current;
@@ -93,6 +96,7 @@ impl TableWriter {
 pub(super) fn draft(bytes: Vec<u8>, paths: &Paths) -> [DiskOp; 2] {
     let path = paths.file(DRAFT_FILE);
     [
+        // Remove a leftover draft first. The `true` makes the write sync the file.
         removal::discard(path.clone()),
         paths::write(path, 0, vec![Chunk::from(bytes)], true),
     ]

@@ -1,9 +1,9 @@
 //! Persists a group's view and log view, which a replica must not forget in a restart (chapter 06
 //! sections 2.2 and 3.3).
 //!
-//! A group with files has its own superblock, and writes new views to the shared
-//! `views.superblocks` first. A dormant group has only a row ([`DormantViews`]) in the shared
-//! `dormant.superblocks`.
+//! A group with files has its own superblock. It writes new views to the shared `views.superblocks`
+//! first, where many groups need only one sync, and copies them to its superblock later. A dormant
+//! group has only a row ([`DormantViews`]) in the shared `dormant.superblocks`.
 //!
 //! A dormant group takes part in everything that needs no log: heartbeats, probes, and elections
 //! with an empty log. Anything that would add an op to its log or write to its files waits until
@@ -11,8 +11,9 @@
 //! creation has begun, no view is written to the row, so the superblock is never older than the
 //! row.
 //!
-//! `Views` is a group's row in `views.superblocks`, and `Recovered` is what recovery found in its
-//! folder. An `IoSequence` runs disk operations in order, and retries each until it succeeds.
+//! `Views` is a group's row in `views.superblocks`: its view, log view and commit point. `cx.files`
+//! has the shared files, and `Recovered` is what recovery found in the group's folder. An
+//! `IoSequence` runs disk operations in order, and retries each until it succeeds.
 
 use biplane_journal::{
     DiskCompletion, LoadedSuperblock, Persist, SuperblockFile, SuperblockRecord,
@@ -41,13 +42,13 @@ enum Location {
     Own,
 }
 
-/// The persisted views of one group, and the offset frontier and checkpoint that are stored with
-/// them.
+/// The persisted views of one group, and the frontier and the checkpoint that are stored with them.
 pub(crate) struct Superblock {
     location: Location,
     /// The tick from which the creation of the files counts as late: a heartbeat timeout after it
     /// began.
     late_from: u64,
+    /// Writes the two copies of the group's own superblock, and retries a failed write.
     file: SuperblockFile,
     /// A record that was requested while the group moves to its own superblock, and is written
     /// afterwards.
@@ -83,6 +84,7 @@ impl Superblock {
 
     pub(crate) fn wake(&self) -> u64 {
         let is_failing = matches!(&self.location, Location::Creating(it) if it.0.is_failing());
+        // A failed write needs every tick, for its retry.
         while_busy(is_failing || self.file.failures() > 0).min(self.late_from())
     }
 
@@ -156,6 +158,7 @@ impl Superblock {
             // A partition has no snapshot, and stores its incarnation in this field.
             checkpoint_checksum: recovery::encode_incarnation(part.spec.created_revision),
             offset_frontier: self.frontier,
+            // The other fields name the cluster and this replica.
             ..SuperblockRecord::fresh(cx.identity.journal())
         }
     }
@@ -215,8 +218,9 @@ impl Superblock {
     /// Copies the views in the shared file to the group's own superblock.
     pub(crate) fn write_shared_views(&mut self, part: &mut Partition, cx: &mut Context) {
         // A stop changes the view of every group that it hands over, and two syncs for each could
-        // exceed its timeout. A prepare log is complete without the shared file only if the
-        // superblock has its log view and commit point.
+        // exceed its timeout. So a stop skips the copy for a group with a *memory log* (no prepare
+        // log). A prepare log is complete without the shared file only if the superblock has its
+        // log view and commit point.
         let written = self.file.newest().map(|it| (it.log_view, it.commit_max));
         let may_lag = |views: Views| {
             part.state.has_memory_log() || written == Some((views.log_view, views.commit_max))
@@ -248,9 +252,12 @@ impl Superblock {
             }
             Location::Creating(_) | Location::RemovingRow => self.pending = Some(record),
             Location::Own => {
+                // The file puts its disk requests in a scratch buffer, from which they are
+                // forwarded to the host.
                 let persist = self.file.persist(record, &mut cx.scratch.disk);
                 cx.forward_disk_requests();
                 if persist == Persist::AlreadyDurable {
+                    // Tell the replica at once that these views are durable.
                     part.step(Views::of(0, &record).persisted_input(), cx);
                 }
             }
@@ -300,8 +307,8 @@ impl Superblock {
         self.late_from = cx.now + u64::from(cx.timers.heartbeat);
     }
 
-    /// Handles a completion of the files queue. Once the files exist, requests the removal of the
-    /// row.
+    /// Handles a completion of the disk queue for the partition's files. Once the files exist,
+    /// requests the removal of the row.
     pub(crate) fn on_file(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
         if let Location::Creating(creating) = &mut self.location
             && creating.0.complete(done, "creating a partition", cx) == Progress::Done

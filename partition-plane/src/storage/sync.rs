@@ -4,6 +4,10 @@
 //! No reply waits for a round. Rounds bound what a `replicated` topic loses if all nodes lose
 //! power, and how much the next start has to read. Their syncs use background queues: a flush
 //! queued behind them would be late, and a late flush stops the acknowledgements of the whole node.
+//!
+//! `part.manifest` is the state of the segment manifest, and the *end file* is `segments.end`.
+//! `Checkpoints` appends a partition's checkpoints to a file. A round replaces that file if it is
+//! too long, or *broken* by a failed write. A segment's `log` is its file of batches.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +50,7 @@ impl Unsynced {
     }
 }
 
-/// The op that the files had reached when a round began.
+/// What a round *covers*, that is, makes durable: the ops that the files had when it began.
 #[derive(Debug, Clone, Copy)]
 struct Coverage {
     view: View,
@@ -74,6 +78,7 @@ pub(crate) struct Syncer {
     backlog: Unsynced,
     /// Whether the segments have changed, so that `segments.end` is out of date.
     has_new_end: bool,
+    /// The consumers and consumer groups whose offset files are written and not synced.
     offsets: BTreeSet<ConsumerKey>,
     table: TableWriter,
     /// Syncs the first batches of a new segment, so that its successor can begin without a wait.
@@ -103,11 +108,11 @@ struct Round {
     /// `summary`: a copy with only the last index entry.
     end: Option<Segment>,
     end_sum: Option<u64>,
-    /// The encoded segment table at that time and its checksum, if its file is out of date.
+    /// The encoded `segments.table` at that time and its checksum, if that file is out of date.
     table: Option<(Vec<u8>, u64)>,
-    /// The encoded checkpoint at that time, if the round replaces the checkpoint file.
+    /// The first entry (`base`) of a new checkpoint file, if the round replaces that file.
     checkpoint: Option<Vec<u8>>,
-    /// The op of that checkpoint, if `segments.end` does not record it yet.
+    /// The op of the checkpoint at that time, if `segments.end` does not record it yet.
     checkpoint_op: Option<Op>,
     /// Whether only that op changes in `segments.end`. A later round then syncs the file, so that a
     /// steady stream of consumer offsets costs no additional sync.
@@ -127,8 +132,8 @@ enum Stage {
     Checkpointing,
     /// A *draft* of the new segment table is written: a file under a temporary name.
     Drafting,
-    /// The table is renamed, and `segments.end` is written, with this sequence number if the
-    /// segments have changed.
+    /// The table is renamed, and `segments.end` is written. The field is the sequence number of
+    /// that write, if the segments have changed.
     Recording(Option<u64>),
     /// That write and the table's new name are synced.
     Closing(Option<u64>),
@@ -157,8 +162,8 @@ impl Syncer {
         self.is_forced && (self.due.is_some() || is_busy)
     }
 
-    /// Schedules a round after a write of the file of consumer `offset`, or with `None` after a
-    /// change of the segments.
+    /// Schedules a round after a write. `offset` names the consumer offset whose file was written,
+    /// and is `None` after a change of the segments.
     pub(crate) fn on_written(
         &mut self,
         offset: Option<ConsumerKey>,
@@ -355,8 +360,7 @@ impl Syncer {
             return false;
         }
         match &done.result {
-            // If only a new checkpoint file has failed, the old one stays valid and is not
-            // "broken".
+            // If only a new checkpoint file has failed, the old one stays valid.
             Err(_) if round.stage == Stage::Checkpointing && !checkpoints.is_broken() => {}
             // A missing file is no failure: it was purged, replaced or deleted meanwhile.
             Err(error) if error.kind != DiskErrorKind::NotFound => {
@@ -428,7 +432,7 @@ impl Syncer {
         }
     }
 
-    /// Returns the work of a failed round to the next one, which begins after a backoff.
+    /// Passes the work of a failed round to the next one, which begins after a backoff.
     fn repeat(&mut self, round: &Round, part: &mut Partition, cx: &Context) {
         if round.coverage.epoch == part.manifest.epoch {
             part.manifest.needs_rewrite |= matches!(round.stage, Stage::Rewriting(..));
@@ -535,6 +539,7 @@ impl Round {
         }
     }
 
+    /// Begins `Stage::Recording`. The `steps` remove the file that marks an interrupted install.
     fn record(&mut self, steps: Vec<DiskOp>, part: &mut Partition, cx: &mut Context) {
         self.stage = Stage::Recording(None);
         for step in steps {
@@ -563,8 +568,8 @@ impl Round {
             manifest.synced_sum = self.end_sum;
         }
         // `segments.end` has two copies of its record. Where flushes sync one, an unsynced write of
-        // the other would leave no durable record. A single node otherwise syncs the file only to
-        // record a newly sealed segment, or the length with which the node stops.
+        // the other would leave no durable record. A single node (`!is_replicated`) otherwise syncs
+        // the file only to record a newly sealed segment, or the length with which the node stops.
         let is_due = !cx.is_replicated() && (self.table.is_some() || cx.is_stopping);
         let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_due, cx);
         self.stage = Stage::Recording(Some(part.manifest.sequence));

@@ -2,7 +2,8 @@
 //!
 //! A digest is a hash of all bytes. Every peer understands it, but after a restart the segment may
 //! have to be read to compute it. A sum adds up the batch checksums and is kept up to date at no
-//! cost, but older peers do not know it.
+//! cost, but older peers do not know it. The *scheme* is the choice between the two, and applies to
+//! a whole offer.
 
 use biplane_state_transfer::{PARTITION_TOTAL_BYTES_MAX, artifact_kind, asks_for_sums};
 use biplane_wire::{MANIFEST_ENTRIES_MAX, ManifestEntry, RequestStateTransferHeader};
@@ -19,8 +20,9 @@ pub(crate) enum ChecksumScheme {
 }
 
 impl ChecksumScheme {
-    /// Returns the scheme that needs less reading here. That is sums, unless the scrub has yet to
-    /// compute them for more data (from an older release) than lacks a digest.
+    /// Returns the scheme that needs less reading here. That is normally sums. But segments from an
+    /// older release have no sum until the scrub has read them, so digests are chosen if fewer
+    /// bytes lack a digest than a sum.
     pub(super) fn preferred(part: &Partition, cx: &Context) -> Self {
         let unread = |scheme: Self| {
             scheme
@@ -28,6 +30,7 @@ impl ChecksumScheme {
                 .map(|segment| segment.size)
                 .sum::<u64>()
         };
+        // An offer with digests is limited in its number of entries and in its total size.
         let are_digests_cheaper = cx.options.scrub_bytes_per_second > 0
             && part.segments.count() < MANIFEST_ENTRIES_MAX
             && part.segments.bytes() < PARTITION_TOTAL_BYTES_MAX
@@ -45,7 +48,8 @@ impl ChecksumScheme {
         part: &Partition,
         cx: &Context,
     ) -> Self {
-        // An older peer needs generated gap batches for skipped offsets, which have no sums.
+        // A peer that does not understand offset jumps needs segments of gap batches in place of
+        // the skipped offsets. The provider generates those segments, and they have no sums.
         let needs_gap_segments =
             !cx.peers.all_support_jumps && part.segments.gaps().next().is_some();
         if cx.peers.all_support_sums && asks_for_sums(request) && !needs_gap_segments {
@@ -55,6 +59,7 @@ impl ChecksumScheme {
         }
     }
 
+    /// Returns the artifact kind under which an offer lists a segment in this scheme.
     pub(super) fn kind(self) -> u8 {
         match self {
             Self::Digests => artifact_kind::SEGMENT_LOG,
@@ -76,7 +81,8 @@ impl ChecksumScheme {
     }
 
     /// Whether all segments can be offered. Leaving one out would look like retention to the peer.
-    /// The provider computes missing digests itself, but not those of damaged segments.
+    /// The provider computes missing digests itself, but not those of segments that are damaged or
+    /// suspect (`faults.affects`).
     pub(crate) fn can_offer(self, part: &Partition) -> bool {
         self.without_checksum(part)
             .all(|segment| self == Self::Digests && !part.faults.affects(segment.start))
@@ -95,7 +101,8 @@ impl ChecksumScheme {
     }
 }
 
-/// Whether a manifest entry has the length and the checksum of this segment, whose sum is `sum`.
+/// Whether an entry of a transfer manifest has the length and the checksum of this segment, whose
+/// sum is `sum`.
 pub(super) fn matches_entry(entry: &ManifestEntry, segment: &Segment, sum: Option<u64>) -> bool {
     let checksum = if is_summed(entry) {
         sum
@@ -105,6 +112,7 @@ pub(super) fn matches_entry(entry: &ManifestEntry, segment: &Segment, sum: Optio
     entry.length == segment.size && checksum == Some(entry.checksum)
 }
 
+/// Whether the entry identifies its segment by a sum.
 pub(super) fn is_summed(entry: &ManifestEntry) -> bool {
     entry.kind == artifact_kind::SUMMED_SEGMENT
 }

@@ -6,10 +6,15 @@
 //! A step that fails is retried, because there is no way back once the old segments are being
 //! removed.
 //!
-//! The artifact `ConsumerOffsets` also has the deduplication table (`dedup`), and a `checkpoint`:
-//! what the peer knows about the prepare at the installed op. The state is *published* when clients
-//! see its offsets and statistics. `stored_messages` records whether the messages in the files
-//! match the group's log. A `RemovalReason` names why files may be removed, for the log.
+//! The artifact `ConsumerOffsets` also has the deduplication table (`dedup`: each client's recent
+//! request numbers), and a `checkpoint`: what the peer knows about the prepare at the installed op.
+//! The state is *published* when clients see its offsets and statistics. `stored_messages` records
+//! whether the messages in the files match the group's log. A `RemovalReason` says in the server's
+//! log why files are removed.
+//!
+//! A partition with a *memory log* has no prepare log, and restarts from a checkpoint. A segment's
+//! `next` is the offset after its last message, and the *stored* segments are the nonempty ones. A
+//! *tail* is the pulled rest of a segment whose first bytes the replica already has.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -45,6 +50,7 @@ use crate::storage::superblock::Superblock;
 #[derive(Debug)]
 pub(crate) struct Install {
     stage: Stage,
+    /// The checked offer, with the op and the next offset of the new state.
     plan: PartitionInstall,
     steps: VecDeque<InstallStep>,
     offsets: ConsumerOffsets,
@@ -53,7 +59,7 @@ pub(crate) struct Install {
     gap_runs: GapRuns,
     /// The starts of the local segments that stay in place.
     kept: BTreeSet<u64>,
-    /// The staged ends of segments that are yet to be appended to those local ones, in order.
+    /// The staged tails that are yet to be appended to those local segments, in order.
     tails: VecDeque<TailCopy>,
     /// Whether a pulled segment contradicts the replica's own batches.
     contradicts_own: bool,
@@ -68,6 +74,7 @@ pub(crate) struct Install {
 enum Stage {
     /// The next step may begin.
     Ready,
+    /// Disk operations run in order, and each is retried until it succeeds.
     Files(IoSequence),
     /// The superblock is being written with this offset frontier.
     Superblock(u64),
@@ -115,7 +122,7 @@ impl Install {
                     sums.set(own, part.segments.sums.of(own));
                     kept.insert(own.start);
                     batch_ids.clear();
-                    // A summary is a copy with only the last index entry.
+                    // A summary is a copy of a segment with only its last index entry.
                     segments.push(own.summary());
                     continue;
                 }
@@ -146,8 +153,8 @@ impl Install {
         }
         let mut steps = VecDeque::from(plan.steps());
         if part.state.has_memory_log() {
-            // Recovery from a checkpoint must also detect an unfinished install, so write the
-            // marker file here too.
+            // Recovery from a checkpoint must also detect an unfinished install, so these steps
+            // write and remove the `INSTALL_BEGUN_FILE` here too.
             steps.push_front(InstallStep::BackUpPrepareLog);
             steps.push_back(InstallStep::RemoveBackup);
         }
@@ -167,7 +174,8 @@ impl Install {
         }
     }
 
-    /// Handles a completion of the file queue. Returns whether the install can now continue.
+    /// Handles a completion of the disk queue for the partition's files. Returns whether the
+    /// install can now continue.
     pub(crate) fn on_file(&mut self, done: &DiskCompletion, cx: &mut Context) -> bool {
         let Stage::Files(sequence) = &mut self.stage else {
             return false;
@@ -270,14 +278,16 @@ impl Install {
         };
         match step {
             // Consumer offsets are written from memory in their own step, which is retried until it
-            // succeeds. Staging them would not make that safer.
+            // succeeds. Staging them would not make that safer. The spool itself removes ("sweeps")
+            // the staging files of other offers, and the purge generation is written with
+            // `ClearMemory`.
             InstallStep::StageOffsets
             | InstallStep::SweepStaging
             | InstallStep::WritePurgeGeneration(_) => {}
             InstallStep::ClearMemory if self.generation(part) == self.old_generation => {}
             InstallStep::ClearMemory => {
-                // A group can lose a purge with its marker. Startup would then finish that purge,
-                // unless `purge.floor` is removed.
+                // The group can lose a purge, if it loses the op of the purge marker. Startup would
+                // then finish that purge here, unless `purge.floor` is removed.
                 let generation = self.generation(part);
                 let mut steps = Vec::new();
                 if generation < self.old_generation {
@@ -288,8 +298,9 @@ impl Install {
                 steps.extend(paths.record_purge(generation, op, revision));
                 self.write(steps, part);
             }
-            // The prepare log needs no backup, because it stays valid for a replica that is behind.
-            // A marker file tells a restart that the install did not finish, as the backup would.
+            // Despite the step's name, the prepare log is not copied, because it stays valid for a
+            // replica that is behind. An empty "marker file" tells a restart that the install did
+            // not finish, as the copy would.
             InstallStep::BackUpPrepareLog => {
                 let (path, data) = (paths.file(INSTALL_BEGUN_FILE), Vec::new());
                 self.write([DiskOp::Replace { path, data }], part);
@@ -326,17 +337,21 @@ impl Install {
                 part.manifest.needs_rewrite = before.needs_rewrite;
                 let prefix = self.kept_prefix(part);
                 let removal = self.removal(prefix, part, cx);
+                // If the new state begins with kept segments, the segment manifest goes on listing
+                // them, so that they need not be synced or read again.
                 let relisted = prefix.and_then(|prefix| {
                     local_segments::rewrite_manifest(prefix, before, &self.gap_runs, part, cx)
                 });
                 self.write(relisted.unwrap_or(reset).into_iter().chain(removal), part);
+                // This replica's own offers and its flush in flight refer to the old segments.
                 cx.transfer_provider.forget(part.id());
                 storage.flusher.abandon();
                 // Drop the resident prepares from memory.
                 part.evict_all(cx);
                 return Some(InstallEvent::OldMessagesDropped);
             }
-            // Each index is renamed with its log, and all renames share the sync of the next step.
+            // Each index is renamed with its segment's file of batches (the "log"), and all renames
+            // share the sync of the next step.
             InstallStep::RenameIndexes => {}
             InstallStep::RenameLog { base_offset } if self.kept.contains(&base_offset) => {
                 // A kept segment gets its staged tail appended. The step repeats for each disk op.
@@ -365,6 +380,7 @@ impl Install {
                 };
                 part.state.reset(next_offset, self.plan.commit_op());
                 part.state.receipts.forget(cx.now);
+                // An older peer as primary restarts its log at op 0, and keeps its messages.
                 if self.plan.commit_op() == Op::ZERO && next_offset > 0 {
                     part.state.stored_messages.record_messages_at_op_zero();
                 }
@@ -389,7 +405,7 @@ impl Install {
                     _ => (commit_op, prepare_checksum),
                 };
                 let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
-                // Tells the replica that its state includes every op up to `op`.
+                // Tell the replica that its state includes every op up to `op`, the "floor".
                 part.replica
                     .install_floor(op, checksum, commit_max, state, out);
                 return Some(InstallEvent::Advanced);
@@ -562,6 +578,7 @@ impl Install {
             let entry = dedup::Entry {
                 user_id: row.user_id,
                 watermark: row.watermark,
+                // Bit `k` says that request `watermark - k` is committed.
                 window: row.committed_window,
                 latest_commit: row.latest_commit.0,
             };

@@ -1,9 +1,10 @@
-//! Checks whether a transferred state continues the replica's own messages. If it does not, the
-//! replica has diverged, and its messages must be quarantined instead of deleted.
+//! Checks whether the state that a replica has pulled in a state transfer continues its own
+//! messages. If it does not, the replica has diverged, and its messages must be quarantined instead
+//! of deleted.
 //!
-//! A log is a hash chain, so a state that has the replica's last batch also has all earlier ones,
-//! wherever its segments begin. A batch of a diverged log may have the same offsets, but has a
-//! different timestamp.
+//! The check needs only one batch. A log is a hash chain, so a state that has the replica's last
+//! batch also has all earlier ones, wherever its segments begin. A batch of a diverged log may have
+//! the same offsets, but has a different timestamp.
 
 use biplane_state_transfer::WalkedBatch;
 
@@ -29,6 +30,8 @@ impl LastBatch {
                 timestamp: batch.timestamp,
             });
         }
+        // The stored segments are the nonempty ones. `next` is the offset after a segment's last
+        // batch, and `messages_end` the offset after its last real message.
         let segment = part.stored_segments().rfind(|segment| {
             !part.faults.affects(segment.start)
                 && part.segments.gap_runs.messages_end(segment) == Some(segment.next)
@@ -39,9 +42,10 @@ impl LastBatch {
         })
     }
 
-    /// Whether `batch`, from the segment walk of a pulled segment, covers this batch's last offset
-    /// but is a different batch. `latest` is the highest timestamp of that segment so far. It
-    /// differs from the batch's own if the clock of a primary that is an older peer went backwards.
+    /// Whether `batch`, from the segment walk of a pulled segment, contains this batch's last
+    /// offset but is a different batch. `latest` is the highest timestamp of that segment so far.
+    /// It is accepted too, because `of` may have taken a segment's highest timestamp. The two
+    /// differ if an older peer was the primary and its clock went backwards.
     pub(super) fn is_contradicted_by(self, batch: &WalkedBatch, latest: u64) -> bool {
         let end = batch.base_offset.saturating_add(batch.message_count.into());
         let is_same = end == self.end && [batch.base_timestamp, latest].contains(&self.timestamp);

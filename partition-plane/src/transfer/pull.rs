@@ -1,9 +1,14 @@
-//! The receiving side of a partition's state transfer, for a replica that journal repair cannot
-//! bring up to date (spec chapter 04 sections 3.7 and 3.11).
+//! Runs the receiving side of a partition's state transfer, for a replica that journal repair
+//! cannot bring up to date (spec chapter 04 sections 3.7 and 3.11).
 //!
 //! The state transfer crate's `Puller` runs the protocol. This file passes the chunks to the spool,
-//! which writes them to staging files and verifies them. It then checks the state as a whole, and
-//! [`super::install`] makes it current.
+//! which writes them to staging files and verifies them. This file then checks the state as a
+//! whole, and [`super::install`] makes it current.
+//!
+//! An *attempt* is one try to pull one offer. An offer identifies its segments either by their
+//! digests or by their sums (`is_summed`); that choice is the *checksum scheme*. A partition with a
+//! *memory log* has no prepare log. A *fork* is the part of a diverged log that the group's log
+//! lacks.
 
 use std::collections::VecDeque;
 
@@ -28,8 +33,8 @@ use crate::node::context::{Context, while_busy};
 use crate::node::problems::reasons::Divergence;
 use crate::recovery::Recovered;
 
-/// The number of retry intervals for which a replica must be up to date without a transfer before
-/// it removes what an earlier one has staged.
+/// The number of repair retry intervals (`repair_retry_ticks`) for which a replica must be up to
+/// date without a transfer before it removes what an earlier one has staged.
 const UNUSED_RETRIES: u64 = 10;
 
 /// A command for the receiving side.
@@ -39,7 +44,8 @@ pub(crate) enum PullCommand<'a> {
     /// Stop pulling. An install that has begun still runs to its end.
     Cancel,
     Tick,
-    /// A peer has answered the request with an offer or a refusal.
+    /// A peer has answered the request with an offer or a refusal, in a `StateTransferTarget`
+    /// frame. `Typed` is a frame whose header has been checked to be of that kind.
     Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
     Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
     /// A disk request of the spool has completed.
@@ -79,6 +85,8 @@ pub(crate) enum OfferRefusal {
     NoOffsets,
     #[error(transparent)]
     Offsets(#[from] transfer::OffsetsError),
+    /// The state ends before an op that is known to be committed, and the local log does not fill
+    /// the distance.
     #[error("the local log does not continue from it")]
     Disconnected,
     #[error("it is of another view")]
@@ -97,7 +105,8 @@ impl Transfer {
         let retry_millis = u64::from(cx.limits.repair_retry_ticks) * TICK_MILLIS;
         let frame_max = u32::try_from(cx.limits.message_bytes_max).unwrap_or(u32::MAX);
         let artifact_max = cx.limits.transfer_artifact_bytes_max;
-        // The provider sends as many pieces as the link needs.
+        // A chunk consists of pieces of `transfer_chunk_bytes`. Ask for the maximum: the provider
+        // joins only as many pieces as the link needs.
         let request_bytes = cx
             .limits
             .transfer_chunk_bytes
@@ -125,7 +134,8 @@ impl Transfer {
         }
     }
 
-    /// Adopts the segments that the last process has staged, so that a transfer can continue them.
+    /// Takes over the staged segments that recovery has `found` in the partition's folder, so that
+    /// a transfer can continue them.
     pub(crate) fn resume(mut self, found: &mut Recovered) -> Self {
         // The progress log records how much of each staged segment is verified and synced.
         let progress_log = std::mem::take(&mut found.progress_log);
@@ -133,7 +143,7 @@ impl Transfer {
         self
     }
 
-    /// Returns the next tick at which this state machine must run.
+    /// Returns the next tick at which this state machine must run. While busy, it needs every tick.
     pub(crate) fn wake(&self) -> u64 {
         while_busy(self.is_active() || self.spool.has_files())
     }
@@ -190,6 +200,7 @@ impl Transfer {
         part: &mut Partition,
         cx: &mut Context,
     ) {
+        // The scratch buffer is reused to avoid an allocation.
         let mut out = std::mem::take(&mut cx.scratch.pull);
         self.command(command, part, &mut out, cx);
         self.carry_out(out, part, cx);
@@ -210,7 +221,7 @@ impl Transfer {
         self.stage = Stage::Pulling;
         self.spool.remove_unlisted(offer, part, cx);
         if is_summed {
-            // The prefix is the part of a segment that the last local segment already has.
+            // The *prefix* is the last local segment, with which an offered segment may begin.
             self.spool.refresh_prefix(part);
             self.puller
                 .plan(|entry| self.spool.bytes_present(entry, part), &mut out);
@@ -230,6 +241,7 @@ impl Transfer {
         out: &mut Vec<PullOutput>,
         cx: &mut Context,
     ) {
+        // `PullView` is what the puller must know about the replica, not only its view number.
         let mut view = PullView {
             view: part.replica.view(),
             commit_min: part.replica.commit_min(),
@@ -243,6 +255,7 @@ impl Transfer {
         match command {
             PullCommand::Start(from) => {
                 self.choose_checksum_scheme(part, cx);
+                // `transfer_pulls` limits how many groups pull at once.
                 self.puller.start(from, &mut cx.budgets.transfer_pulls, out);
             }
             PullCommand::Cancel => self.puller.cancel(out),
@@ -257,7 +270,7 @@ impl Transfer {
                     self.known_at_offer = known_committed(&part.replica);
                     // Tell the puller which segments are here already, for an offer with digests.
                     self.spool.announce_digests(&mut self.puller, part);
-                    // These peers serve several segments at once.
+                    // A peer that is "quick to transfer" can serve several segments at once.
                     let is_eager = cx.peers.quick_to_transfer.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
@@ -274,7 +287,8 @@ impl Transfer {
                     self.puller.pull_whole(&entry, out)
                 }
                 Err(SpoolError::PrefixMismatch(entry) | SpoolError::NoSegment(entry)) => {
-                    // The artifact was reported as complete, and has turned out to be wrong.
+                    // The artifact was reported as complete, but its bytes are not the offered
+                    // segment. `disprove` makes the puller reject it after all.
                     self.puller.disprove(&entry, out)
                 }
                 Err(SpoolError::Disk) => self.puller.reject(None, out),
@@ -424,14 +438,18 @@ impl Transfer {
             .spool
             .listed(offer, part)
             .ok_or(OfferRefusal::SegmentGone)?;
+        // Each segment is either local or pulled. `walked` returns what a segment walk finds: its
+        // offsets, size and last timestamp.
         let mut walked: Vec<_> = listed.iter().map(SegmentSource::walked).collect();
-        // Allow gaps between segments, unless the peer may be an older one. There they would be
-        // messages that it has lost.
+        // Allow gaps between segments only if all replicas understand offset jumps. At an older
+        // peer, a gap would be messages that it has lost.
         if cx.peers.all_support_jumps {
             for at in 1..walked.len() {
                 walked[at - 1].next_offset = walked[at - 1].next_offset.max(walked[at].base_offset);
             }
         }
+        // This checks that the segments form a valid log, and that the state is not older than the
+        // local one.
         let plan = transfer::check_partition(&PartitionInstallFacts {
             group: part.id(),
             commit_min: part.replica.commit_min(),

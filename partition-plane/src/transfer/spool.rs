@@ -1,5 +1,6 @@
 //! The spool of a state transfer: writes the chunks of incoming segments to staging files, and
-//! verifies them after the write (spec chapter 04 section 3.11).
+//! verifies them after the write. The replica's own files thus stay intact until the install (spec
+//! chapter 04 section 3.11).
 //!
 //! The request for the next chunk is sent before the last one is verified, so the peer reads and
 //! sends while this node writes and verifies. Several chunks are written at once, because large
@@ -14,7 +15,8 @@
 //! of its entry is the segment's start offset. *Batch ids* are the base offsets and checksums of
 //! batches. A `PulledSegment` gathers the chunks of one segment for a write, and verifies them
 //! (`walk`). Its `contradicted_batch` is the last local batch, if the pulled segment has another
-//! one at that offset.
+//! one at that offset. A `StagedSegment` describes the part that is verified so far, and a
+//! segment's *log file* is its file of batches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -56,7 +58,8 @@ enum SpoolStep {
     Chunks(Chunks),
     /// An intermediate sync, which makes this much of the segment durable.
     SyncAhead(Box<StagedSegment>),
-    /// The last step before the progress log may record this much of the segment.
+    /// The last step of a *save*, which makes this much of the segment durable, with its index. The
+    /// progress log may then record it.
     Saved(Box<StagedSegment>),
     Other,
 }
@@ -66,6 +69,7 @@ enum SpoolStep {
 pub(super) struct Spool {
     segments: BTreeMap<u64, PulledSegment>,
     progress_log: ProgressLog,
+    /// The artifact with the consumer offsets, which stays in memory.
     offsets: MemorySpool,
     /// The entries that the puller believes to be here already, identified by their digests.
     known_digests: Vec<ManifestEntry>,
@@ -77,7 +81,9 @@ pub(super) struct Spool {
     id_counts: VecDeque<(u64, usize)>,
     /// The total of those numbers.
     id_total: usize,
+    /// The disk requests in progress, by token.
     requests: BTreeMap<u64, Purpose>,
+    /// Numbers the pulls of segments, so that a completion of an earlier pull is recognised.
     pull_count: u64,
 }
 
@@ -103,6 +109,7 @@ impl Spool {
     /// Whether so much is in progress that the peer should wait. A partition that has fetched
     /// everything no longer counts as pulling, but its writes still count for the plane.
     pub(super) fn is_overloaded(&self, budgets: &Budgets) -> bool {
+        // The limit is divided among the pulls that are running (`live`).
         let share = WRITE_BYTES_MAX / budgets.transfer_pulls.live().max(1) as usize;
         self.requests.len() >= WRITES_MAX
             || self.unwritten_bytes() >= share
@@ -122,8 +129,8 @@ impl Spool {
         self.requests.contains_key(&token)
     }
 
-    /// Returns the source of each segment of an offer, in order. Returns `None` if retention has
-    /// removed a local one, or it has grown.
+    /// Returns the source of each segment of an offer, in order: pulled, or the replica's own.
+    /// Returns `None` if retention has removed a local one, or it has grown.
     pub(super) fn listed<'a>(
         &'a self,
         offer: &Offer,
@@ -210,12 +217,13 @@ impl Spool {
         self.prefix = local_segments::last(part).map(Box::new);
     }
 
-    /// Returns that segment, unless a pulled tail did not match it.
+    /// Returns the segment in `prefix`, unless a pulled tail did not match it.
     fn usable_prefix(&self) -> Option<&Segment> {
         Some(&self.prefix.as_ref()?.segment).filter(|own| self.mismatch != Some(own.start))
     }
 
-    /// Whether a staged segment can be reused or continued.
+    /// Whether a staged segment can be reused or continued. It `is_usable` if no pull of it is
+    /// running, and the local segment that it continues, if any, is unchanged.
     fn is_reusable(pulled: &PulledSegment, part: &Partition) -> bool {
         let own = part.segments.get(pulled.staged.segment.start);
         pulled.is_usable(part)
@@ -294,6 +302,7 @@ impl Spool {
     }
 
     /// Handles the next chunk of an artifact. Returns `None` if it continues no known bytes.
+    /// `Typed` is a frame whose header has been checked to be of that kind.
     pub(super) fn on_chunk(
         &mut self,
         entry: &ManifestEntry,
@@ -375,7 +384,9 @@ impl Spool {
         if offset > 0 {
             return own.filter(|own| own.segment.size == offset).cloned();
         }
-        // A mismatch does not prove a divergence yet: the peer's tail may have been damaged.
+        // A mismatch does not prove a divergence yet: the peer's tail may have been damaged. So
+        // `Contradicts` is provisional, and is withdrawn if the pulled bytes begin with the local
+        // segment after all.
         let contradicted = own.filter(|_| self.mismatch == Some(entry.frontier));
         Some(StagedSegment {
             segment: Segment::empty(entry.frontier),

@@ -1,5 +1,6 @@
 //! The accessors of `Core`, through which the driver and the simulator read its state between two
-//! steps. They serve status pages, metrics and checks, and do not step the core.
+//! steps. They serve status pages, metrics and the simulator's checks, and do not step the core.
+//! Only `set_identity` changes anything.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::PartitionPlane;
@@ -15,13 +16,14 @@ impl Core {
         self.tick
     }
 
-    /// Whether the readiness check is overdue because a [`ShardJob`](super::ShardJob) has not
-    /// ended. If that lasts, the job's thread hangs.
+    /// Whether the readiness check is overdue because a shard is still lent to another thread, as a
+    /// [`ShardJob`](super::ShardJob). If that lasts, the thread hangs.
     pub fn waits_for_shard(&self) -> bool {
         self.is_health_check_due
     }
 
-    /// Returns for whom the [`Output::Job`](super::Output::Job) with this token runs.
+    /// Returns for whom the [`Output::Job`](super::Output::Job) with this token runs: for a client
+    /// connection, or for a check of credentials that the driver has requested.
     pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
         self.pending.owner(token)
     }
@@ -47,12 +49,14 @@ impl Core {
         self.shards.plane_of(group)
     }
 
-    /// Returns both planes for reports, or `None` while a shard is lent.
+    /// Returns a read-only view of the metadata plane and all partition planes, for status reports,
+    /// or `None` while a shard is lent.
     pub(crate) fn planes(&self) -> Option<Planes<'_>> {
         Planes::of(&self.metadata, &self.shards)
     }
 
-    /// Returns a row for every member of every consumer group.
+    /// Returns a `MemberRow`, which describes one client's membership, for every member of every
+    /// consumer group.
     pub(crate) fn members(&self) -> Vec<MemberRow> {
         clients::members(&self.metadata, &self.sessions)
     }
@@ -67,7 +71,8 @@ impl Core {
         self.sessions.user_of(connection)
     }
 
-    /// Returns the measurements of the link to a peer, including its round trip time.
+    /// Returns the measurements of the link to a peer, including its round trip time in
+    /// microseconds, which the agreement measures.
     pub(crate) fn link_stats(&self, peer: ReplicaId) -> LinkStats {
         self.network.stats(
             peer,

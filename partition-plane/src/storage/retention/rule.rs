@@ -1,11 +1,11 @@
-//! Computes which of the oldest segments are due for removal by age or size (chapter 06 sections
-//! 15.1 and 15.2).
+//! Computes which of a partition's oldest segments retention must remove, by age or size. Those are
+//! called *due* (chapter 06 sections 15.1 and 15.2).
 //!
 //! Only whole segments are due, and only from the start of the partition. This file changes
 //! nothing: the parent module checks consumer offsets and carries out the removal.
 //!
 //! *Unwritten* batches are committed, and still wait in memory for their flush. A segment's `next`
-//! is the offset after its last message.
+//! is the offset after its last message. A batch `begins_segment` if it follows a roll marker.
 
 use crate::config::limits::{Limits, TopicOptions};
 use crate::format::segments::{Segment, Segments};
@@ -21,12 +21,14 @@ enum Size {
     Keep(u64),
 }
 
-/// The inputs of one retention pass over a partition.
+/// The inputs of one *pass*: the periodic check of a partition for due segments.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetentionPass {
     pub(super) now_micros: u64,
-    /// The number of oldest segments that have expired, regardless of their timestamps.
+    /// The number of oldest segments that count as expired even if their timestamps say otherwise,
+    /// because this node has had them for longer than the expiry.
     pub(super) expired_count: usize,
+    /// The age at which a message expires, in microseconds.
     expiry: Option<u64>,
     size: Option<Size>,
     /// Whether the active segment may expire too.
@@ -36,11 +38,12 @@ pub(crate) struct RetentionPass {
 impl RetentionPass {
     pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
         let options = &part.spec.options;
-        // Such a group also rolls by age and by the topic's size limit, before a segment is full.
-        // So even its active segment may expire.
+        // A group that *rolls early* also rolls by age and by the topic's size limit, before a
+        // segment is full. So even its active segment may expire.
         let rolls_early = cx.rolls_early(part.id());
         Self {
-            // This is the time on which the nodes agree if that is known, or else the own clock.
+            // This is the time on which the nodes agree if that is known, or else this node's
+            // clock.
             now_micros: cx.retention.clock_or(cx.wall_micros),
             expired_count: 0,
             expiry: expiry(options),
@@ -83,8 +86,8 @@ impl RetentionPass {
         let Some(oldest) = part.unwritten_batches().next() else {
             return false;
         };
-        // A message with a future timestamp begins to age only in a segment, so it needs a flush
-        // too.
+        // A message with a future timestamp ages from when a pass first sees it in a segment, so it
+        // needs a flush too.
         let age = oldest.timestamp.abs_diff(self.now_micros);
         let segments = &part.segments;
         let is_surplus = match self.size {
@@ -128,8 +131,8 @@ pub(super) fn ends_active_segment(part: &Partition) -> bool {
 /// Returns the end offset of the unwritten batches that continue the active segment, unless they
 /// would fill it.
 ///
-/// They cannot be written to a full disk. If they are due too, the segment is removed first, and
-/// they get a segment of their own until the next removal.
+/// Those batches cannot be written to a full disk. If they are due too, the segment is removed
+/// first, and they get a segment of their own until the next removal.
 pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
     let batches = part
         .unwritten_batches()
@@ -149,7 +152,7 @@ pub(crate) fn expiry(options: &TopicOptions) -> Option<u64> {
     limit(options.message_expiry)
 }
 
-/// Returns one partition's share of the topic's size limit.
+/// Returns the topic's size limit divided by its number of partitions.
 pub(crate) fn share(options: &TopicOptions) -> Option<u64> {
     limit(options.max_topic_size).map(|total| total / u64::from(options.partitions_count.max(1)))
 }
@@ -163,7 +166,8 @@ fn sealed_bytes_max(options: &TopicOptions, limits: &Limits) -> Option<u64> {
     share(options).map(|share| share.max(largest))
 }
 
-/// Returns the offset below which a client has asked to delete segments.
+/// Returns the offset below which a client has asked to delete segments, or 0. `deleted_up_to` is
+/// the last offset that the request includes.
 pub(crate) fn requested_below(part: &Partition) -> u64 {
     match part.spec.deleted_up_to {
         0 => 0,

@@ -1,12 +1,15 @@
-//! The split of one segment around a run of gap batches: its disk operations, and the resulting
-//! segments.
+//! Builds the disk operations that split one segment around a run of gap batches, and computes the
+//! resulting segments. The split frees the space of those batches: an empty segment then marks the
+//! skipped offsets.
 //!
 //! The *head* is the part before the run, and stays in the old file. The *tail* is the part after
-//! it, and is verified and copied to a staged file. The parent module decides when each step runs.
+//! it, and is verified and copied to a temporary ("staged") file. The parent module decides when
+//! each step runs.
 //!
 //! To *shed* gap batches is to remove them in this way. `manifest.synced` is the last synced
 //! segment, up to its synced end, and `manifest.needs_rewrite` says that a sync has failed.
-//! `summary` copies a segment with only its last index entry.
+//! `summary` copies a segment with only its last index entry. A segment's `next` is the offset
+//! after its last message, and its `log` is its file of batches.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
@@ -54,6 +57,8 @@ fn staged(paths: &Paths, start: u64) -> [DiskPath; 2] {
 }
 
 impl Split {
+    /// Whether some run of gap batches stands for skipped offsets. A run that replaces lost
+    /// messages stays.
     pub(super) fn is_wanted(part: &Partition) -> bool {
         part.segments
             .gap_runs
@@ -94,7 +99,8 @@ impl Split {
     }
 
     pub(super) fn is_possible(&self, part: &Partition) -> bool {
-        // A roll directly after the gap batches has created the segment that the tail would become.
+        // A roll directly after the gap batches may have created the segment that the tail would
+        // become. `faults.affects` says that the segment is damaged or suspect.
         let tail_exists = self.has_tail && part.segments.get(self.tail.start).is_some();
         self.epoch == part.manifest.epoch
             && part.segments.get(self.start).is_some()
@@ -126,7 +132,7 @@ impl Split {
     }
 
     /// Verifies the bytes of a read, and copies those of the tail. The gap batches are verified
-    /// too, so that a wrong segment table cannot cause messages to be deleted.
+    /// too, so that a wrong entry in the segment manifest cannot cause messages to be deleted.
     pub(super) fn verify_and_copy(&mut self, bytes: &[u8], part: &mut Partition) -> ReadOutcome {
         let copied = self.tail.size;
         let mut good = 0;
@@ -164,6 +170,7 @@ impl Split {
             if gap::is_gap(bytes) {
                 gap_runs::push(&mut self.tail_runs, self.tail.size, &header);
             }
+            // `meta` has the batch's base offset, timestamp, message count and length.
             self.tail.append(&header.meta());
             self.tail_sum = self.tail_sum.wrapping_add(header.checksum);
         }
@@ -219,6 +226,7 @@ impl Split {
     /// segment to its head.
     pub(super) fn apply(&self, part: &mut Partition) -> Vec<DiskOp> {
         let segments = &mut part.segments;
+        // No other writer may change the segments during this stage: the files are "held".
         let old = segments
             .get(self.start)
             .expect("the files are held")
@@ -226,7 +234,7 @@ impl Split {
         let mut head = prefix(&old, self.gap_run.bytes.start, self.gap_run.offsets.start);
         head.sealed = true;
         head.index_size = 0;
-        // The verification rebuilds the head's index and its sum of checksums.
+        // Schedule a segment walk of the head, which rebuilds its index and its sum.
         part.faults
             .to_verify
             .extend((head.size > 0).then_some(head.start));
@@ -261,6 +269,7 @@ impl Split {
             part.manifest.synced_sum = None;
         }
         part.manifest.epoch += 1;
+        // The partition's statistics no longer count the gap batches.
         part.stats.leave_out(&self.gap_run);
         let offsets = &self.gap_run.offsets;
         tracing::info!(group = %part.id(), ?offsets, "gap batches are shed");

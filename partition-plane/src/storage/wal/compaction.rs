@@ -1,4 +1,5 @@
-//! Decides when to compact a prepare log, by a checkpoint long before the log is half full.
+//! Decides when to *compact* a partition's prepare log: to take a checkpoint long before the log is
+//! half full, which is when it would take one otherwise.
 //!
 //! The checkpoint lets the log *drain*: its records up to that op become dead, and a rewrite of the
 //! file drops them. A compaction frees memory, shrinks the file, or removes messages that retention
@@ -53,7 +54,7 @@ impl CheckpointTarget {
         Some(Self { op, offset, epoch })
     }
 
-    /// Returns the point at which a restart or an install has left the replica.
+    /// Returns the target at `op`, where a restart or an install has left the replica.
     pub(super) fn initial(op: Op, part: &Partition) -> Self {
         let batch = part.replica.log().iter().find_map(BatchHeader::of_prepare);
         Self {
@@ -67,21 +68,24 @@ impl CheckpointTarget {
 /// Why a log is compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CompactionReason {
+    /// The plane has asked the log to free memory.
     Memory,
+    /// The file has grown large enough to be worth a rewrite.
     Size,
     /// Retention, a purge or an install has removed messages that the file may have.
     Removal,
 }
 
-/// The state behind that decision, for one log.
+/// The state from which one log decides when to compact.
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
-    /// The file has no record older than this point.
+    /// The file has no record older than this target.
     oldest: CheckpointTarget,
     /// The last checkpoint that was taken to shrink the file.
     shrunk_at: Op,
     /// The tick of the next check, and the applied op at the previous check.
     check: Option<(u64, Op)>,
+    /// Whether the plane has asked this log to free memory.
     is_memory_wanted: bool,
 }
 
@@ -127,6 +131,7 @@ impl Compaction {
         let has_removed = applied > self.oldest.op
             && (self.oldest.epoch != Some(part.manifest.epoch)
                 || self.oldest.offset < part.segments.start());
+        // `wal_bytes_max` is the capacity of the log.
         let idle_bytes = IDLE_BYTES.min(cx.limits.wal_bytes_max / 4);
         if !has_removed && (wal.file_len() < idle_bytes || applied <= self.shrunk_at) {
             return None;
@@ -173,8 +178,8 @@ impl Compaction {
             }
             CompactionReason::Size => {
                 self.shrunk_at = target.op;
-                // Appends wait while the live records are copied, so a busy log must have few of
-                // them.
+                // Appends wait while the live records are copied, so they may be at most a ninth of
+                // the file, or half if no op follows the checkpoint.
                 let live_share = if target.op == part.replica.op_head() {
                     2
                 } else {
@@ -209,12 +214,12 @@ fn record_memory(wal: &Wal, below: Op) -> u64 {
     (live + wal.dead_ops() as u64) * RECORD_MEMORY
 }
 
-/// Whether a compaction is safe now. A rewrite needs free space, and a restart needs the marker of
-/// an unfinished removal to stay in the log.
+/// Whether a compaction is safe now. A rewrite needs free space, and a restart needs the purge or
+/// drop marker of an unfinished removal to stay in the log.
 fn is_possible(part: &Partition, cx: &Context) -> bool {
     !cx.disk.is_full
-        // The replica awaits no state transfer, has applied the ops up to its last purge or
-        // install, and has removed the segments that its drop markers name.
+        // The replica awaits no state transfer, has applied the ops up to its last purge or install
+        // (`no_effect_through`), and has removed the segments that its drop markers name.
         && !part.needs_state_transfer()
         && part.replica.commit_min() >= part.state.no_effect_through
         && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0

@@ -2,8 +2,9 @@
 //! lead`, `biplane freeze`, and the handover for `biplane recover root-password`.
 //!
 //! A `Steering` is one such command. None of them is an op in a log: they change this node's state
-//! or start a handover. A *thaw* undoes a freeze. The driver first asks `check`, so that it can
-//! tell the operator why a command would have no effect.
+//! or start a handover. `Lead` makes a given node the metadata primary, a *thaw* undoes a freeze,
+//! and `Undrain` lets a drained node lead again. The driver first asks `check`, so that it can tell
+//! the operator of an *obstacle*: a reason why a command would have no effect.
 //!
 //! An `Account` identifies the operator's user. A node reports `wants_lead` while it has a reset of
 //! root's password to run. A `Moment` is a time both in ticks and by the wall clock.
@@ -32,9 +33,11 @@ pub(super) fn check(
     command: Steering,
 ) -> Result<Option<&'static str>, ErrorCode> {
     if matches!(command, Steering::Freeze | Steering::Thaw) {
-        // These commands need the same permissions as a backup.
+        // These commands need the same permissions as `biplane backup`.
         may_back_up(metadata, operator)?;
         let level = agreement.level_report(metadata.replica().config());
+        // The feature level is about to rise if it is below that of this node's build, and nothing
+        // keeps it there.
         let is_rising = level.cluster < level.build && level.obstacles.is_empty();
         return match obstacle(agreement, metadata, command) {
             Some(reason) if reason == NO_PRIMARY || is_rising => {
@@ -98,6 +101,7 @@ pub(super) fn run(
         return false;
     }
     let may_change_freeze = may_change_freeze(agreement);
+    // `freezing` is this node's state of the freeze, and `leadership` decides whether it leads.
     let (view, freezing) = (metadata.view(), &mut agreement.freezing);
     match command {
         Steering::Freeze => freezing.freeze(view, now.micros, now.tick),
