@@ -1,5 +1,6 @@
 //! [`Log`]: the description of a partition that the host passes to the plane when it creates,
-//! reopens or updates that partition.
+//! reopens or updates that partition. The plane does not read the cluster's metadata, so this is
+//! how it learns which partitions exist. A *log* here is a whole partition, not its prepare log.
 
 use biplane_wire::{GroupId, View};
 
@@ -10,7 +11,7 @@ use super::spec::GroupSpec;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Log {
-    /// The packed stream, topic and partition.
+    /// The id of the partition's group, which combines its stream, topic and partition ids.
     pub group: GroupId,
     /// The topology revision that created the log, from 1. It never changes: a higher value means a
     /// new log with the same id, which deletes the files of this one.
@@ -22,7 +23,7 @@ pub struct Log {
     pub created_at: Option<u64>,
     /// The view in which the log starts. It determines the first primary.
     pub created_view: View,
-    /// Durability, segment size, and retention, which runs every
+    /// The topic's durability policy, segment size and retention. Retention runs every
     /// [`retention_ticks`](crate::Limits::retention_ticks).
     pub options: TopicOptions,
     /// Raising this number purges the log. The purge is complete once a majority of nodes has been
@@ -31,8 +32,8 @@ pub struct Log {
     pub purge_generation: u64,
     /// Sealed segments up to this offset are deleted; 0 for none.
     pub deleted_up_to: u64,
-    /// Whether messages expire on time: segments are also sealed by age and by the topic's size
-    /// limit. Otherwise only full segments can expire.
+    /// Whether messages expire on time, because a segment is also sealed when it is old or the
+    /// topic reaches its size limit. Otherwise only full segments can expire.
     pub has_prompt_retention: bool,
     /// Whether the disk space for a whole segment is allocated when it begins, by an empty write at
     /// its end.
@@ -64,6 +65,8 @@ impl Log {
         }
     }
 
+    /// Converts to the plane's own description. `is_new` says that the partition is being created
+    /// right now.
     pub(crate) fn into_spec(self, is_new: bool) -> GroupSpec {
         GroupSpec {
             group: self.group,
@@ -77,8 +80,8 @@ impl Log {
     }
 }
 
-/// Drops `is_new`, which says that the partition is being created right now. The host expresses
-/// that by calling the plane's `create` instead of `rejoin`.
+/// Drops `is_new`. The host expresses it by its choice of call: the plane's `create` for a new
+/// partition, and `rejoin` for one that may have run before.
 impl From<GroupSpec> for Log {
     fn from(spec: GroupSpec) -> Self {
         Self {

@@ -1,5 +1,6 @@
 //! The options that a host sets for one start of the node, and the reports of data loss and of
-//! scrub progress that it gets back.
+//! scrub progress that it gets back. The options carry what the plane cannot find out itself, such
+//! as how the last process ended and which losses an operator accepts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -41,7 +42,7 @@ pub struct RecoveryOptions {
     /// survived. So it must change whenever they may have been lost. 0 means unknown.
     pub page_cache_id: u64,
     /// Offsets that a node without peers reserves ahead, and skips when it may have lost messages.
-    /// With 0 it skips only the lost offsets of which its files still have a record.
+    /// With 0 the node skips only the lost offsets of which its files still have a record.
     pub offset_lease: u64,
     /// Bytes of segments that the scrub verifies in a second; 0 for no scrub.
     pub scrub_bytes_per_second: u64,
@@ -57,12 +58,12 @@ pub struct RecoveryOptions {
     /// report the disk's [free space](crate::Conditions::disk_room), and that it [accepts no more
     /// writes](crate::Conditions::is_closed) while it waits for the files to be written.
     pub hold_ticks: u64,
-    /// The number of partitions that may defer flushes. All other limits on deferred ops derive
-    /// from it, so a simulation lowers it to reach them.
+    /// The most partitions that may have deferred ("held") ops at a time. All other limits on
+    /// deferred ops derive from it, so a simulation lowers it to reach them.
     #[doc(hidden)]
     pub holders_max: usize,
-    /// The number of partitions with small writes at which the tail log comes into use. A
-    /// simulation lowers it.
+    /// The number of partitions with small writes (the "crowd") at which the tail log comes into
+    /// use. A simulation lowers it.
     #[doc(hidden)]
     pub tail_crowd: usize,
     /// The length of an offset jump, which a simulation lowers. It must be the same on all replicas
@@ -96,8 +97,8 @@ impl Default for RecoveryOptions {
 }
 
 impl RecoveryOptions {
-    /// Returns the default plus the server's settings for `offset_lease` and the scrub. `Default`
-    /// is released API and leaves both off.
+    /// Returns the options that `PartitionPlane::start` uses: the default, with the offset lease
+    /// and the scrub turned on. `Default` leaves both off, and hosts may rely on that.
     pub(crate) fn with_all_rules() -> Self {
         Self {
             offset_lease: 1 << 16,

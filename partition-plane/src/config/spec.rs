@@ -1,4 +1,7 @@
-//! The configuration of a plane, the identity of its node, and the metadata of one partition.
+//! The configuration of a plane, the identity of its node, and the metadata of one partition. The
+//! plane reads no configuration and no metadata itself, so the host passes these in.
+//!
+//! *Identity* here means a node's place in its cluster, not the checksum of a prepare.
 
 use biplane_journal::Identity;
 use biplane_vsr as vsr;
@@ -9,9 +12,9 @@ use super::limits::{Limits, TopicOptions};
 /// The configuration from which a plane is built.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// The cluster.
+    /// The id of the cluster.
     pub cluster: ClusterId,
-    /// This replica.
+    /// The replica id of this node, which is the same in all groups.
     pub replica: ReplicaId,
     /// The number of replicas in the cluster.
     pub replica_count: u8,
@@ -19,7 +22,8 @@ pub struct Config {
     pub limits: Limits,
     /// Timers of the consensus core, in ticks.
     pub timers: vsr::Timers,
-    /// How often a restarted replica asks for the current view before it takes part in elections.
+    /// How many times a restarted replica asks for the current view before it takes part in
+    /// elections.
     pub view_probe_attempts_max: u8,
     /// The seed for all jitter and nonces. It must differ at every boot.
     pub seed: u64,
@@ -28,9 +32,9 @@ pub struct Config {
 /// The cluster and the replica id of this node. Its superblocks must record the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeIdentity {
-    /// The cluster.
+    /// The id of the cluster.
     pub cluster: ClusterId,
-    /// This replica.
+    /// The replica id of this node.
     pub replica: ReplicaId,
     /// The number of replicas in the cluster.
     pub replica_count: u8,
@@ -54,12 +58,12 @@ impl NodeIdentity {
 /// The committed metadata of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSpec {
-    /// The packed stream, topic and partition.
+    /// The id of the partition's group, which combines its stream, topic and partition ids.
     pub group: GroupId,
-    /// The metadata revision that created the partition. It distinguishes incarnations of one id.
+    /// The topology revision that created the partition. It distinguishes incarnations of one id.
     pub created_revision: u64,
     /// The view in which a new group starts, which selects its first primary (chapter 06 section
-    /// 2.1); ignored when files exist.
+    /// 2.1). The plane ignores it if the partition already has files.
     pub created_view: View,
     /// Whether the op that creates the partition is being applied right now. After a restart, or
     /// when metadata came by state transfer, the group may have run elsewhere for a long time. If

@@ -1,6 +1,6 @@
 //! Verifies, stamps and slices message batches. This is a thin layer over the wire crate's batch
 //! format (spec chapter 01 section 12, chapter 06 section 1.4). It adds an owned header, and errors
-//! that map to client status codes.
+//! that map to client status codes, so that all parts of the plane check batches in the same way.
 //!
 //! A node verifies a batch once, where the batch enters it: at admission on the primary, before
 //! journaling on a backup, and when it reads a segment. Stamping rewrites three header fields and
@@ -20,7 +20,7 @@ pub const BATCH_HEADER: usize = BATCH_HEADER_SIZE;
 /// The fields of a batch header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The partition id (not the group); 0 from a producer.
+    /// The partition's id within its topic, not its `GroupId`; 0 from a producer.
     pub partition_id: u64,
     /// Offset of the first message; 0 from a producer.
     pub base_offset: u64,
@@ -144,6 +144,7 @@ pub fn verify(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 ///
 /// If `batch` is not a valid batch. Admission has already verified it.
 pub fn stamp(batch: &mut [u8], base_offset: u64, base_timestamp: u64) -> BatchMeta {
+    // Admission has converted the client's batch by writing the partition id into it.
     let partition = BatchHeader::read(batch).and_then(|it| u32::try_from(it.partition_id).ok());
     let partition = partition.expect("a batch converted at admission");
     stamp_batch(batch, partition, base_offset, base_timestamp)
@@ -166,6 +167,7 @@ pub struct Slice {
 /// Selects the frames `skip..skip + take` of a batch, or as many of them as it has. Returns `None`
 /// if that leaves no frame, or if the layout is broken.
 pub fn slice(batch: &[u8], skip: u32, take: u32) -> Option<Slice> {
+    // `Verify::Layout` checks lengths and counts, but no checksums.
     let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
     let chosen = || batch.frame_ranges().skip(skip as usize).take(take as usize);
     let mut frames: Option<std::ops::Range<usize>> = None;

@@ -3,7 +3,8 @@
 //!
 //! The plane knows only this layout. The key, the algorithm and the nonces belong to the host's
 //! [`Cipher`], so the plane stays deterministic if the cipher is. After a key rotation, `all_keys`
-//! lists the current key and the previous ones.
+//! lists the current key and the previous ones. A *frame* here is one message of a batch, and *user
+//! headers* are the key-value pairs that a producer attaches to a message.
 
 use biplane_wire::batch::FRAME_HEADER_SIZE;
 use biplane_wire::{BatchHeader, FrameBuffer, RoutedRequestHeader, xxh3};
@@ -78,6 +79,7 @@ pub(crate) fn encrypt_request(
     let lengths = plain.map(|it| (it.payload.len(), it.user_headers.len()));
     let (lengths, from): (Vec<_>, _) = (lengths.collect(), request.body().len());
     request.extend(growth);
+    // This is the header of the whole request: the client's header plus the id of the group.
     let mut header = *request.header::<RoutedRequestHeader>();
     header.frame.set_size(u32::try_from(request.size()).ok()?);
     request.set_header(&header);
@@ -134,8 +136,8 @@ impl InPlaceEncryptor<'_> {
     }
 }
 
-/// Decrypts the batches of a poll reply into one buffer. The error is the offset of the first
-/// message that does not decrypt.
+/// Decrypts the batches of a poll reply, whose body is a list of `BodyPart`s, into one buffer. The
+/// error is the offset of the first message that does not decrypt.
 pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Result<BodyPart, u64> {
     let mut buffer = cipher.buffer(batches.iter().map(|part| part.as_bytes().len()).sum());
     let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
@@ -148,7 +150,8 @@ pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Resu
             stored => stored,
         };
         let (head, out) = buffer.as_mut_bytes()[at..].split_at_mut(BATCH_HEADER);
-        // A batch has one key. Try that of the previous batch first: it is nearly always the same.
+        // All messages of a batch have the same key. It is nearly always the key of the previous
+        // batch, so that one is tried first.
         let decrypted = decrypt_frames(key, stored, out).or_else(|rest| {
             let written;
             (key, written) = all_keys(cipher)
@@ -157,6 +160,7 @@ pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Resu
             Ok(written)
         });
         let written = decrypted.map_err(|rest: &[u8]| {
+            // A message stores its offset as a delta from the batch's base offset.
             let delta = rest.get(OFFSET_DELTA_AT..).and_then(<[u8]>::first_chunk);
             let delta = delta.map_or(0, |it| u32::from_le_bytes(*it));
             header.base_offset().saturating_add(delta.into())

@@ -1,8 +1,9 @@
 //! The key under which a consumer offset is stored, and what the stored number means.
 //!
 //! Prepares, files and state transfers know only two kinds of keys: consumers and consumer groups.
-//! A group can also store "nothing read yet" or an external offset. Those use reserved ranges of
-//! group ids, so that no format has to change (docs/protocol/consumer-offsets.md).
+//! Here a *group* is always a consumer group, and a *plain* consumer belongs to none. A group can
+//! also store "nothing read yet" or an external offset. Those use reserved ranges of group ids, so
+//! that no format has to change (docs/protocol/consumer-offsets.md).
 
 /// The size of a reserved range. Only groups with lower ids can use such a range.
 const RANGE_IDS: u32 = 1 << 28;
@@ -34,8 +35,8 @@ impl ConsumerKey {
     /// Returns the key under which a group stores a number with this meaning, or `None` if the
     /// group's id is too high.
     ///
-    /// Older replicas treat every number as [`Meaning::LastRead`], so a host must store no other
-    /// meaning while the cluster has such replicas.
+    /// Replicas of older releases treat every number as [`Meaning::LastRead`], so a host must store
+    /// no other meaning while the cluster has such replicas.
     pub fn of_group(id: u32, meaning: Meaning) -> Option<Self> {
         let (base, ids) = match meaning {
             Meaning::LastRead => (0, NOTHING_READ_BASE),
@@ -66,8 +67,8 @@ impl ConsumerKey {
         }
     }
 
-    /// Returns the first offset that the number `stored` protects from retention, if it protects
-    /// any.
+    /// Returns the first offset that the number `stored` protects ("holds") from retention, if it
+    /// protects any.
     pub fn holds_from(self, stored: u64) -> Option<u64> {
         match self.meaning() {
             Meaning::LastRead => Some(stored.saturating_add(1)),
@@ -103,8 +104,8 @@ impl ConsumerKey {
         }
     }
 
-    /// Whether two keys count against the same limit. Consumers, groups and external groups each
-    /// have their own.
+    /// Whether two keys count against the same limit on the number of stored offsets. Plain
+    /// consumers, groups and external offsets each have their own limit.
     pub(super) fn shares_limit_with(self, other: Self) -> bool {
         let is_group = |key| matches!(key, Self::Group(_));
         let is_external = |key: Self| key.meaning() == Meaning::External;

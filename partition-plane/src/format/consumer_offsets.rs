@@ -1,5 +1,6 @@
 //! The stored offsets of a partition's consumers and consumer groups, and the format of their files
-//! (spec chapter 06 section 10).
+//! (spec chapter 06 section 10). They let a consumer resume where it stopped. A *store* is a
+//! request to set such an offset, and a *group* here is a consumer group.
 //!
 //! There are two layers. *Committed* offsets are equal on every replica. *Eager* offsets exist only
 //! on the primary: a poll with auto-commit advances them before its store commits, so that the next
@@ -77,7 +78,8 @@ pub struct ConsumerOffsets {
     dirty: BTreeSet<ConsumerKey>,
     /// The keys with uncommitted stores, which admission counts against the limit.
     pending: BTreeMap<ConsumerKey, PendingStores>,
-    /// The maximum number of keys of each kind.
+    /// The maximum number of keys of each kind: plain consumers (those in no group), groups, and
+    /// external offsets.
     limit: usize,
 }
 
@@ -164,7 +166,8 @@ impl ConsumerOffsets {
         self.dirty.insert(key);
     }
 
-    /// Applies a committed auto-commit store, which never moves the offset backwards.
+    /// Applies a committed auto-commit store by folding it in: the higher offset wins, so it never
+    /// moves backwards.
     pub fn fold(&mut self, key: ConsumerKey, offset: u64) {
         self.release_promise(key);
         let stored = self.committed.get(&key).copied();
@@ -195,7 +198,8 @@ impl ConsumerOffsets {
         }
     }
 
-    /// Returns the lowest committed last-read offset, which is that of the slowest consumer.
+    /// Returns the lowest committed last-read offset, which is that of the slowest consumer. It is
+    /// a "barrier" for retention, and is unrelated to the frame of that name.
     pub fn barrier(&self) -> Option<u64> {
         let read = (self.committed.iter()).filter(|(key, _)| key.meaning() == Meaning::LastRead);
         read.map(|(_, offset)| *offset).min()

@@ -1,12 +1,13 @@
 //! Encodes and decodes the bodies of `StoreConsumerOffset` and `DeleteConsumerOffset` (spec chapter
-//! 06 section 10.1).
+//! 06 section 10.1), the requests that set and remove a consumer offset.
 //!
 //! A prepare carries the client's body unchanged, so every replica decodes the same bytes. The
 //! decoder skips the stream, topic and partition in the body, because the group in the header
 //! already identifies the partition.
 //!
 //! The body ends in an *acknowledgement level*, by which the client asks for its reply after the
-//! commit (1) or does not insist on that (0). "Group" in `ConsumerKey` means a consumer group.
+//! commit (1) or does not insist on that (0). "Group" in `ConsumerKey` and `KIND_GROUP` means a
+//! consumer group.
 
 use biplane_wire::{Operation, PartitionKey, xxh32};
 
@@ -82,7 +83,8 @@ impl OffsetRequest {
     }
 }
 
-/// Decodes an identifier: a number, or a name, which is hashed. Also returns the remaining bytes.
+/// Decodes the identifier of a consumer, stream or topic: a number, or a name, which is hashed to
+/// one. Also returns the remaining bytes.
 fn identifier(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let ([kind, len], rest) = bytes.split_first_chunk::<2>()?;
     let (value, rest) = rest.split_at_checked(usize::from(*len))?;
@@ -95,6 +97,7 @@ fn identifier(bytes: &[u8]) -> Option<(u32, &[u8])> {
 }
 
 /// Encodes the body of a store that the server submits itself or, without an offset, of a delete.
+/// `partition` has the ids of the stream, the topic and the partition.
 pub fn encode(key: ConsumerKey, partition: PartitionKey, offset: Option<u64>) -> Vec<u8> {
     let mut out = Vec::with_capacity(33);
     let mut numeric = |prefix: Option<u8>, id: u32| {

@@ -1,13 +1,13 @@
 //! The file `owner`, which names the partition that a folder belongs to. Partition ids are reused,
-//! so the folder's path alone does not identify the partition.
+//! so the folder's path alone does not identify the partition. The file has four fields of 8 bytes:
 //!
 //! ```text
 //!   created revision 8 | created at 8 | id of the history, or 0, 8 | XXH3 8
 //! ```
 //!
-//! A new folder syncs this file before it receives messages, because after a crash only this file
-//! can prove that the folder's partition was deleted. The write is allowed to fail, so that a full
-//! disk does not keep a node from starting. A missing or damaged file is rewritten after the
+//! The plane syncs this file before a new folder receives messages, because after a crash only this
+//! file can prove that the folder's partition was deleted. The write is allowed to fail, so that a
+//! full disk does not keep a node from starting. A missing or damaged file is rewritten after the
 //! partition next opens.
 
 use biplane_journal::{Chunk, DiskOp};
@@ -22,7 +22,7 @@ pub(crate) const FILE_BYTES: u64 = 32;
 /// The content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OwnerRecord {
-    /// The metadata revision that created the partition.
+    /// The topology revision that created the partition.
     pub(crate) revision: u64,
     /// The creation time. It distinguishes partitions that were created at the same revision by two
     /// copies of one cluster that have continued separately.
@@ -42,13 +42,13 @@ impl OwnerRecord {
             && self.compare_history(other.history_id) != Kinship::Other
     }
 
-    /// Returns a synced write of the file.
+    /// Returns a synced write of the file, in the partition folder that `paths` names.
     pub(crate) fn write(self, paths: &Paths) -> DiskOp {
         paths::write(paths.file(FILE_NAME), 0, self.encode(), true)
     }
 
-    /// Returns an unsynced write, for updating all folders of a node in turn. Their flushes must
-    /// not wait for thousands of syncs.
+    /// Returns an unsynced write. The plane uses it when it updates all folders of a node in turn,
+    /// because the partitions' flushes must not wait for thousands of syncs.
     pub(crate) fn write_unsynced(self, paths: &Paths) -> DiskOp {
         paths::write(paths.file(FILE_NAME), 0, self.encode(), false)
     }

@@ -1,5 +1,6 @@
 //! Builds the paths of a partition's files, relative to the data folder (spec chapter 06 section
-//! 14.1), and the disk ops on them that several modules need. Nothing here performs I/O.
+//! 14.1), and the disk ops on them that several modules need. It keeps the layout of a partition
+//! folder in one place, and performs no I/O.
 //!
 //! The segment manifest has two files: `segments.end` records where the synced segments end, and
 //! `segments.table` lists the segments and the offset files. The file `checkpoints` has the
@@ -34,7 +35,7 @@ pub(crate) const TOMBSTONE: &str = ".deleted";
 /// install did not finish.
 pub(crate) const INSTALL_BEGUN_FILE: &str = "install.begun";
 
-/// The file with the number of times that the node had replaced this partition's folder when it
+/// The file that counts how often the node had replaced a lost folder of this partition when it
 /// created the present one.
 pub(crate) const REPLACEMENT_COUNT_FILE: &str = "refills";
 /// The file in which a clean stop saves what it knew about the sends of protocol 0.12 sessions, to
@@ -45,14 +46,14 @@ pub(crate) const RECEIPTS: &str = "receipts";
 #[derive(Debug, Clone)]
 pub(crate) struct Paths {
     dir: DiskPath,
-    /// The cached path of `segments.end`, which a single node writes for every send.
+    /// The cached path of `segments.end`, which a node without peers writes for every send.
     end_file: OnceLock<DiskPath>,
-    /// The cached path of `checkpoints`, which a cluster node writes for every flush.
+    /// The cached path of `checkpoints`, which a node with peers writes for every flush.
     checkpoints: OnceLock<DiskPath>,
 }
 
 impl Paths {
-    /// Returns the paths of the partition `key`.
+    /// Returns the paths of the partition with the stream, topic and partition ids in `key`.
     pub(crate) fn new(key: PartitionKey) -> Self {
         let PartitionKey {
             stream,
@@ -94,7 +95,7 @@ impl Paths {
             .expect("a suffix of allowed characters")
     }
 
-    /// Returns the file that keeps redo writes while this partition's folder is missing.
+    /// Returns the file with this partition's kept writes.
     pub(crate) fn kept_writes(&self) -> DiskPath {
         kept_writes(&self.dir)
     }
@@ -118,7 +119,8 @@ impl Paths {
         self.checkpoints.get_or_init(build).clone()
     }
 
-    /// Returns the log file of the segment that starts at `start`.
+    /// Returns the `.log` file, which has the batches, of the segment that starts at offset
+    /// `start`.
     pub(crate) fn log(&self, start: u64) -> DiskPath {
         self.file(&segments::log_name(start))
     }
@@ -128,7 +130,7 @@ impl Paths {
         self.file(&segments::index_name(start))
     }
 
-    /// Returns the offset file of `key`.
+    /// Returns the file with the consumer offset of `key`, a consumer or a consumer group.
     pub(crate) fn offset(&self, key: ConsumerKey) -> DiskPath {
         self.file(&key.file())
     }
@@ -165,7 +167,8 @@ impl Paths {
         [log, index, self.sync_dir()]
     }
 
-    /// Returns the op that records that the purge of this generation begins at `op`.
+    /// Returns the op that records that the purge of this generation begins at the log entry `op`.
+    /// `Floor` is the content of `purge.floor`.
     pub(crate) fn begin_purge(&self, generation: u64, op: Op, revision: u64) -> DiskOp {
         let floor = Floor::at(generation, op).encode(revision);
         replace(self.file(purge_record::FLOOR_NAME), floor)
@@ -241,8 +244,8 @@ pub(crate) fn replace(path: DiskPath, bytes: impl Into<Vec<u8>>) -> DiskOp {
     DiskOp::Replace { path, data }
 }
 
-/// Returns the op that replaces one of the two superblock copies in `dir`. `sequence` selects the
-/// copy.
+/// Returns the op that replaces one of the two superblock copies in `dir`. `sequence` counts the
+/// writes of the superblock, and selects the copy.
 pub(crate) fn superblock_write(dir: &DiskPath, record: &SuperblockRecord, sequence: u64) -> DiskOp {
     let path = dir.join(SuperblockCopy::of(sequence).name());
     let path = path.expect("a name of allowed characters");

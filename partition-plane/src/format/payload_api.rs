@@ -37,12 +37,14 @@ pub fn send_request(
         messages_count: u32::try_from(batch.len()).unwrap_or(u32::MAX),
     };
     let body = SendMessages::encode(&destination, &batch.finish()?);
+    // A routed header is a client's request header plus the id of the group.
     let mut header = RoutedRequestHeader::new(Command::Request);
     header.set_group(group);
     header.set_client(client);
     header.set_session(1);
     header.set_request(request);
     header.set_operation(Operation::SendMessages);
+    // `into_unique` converts the shared frame into a mutable one.
     Ok(Message::from_parts(header, &body).into_unique())
 }
 
@@ -54,7 +56,8 @@ impl PollReply {
     /// A batch does not verify.
     pub fn messages(&self) -> Result<Vec<(u64, Vec<u8>)>, BatchError> {
         let body = concat_parts(&self.body);
-        // The body begins with the partition id, its last offset and the message count.
+        // The prefix of the body has the partition id, its last offset and the message count. The
+        // batches follow.
         let records = body.get(PREFIX_BYTES..).unwrap_or_default();
         let mut messages = Vec::new();
         for batch in Batches::new(records, Verify::Checksums) {

@@ -1,7 +1,9 @@
 //! Selects the messages that a poll returns (spec chapter 06 section 11): where it starts, which
 //! messages of which batches it includes, and how a partly included batch is rewritten.
 //!
-//! It performs no I/O. The caller supplies the batches, from memory or from disk, in offset order.
+//! It performs no I/O, so that polls from memory and from disk follow the same rules. The caller
+//! *offers* the batches, that is, passes them to a `Selection` one by one in offset order. The
+//! reply's body is a list of `BodyPart`s, which share the batches' bytes instead of copying them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ pub enum Strategy {
     Next,
 }
 
-/// A strategy resolved against the log.
+/// The start of a poll, once its strategy has been applied to the partition's current offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
     /// Nothing can be returned.
@@ -99,7 +101,7 @@ pub trait BatchSource {
     fn range(&self, range: Range<usize>) -> Option<BodyPart>;
 }
 
-/// A batch that was read from a segment.
+/// A batch that was read from a segment into a shared buffer.
 pub(crate) struct ReadSource(pub(crate) ReadBytes);
 
 impl BatchSource for ReadSource {
@@ -123,6 +125,7 @@ pub struct Selection {
     start: Start,
     /// The highest offset that may be returned.
     ceiling: u64,
+    /// The most messages to collect.
     wanted: u32,
     next: Option<u64>,
     /// The offset of the last message collected.
@@ -166,6 +169,7 @@ impl Selection {
         let (limit, count_min) = self
             .strict_limit
             .filter(|it| self.bytes + batch.len() > it.0)?;
+        // `Verify::Layout` checks lengths and counts, but no checksums.
         let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
         let mut bytes = self.bytes + batch::BATCH_HEADER;
         let fit = batch.frames().skip(skip as usize).position(|frame| {
@@ -203,6 +207,7 @@ impl Selection {
     }
 
     /// Adds the wanted messages of a batch, which must come after every batch offered before.
+    /// `meta` has the batch's offsets and timestamp, and `source` its bytes.
     pub fn offer(&mut self, meta: &BatchMeta, source: &impl BatchSource) -> Taken {
         if self.is_full() || meta.base_offset > self.ceiling {
             return Taken::Done;

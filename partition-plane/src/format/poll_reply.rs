@@ -1,5 +1,5 @@
-//! The reply to a poll. Its body is a list of parts that share their bytes with the log or with a
-//! disk read, so that messages reach the socket without being copied.
+//! The reply to a poll. Its body is a list of parts that share their bytes with prepares in memory
+//! or with a disk read, so that messages reach the socket without being copied.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use biplane_journal::ReadBytes;
 use biplane_wire::Message;
 
-/// A piece of a poll body. Most pieces share their bytes with the log or a disk read.
+/// One part of the body of a poll reply.
 #[derive(Debug, Clone)]
 pub enum BodyPart {
     /// The whole body of a prepare: one batch.
@@ -16,7 +16,7 @@ pub enum BodyPart {
     BodyRange(Message, Range<usize>),
     /// A rewritten batch header, or the 16-byte prefix with which every poll body begins.
     Bytes(Arc<[u8]>),
-    /// Bytes read from a segment.
+    /// Bytes that were read from a segment into a shared buffer.
     Read(ReadBytes),
 }
 

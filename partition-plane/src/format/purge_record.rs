@@ -6,8 +6,8 @@
 //! a checksum. A purge writes it before removing anything, and again with a flag when it has
 //! finished.
 //!
-//! Both files name the partition's incarnation, so that a file from an earlier incarnation can
-//! neither hide a purge nor cause one.
+//! Both files name the partition's incarnation by its `created_revision`, so that a file from an
+//! earlier incarnation can neither hide a purge nor cause one.
 
 use biplane_journal::DiskOp;
 use biplane_wire::{Op, xxh3};
@@ -42,8 +42,8 @@ pub const FLOOR_NAME: &str = "purge.floor";
 /// Size of that file.
 pub const FLOOR_BYTES: usize = 40;
 
-/// The fourth 8-byte field of a finished purge. Releases up to 0.5.0 write 0 there and ignore the
-/// field.
+/// The value of the state, the fourth 8-byte field of `purge.floor`, once the purge has finished.
+/// Releases up to 0.5.0 write 0 there and ignore the field.
 const FINISHED: u64 = 4;
 
 /// The content of `purge.floor`: the generation and the op of the last purge.
@@ -53,8 +53,8 @@ pub struct Floor {
     pub generation: u64,
     /// Committed ops up to this one have no effect any more.
     pub op: Op,
-    /// Whether the op was chosen without a purge marker in the log. The file format has a value for
-    /// this, which is decoded but never set by the plane.
+    /// Whether the op was chosen ahead of the purge marker, that is, without that marker in the
+    /// log. The file format has a state for this, which the plane decodes but never sets.
     pub is_ahead: bool,
     /// Whether no purge marker in the log has since shown that op to be the right one. The plane
     /// never sets this either.
@@ -122,9 +122,9 @@ pub(crate) fn is_finished(floor: &[u8]) -> bool {
     floor.get(24..32) == Some(&FINISHED.to_le_bytes())
 }
 
-/// Whether `op` records a finished purge. That write is allowed to fail, so that a full disk blocks
-/// neither a purge nor startup. The folder then resembles one from an older release, and the next
-/// startup repeats the write.
+/// Whether the disk request `op` records a finished purge. That write is allowed to fail, so that a
+/// full disk blocks neither a purge nor startup. The folder then resembles one from an older
+/// release, and the next startup repeats the write.
 pub(crate) fn is_finished_write(op: &DiskOp) -> bool {
     let DiskOp::Replace { path, data } = op else {
         return false;

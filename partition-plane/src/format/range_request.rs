@@ -1,23 +1,25 @@
 //! The wire encoding of segment repair. A replica fetches the bytes of a damaged range with the
 //! ordinary state transfer messages, and marks the request by a [`RangeRequest`] as its nonce.
 //!
-//! An older replica sees an ordinary transfer, of which the requester pulls only some chunks. A
-//! replica that recognises the nonce answers at once, even as a backup, keeps no offer, and sends
-//! whole verified batches. If its own copy is damaged there, its chunk begins at a later byte than
-//! was requested.
+//! A peer of an older release sees an ordinary transfer, of which the requester pulls only some
+//! chunks. A replica that recognises the nonce answers at once, even as a backup, keeps no offer,
+//! and sends whole verified batches. If its own copy is damaged there, its chunk begins at a later
+//! byte than was requested.
 //!
 //! Segments may begin at different offsets on the peer, so byte positions may not match. If the
 //! peer's list of artifacts (its *manifest*) has an entry of the kind [`SUPPORTS_OFFSET_REQUESTS`],
 //! a chunk request may name a [`HoleEdge`] as its artifact, and a message offset instead of a byte
-//! position. The chunk repeats both.
+//! position. The chunk that answers it repeats both.
 //!
 //! A `RangeRequest` names the segment, carries the `generation_tag`, and says whether a replica
-//! that is not up to date should answer too.
+//! that is not up to date should answer too. A *chunk* here is the piece of an artifact that one
+//! transfer frame carries.
 
 pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;
 
-/// The value in place of a segment start that requests the consumer offsets.
+/// The value that a `RangeRequest` has in place of a segment's first offset, to ask for the
+/// consumer offsets.
 pub(crate) const CONSUMER_OFFSETS_REQUEST: u64 = u64::MAX;
 
 /// The kind of a manifest entry that has no artifact, and announces support for requests by offset.

@@ -1,6 +1,9 @@
 //! Builds the reply frames for writes to a partition: for a committed op, a rejected request, and a
 //! retry (spec chapter 06 section 8). Each kind is built only here, so that all code paths answer
 //! clients with the same bytes.
+//!
+//! A `RoutedRequestHeader` is a client's request header plus the id of the group. A `PartitionKey`
+//! has the ids of a stream, a topic and a partition.
 
 use std::collections::VecDeque;
 
@@ -30,6 +33,7 @@ impl SendReplyPool {
     fn message(&mut self, mut header: ReplyHeader, body: &[u8; SEND_REPLY_BYTES]) -> Message {
         header.frame.set_size((HEADER_SIZE + body.len()) as u32);
         if let Some(mut oldest) = self.sent.pop_front() {
+            // This overwrites the buffer, unless something else still refers to it.
             if oldest.reuse_with(&header, body) {
                 self.sent.push_back(oldest.clone());
                 return oldest;
@@ -45,7 +49,8 @@ impl SendReplyPool {
     }
 }
 
-/// The header fields that describe the replica, in replies that are not built from a prepare.
+/// The header fields that describe the replying replica, in replies that are not built from a
+/// prepare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReplyingReplica {
     pub(crate) cluster: ClusterId,
@@ -65,6 +70,7 @@ pub(crate) fn committed(
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.frame.set_cluster(prepare.frame.cluster());
     reply.frame.set_view(prepare.frame.view());
+    // `release` is a header field that the prepare has copied from the client's request.
     reply.frame.set_release(prepare.frame.release());
     reply.frame.set_replica(prepare.frame.replica());
     reply.set_request_checksum(prepare.request_checksum());

@@ -1,6 +1,8 @@
 //! The in-memory description of one segment and its sparse index. A segment is a `.log` file of
 //! batches. Its `.index` file maps some offsets and timestamps to byte positions, so that a poll
 //! need not scan from the start (spec chapter 06 sections 14.2 and 14.3).
+//!
+//! Here *log* means that `.log` file, and a *position* is a byte position in it.
 
 /// Size of an index entry.
 pub const INDEX_ENTRY_BYTES: usize = 24;
@@ -162,7 +164,8 @@ impl Segment {
         }
     }
 
-    /// Returns a copy with only the last entry of the index.
+    /// Returns the form in which the segment manifest records the segment: a copy with only the
+    /// last entry of the index.
     pub(crate) fn summary(&self) -> Self {
         Self {
             index: Vec::from_iter(self.index.last().copied()),
@@ -176,7 +179,8 @@ impl Segment {
         self.size > 0 && self.index.first().is_none_or(|first| first.position > 0)
     }
 
-    /// Returns the first indexed position from which on all messages have at least `offset`.
+    /// Returns the position of the first indexed batch that starts at or after `offset`, or else
+    /// the segment's size.
     pub(crate) fn position_from(&self, offset: u64) -> u64 {
         let at = self.index.partition_point(|entry| entry.offset < offset);
         self.index.get(at).map_or(self.size, |entry| entry.position)

@@ -5,8 +5,12 @@
 //! Both files state only what was synced before they were written. So neither has to be durable
 //! itself: an outdated or missing file only makes the next startup read more.
 //!
-//! Earlier builds ignore the segment sums in these files, and invalidate them whenever they write
-//! the file. A *word* here is a little-endian `u64`.
+//! Older releases ignore the segment sums in these files, and invalidate them whenever they write
+//! the file.
+//!
+//! Here a *word* is a little-endian `u64`, a *position* is a place in a file or in a scrub pass,
+//! and `revision` is the topology revision that created the partition. A segment has the offsets
+//! from its `start` up to `next`.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::Op;
@@ -23,8 +27,8 @@ pub(crate) const END_NAME: &str = "segments.end";
 /// The name of the file that lists the sealed segments.
 pub(crate) const TABLE_NAME: &str = "segments.table";
 
-/// The distance between the two slots of the end file. They are written alternately, so that a torn
-/// write of one leaves the other intact.
+/// The distance between the two *slots* of the end file, each of which has one copy of the record.
+/// They are written alternately, so that a torn write of one leaves the other intact.
 const SLOT_BYTES: usize = 4096;
 /// The maximum size of the end file.
 pub(crate) const END_BYTES_MAX: u64 = 2 * SLOT_BYTES as u64;
@@ -34,7 +38,7 @@ pub(crate) const TABLE_BYTES_MAX: u64 = 1 << 30;
 const END_MAGIC: u64 = u64::from_le_bytes(*b"biplend1");
 const TABLE_MAGIC: u64 = u64::from_le_bytes(*b"bipltab1");
 /// The tag bit of the words that encode gap runs. One word with only this bit precedes them. They
-/// extend the list of damaged segments, in which an earlier build ignores and drops every word that
+/// extend the list of damaged segments, in which an older release ignores and drops every word that
 /// names no segment.
 const RUN_TAG: u64 = 1 << 63;
 /// The tag bit of the two words that each carry half of a sealed segment's sum. They come between
@@ -94,6 +98,7 @@ pub(crate) struct EndRecord {
     pub(crate) synced: Segment,
     /// The sum of that synced part, if it is known.
     pub(crate) sum: Option<u64>,
+    /// How far the scrub has come.
     pub(crate) scrubbed: ScrubPosition,
     /// The file `checkpoints` has a synced entry for this op or a later one. Zero if that is
     /// unknown.
@@ -166,13 +171,13 @@ impl EndRecord {
 pub(crate) struct SegmentTable {
     /// The sealed segments, ascending.
     pub(crate) sealed: Vec<Segment>,
-    /// The sum of each sealed segment. A table from an earlier build has none.
+    /// The sum of each sealed segment. A table from an older release has none.
     pub(crate) sums: Vec<Option<u64>>,
     /// The starts of the segments in which damage was found.
     pub(crate) damaged: Vec<u64>,
     /// The gap runs, or `None` if some runs for skipped offsets may be missing from the list.
     pub(crate) gap_runs: Option<Vec<GapRun>>,
-    /// The consumer offsets that have a file.
+    /// The consumers and consumer groups that have an offset file.
     pub(crate) keys: Vec<ConsumerKey>,
     /// Whether every listed key has its file, or a `.deleted` file in its place, even after a
     /// crash. A missing file is then damage.
@@ -185,6 +190,7 @@ impl SegmentTable {
             ConsumerKey::Consumer(id) => u64::from(id),
             ConsumerKey::Group(id) => 1 << 32 | u64::from(id),
         };
+        // The extras are the starts of the damaged segments, and the tagged words that follow them.
         let mut extras = self.damaged.clone();
         extras.extend(
             self.offset_files_must_exist
@@ -247,6 +253,7 @@ impl SegmentTable {
 /// segments other than appending and retention.
 pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     [
+        // `discard` removes a file that contains no messages.
         removal::discard(paths.file(TABLE_NAME)),
         paths::replace(paths.end_file(), Vec::new()),
     ]
@@ -333,7 +340,8 @@ fn append_checksummed(
     bytes.extend_from_slice(&checksum.to_le_bytes());
 }
 
-/// Returns the words of such a record, if its checksum and magic number match.
+/// Decodes the result of `encode_checksummed`. Returns the words if its checksum and magic number
+/// match.
 pub(super) fn decode_checksummed(magic: u64, bytes: &[u8], revision: u64) -> Option<Vec<u64>> {
     let (body, checksum) = bytes.split_last_chunk::<8>()?;
     if xxh3_64_with_seed(body, revision) != u64::from_le_bytes(*checksum) {

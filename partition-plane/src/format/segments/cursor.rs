@@ -1,5 +1,9 @@
-//! Tracks the end of the log while a flush is being planned. The plan must not change the real
-//! segments, because its writes may fail.
+//! Tracks the end of a partition's segments while the plane plans a flush, that is, works out which
+//! batch goes where in which file. The plan must not change the `Segment`s in memory, because its
+//! writes may fail.
+//!
+//! `Cursor` here is that write position, and has nothing to do with consumers. A `BatchMeta` has
+//! the offsets, the timestamp and the length of a batch.
 
 use std::ops::Range;
 
@@ -58,8 +62,9 @@ impl Cursor {
     }
 
     /// Returns the `FlushPart`, the part of a flush that goes into one segment, for the batches
-    /// `range`, which `fill` has just appended. It adds one index entry, for the first batch.
-    /// `creates` says whether the flush must create the segment's files.
+    /// `range`, which `fill` has just appended. The part adds one entry to the segment's sparse
+    /// index, for its first batch. `creates` says whether the flush must create the segment's
+    /// files.
     pub(super) fn part(
         &mut self,
         batches: &[BatchMeta],

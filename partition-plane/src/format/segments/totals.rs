@@ -9,11 +9,12 @@ use super::Segment;
 /// The totals of the sealed segments.
 #[derive(Debug, Clone)]
 pub(super) struct Totals {
-    /// Prefix sums of the sizes, one for each segment including the active one. Only their
-    /// differences are meaningful.
+    /// For each segment, including the active one, the total size of the segments before it.
+    /// Removed segments may still be counted. So only the differences are meaningful.
     positions: VecDeque<u64>,
     /// The ranges of skipped offsets between segments.
     pub(super) gaps: VecDeque<Range<u64>>,
+    /// The highest batch timestamp in the sealed segments.
     pub(super) max_timestamp: u64,
 }
 
@@ -79,6 +80,7 @@ mod tests {
             }
             // Drops all but the last index entry of each sealed segment from memory.
             segments.trim_indexes();
+            // `recovered` computes the totals from scratch, as a restart does.
             let anew = Segments::recovered(segments.iter().cloned().collect(), 1);
             assert!(segments.gaps().eq(anew.gaps()));
             assert_eq!(segments.max_timestamp(), anew.max_timestamp());
