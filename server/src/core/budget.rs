@@ -1,8 +1,9 @@
 //! Divides the node's memory budget into fixed shares, so that no load can exhaust its memory.
 //!
 //! No share needs memory from another in order to free its own, so they cannot deadlock. The core
-//! enforces the shares of prepares, where it admits writes to a shard, and of replies, where it
-//! admits polls. The shares belong to the whole node, so one busy shard may use all of them.
+//! enforces the shares for prepares when it passes a write to a shard, and the share for replies
+//! when it starts a poll. The shares belong to the whole node, so one busy shard may use all of
+//! them.
 //!
 //! `Setup` has the settings with which a core is opened. A shard's `prepare_budget` accounts for
 //! the memory of its prepares. *Eviction* here means dropping cached prepares from memory.
@@ -20,7 +21,7 @@ pub struct Shares {
     pub total: usize,
     /// The fixed memory of all connections.
     pub connections: usize,
-    /// Read buffers that have grown beyond that.
+    /// The connections' read buffers, where they have grown beyond their fixed size.
     pub buffers: usize,
     /// Requests from their first byte to their reply.
     pub requests: usize,
@@ -28,9 +29,9 @@ pub struct Shares {
     pub replies: usize,
     /// Prepares that are not committed or not flushed.
     pub pending: usize,
-    /// Flushed prepares, kept for repair and for readers of the tail.
+    /// Flushed prepares that are kept for repair and for polls of recent messages.
     pub cache: usize,
-    /// The queue to one peer. Queues to several peers share their frames.
+    /// The queue of frames to one peer. Queues to several peers share their frames.
     pub to_peer: usize,
     /// Frames of peers that wait for the core.
     pub from_peers: usize,
@@ -77,8 +78,8 @@ impl Setup {
     }
 }
 
-/// The backpressure that the driver must apply, which it reads each time it has passed in the
-/// waiting inputs.
+/// The backpressure that the driver must apply. The driver reads it each time that it has passed
+/// its waiting inputs to the core.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pressure {
@@ -99,6 +100,7 @@ pub(crate) struct MemoryReport {
     pub(crate) cached: usize,
     /// The last batch of each partition, which an election needs and eviction cannot free.
     pub(crate) last_batches: usize,
+    /// The writes that were refused for lack of memory.
     pub(crate) writes_refused: u64,
     pub(crate) evictions: u64,
     /// The polls that have waited for memory, and those whose replies were shortened.

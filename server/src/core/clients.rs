@@ -11,11 +11,11 @@
 //! A suspended request is dispatched again from the start, with the result attached. Every check
 //! therefore sees the metadata of the moment in which the request takes effect.
 //!
-//! Only `dispatch.rs` sees all parts. Every handler gets a `Step`, which has the planes and the
-//! agreement to read, the connections, the pending tokens, and the queues of outputs and of `Work`
-//! (inputs for the planes). Any other part that a handler touches is a parameter. The files import
-//! each other in one order, with data below `Step` and handlers above it;
-//! `server/tests/tidy/folders.rs` checks that order.
+//! The state is split into the *parts* in the table below, and only `dispatch.rs` sees all of them.
+//! Every handler gets a `Step`, which has read access to the planes and the agreement, the
+//! connections, the pending tokens, and the queues of outputs and of `Work` (inputs for the
+//! planes). Any other part that a handler touches is a parameter. Imports go in one direction only,
+//! from handlers to `Step` to the data types; `server/tests/tidy/folders.rs` checks that.
 //!
 //! | Part | State that it owns |
 //! |---|---|
@@ -24,40 +24,32 @@
 //! | `Logins` | logins that wait for a read index, and the `Register`s submitted ahead of them |
 //! | `Sends` | the round robin of sends that leave the choice of partition to the server |
 //! | `WaitingReads` | reads that wait for messages, with their timers and memory |
-//! | `ConsumerGroups` | the members' nodes and in-flight messages, and partitions that move |
+//! | `ConsumerGroups` | each consumer's node and messages in flight; partitions being reassigned |
 //! | `FreezeRefusals` | the refusals that a freeze delays |
-//! | `SessionEviction` | the evictions from a full session table |
-//! | `RouteViews` | a number added to the views in routing replies, so that they never fall |
+//! | `SessionEviction` | the evictions from a full client table |
+//! | `RouteViews` | a number added to the views that clients are told, so that they never fall |
 //!
 //! Each part has a `check_invariants`. Exactly one part keeps each unanswered request, so a new
 //! place in which requests wait must report them to `session/invariants.rs`.
 //!
-//! The less obvious modules and exports are:
-//!
-//! - `assignment_history`: the partitions that each 0.11 group member has gained and lost.
-//! - `attempts`: the earlier attempts of a write, so that the retry of a refused one is executed.
-//! - `claims`: checks ops that a client claims to have seen, and that this node has not reached.
-//! - `delivery`: the messages that this node has served to a 0.11 group member.
-//! - `on_behalf`: what an administrator may do with another user's password and access tokens.
-//! - `session_links`: attaches connections to 0.12 sessions; `is_bind` detects that request.
-//! - `unlocated_members`: finds the node of a group member where the metadata does not show it.
-//! - `v12_records`: converts replies from the layout of 0.11 to that of 0.12.
-//! - `is_cancel`: whether a request cancels a waiting read.
-//! - `AS_MANAGER`: the owner generation that marks an operator's move of a group's offset.
-//! - `BEFORE_START`: the offset that such a move stores to make the group read offset 0 next.
-//! - `HTTP_WAIT`: how long an HTTP write may wait for its turn.
-//! - `FeatureGate`: whether the peers allow a feature.
+//! In these modules, *group* and *member* often mean a consumer group and one of its consumers.
 
+// Which requests the node accepts in each phase of a freeze.
 mod admission;
+// The partitions that each 0.11 member has gained and lost.
 mod assignment_history;
+// The earlier attempts of a write, so that the retry of a refused one is executed.
 mod attempts;
 mod audit_events;
+// Checks ops that a client claims to have seen, and that this node has not reached.
 mod claims;
 mod codec;
 mod credentials;
+// The messages that this node has served to a 0.11 member.
 mod delivery;
 mod dispatch;
 mod early_sends;
+// Refuses requests during a freeze.
 mod frozen;
 mod groups;
 mod in_flight;
@@ -66,42 +58,59 @@ mod members;
 mod metadata_reads;
 mod metadata_writes;
 mod offsets;
+// What an administrator may do with another user's password and access tokens.
 mod on_behalf;
 pub(crate) mod options;
 mod pending;
 mod polls;
 mod purges;
+// The state of one 0.12 read, which may wait for messages.
 mod read_state;
 mod reply;
 mod request;
+// Finds the partition and the consumer that a request names.
 mod resolve;
+// Ends the sessions of inactive users and of deleted access tokens.
 mod revoked_sessions;
 mod route_views;
+// Keeps a connection's sends in order across retries.
 mod send_order;
 mod sends;
 mod session;
 mod session_eviction;
+// Binds connections to 0.12 sessions.
 mod session_links;
 mod step;
+// Answers requests about the cluster, the node and its clients.
 mod system;
 mod traffic;
+// Finds the node of a member where the metadata does not show it.
 mod unlocated_members;
+// The access tokens with which 0.12 sessions have logged in at this node.
 mod v12_logins;
+// Converts replies from the layout of 0.11 to that of 0.12.
 mod v12_records;
 mod waiting_reads;
 
 pub(crate) use self::credentials::user_of;
+// One membership of a client in a consumer group.
 pub(crate) use self::members::MemberRow;
 pub(super) use self::members::members;
+// How long an HTTP write may wait for its turn.
 pub(crate) use self::request::HTTP_WAIT;
 pub(super) use admission::Admission;
+// Whether a request binds its connection to a 0.12 session, or cancels a waiting read.
 pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use dispatch::Clients;
 pub(crate) use early_sends::EARLY_SENDS_MAX;
+// `AS_MANAGER` is the owner generation that marks an operator's change of a group's offset. Such a
+// change stores `BEFORE_START` to make the group read offset 0 next.
 pub(crate) use offsets::{AS_MANAGER, BEFORE_START};
 pub(super) use pending::Pending;
 pub(crate) use resolve::partition_contexts;
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
+// A `FeatureGate` says whether the peers allow a feature.
 pub(super) use step::{FeatureGate, Step, Work};
+// Checks the user permission `read_servers`.
 pub(crate) use system::may_read_servers;

@@ -2,8 +2,8 @@
 //! purpose, so the exact reason is looked up in the metadata afterwards.
 //!
 //! A *token* here is always a credential: an access token, or a signed token that the HTTP API has
-//! issued, whose claims are an `Issued`. A *fingerprint* identifies an access token. An `Actor` is
-//! the sender of a request, as the audit log names it.
+//! issued, whose claims are an `Issued`. A *fingerprint* here is a `TokenMark`, which identifies an
+//! access token. An `Actor` is the sender of a request, as the audit log names it.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ pub(crate) enum PresentedCredential {
     Token(blake3::Hash),
     /// A token of the HTTP API with a valid signature.
     Issued(Issued),
-    /// A token of the HTTP API with a valid signature that has expired.
+    /// An expired token of the HTTP API with a valid signature.
     Expired(Issued),
     /// A token of an external identity provider, which maps to the user with this id.
     Mapped(u32),
@@ -68,7 +68,8 @@ impl PresentedCredential {
         metadata: &'a MetadataPlane,
     ) -> (Option<&'a User>, Option<TokenMark>, Reason) {
         let users = metadata.state().users();
-        // The last argument would recognise the client id of the login's session, and it has none.
+        // A token is revoked once it is deleted. The last argument recognises the client id of the
+        // credential's session, and a refused login has no session.
         let is_deleted =
             |owner, fingerprint| metadata.is_token_revoked(owner, fingerprint, |_| false);
         match self {

@@ -1,6 +1,6 @@
-//! Blocking access to the data folder of a node that is not running, and to its marker files. A
-//! *marker* here is not an op: it is a small file whose presence or text controls the node's next
-//! start.
+//! Blocking access to the data folder and its marker files, for startup and for operator commands,
+//! which run while the node's own disk I/O does not. A *marker* here is not an op: it is a small
+//! file whose presence or text controls the node's next start.
 //!
 //! Every change is synced before its function returns. If a power cut removed a marker or brought
 //! one back, the node could trust data that it must not trust.
@@ -15,9 +15,10 @@ use biplane_journal::{
 /// fits.
 const MARKER_BYTES_MAX: u64 = 64 << 20;
 
-/// A disk whose caller waits for each request.
+/// A data folder in which each disk request blocks until it is done.
 pub trait Folder {
-    /// Returns read access to the folder.
+    /// Returns read-only access to the folder. It is unrelated to a view of the replication
+    /// protocol.
     fn view(&self) -> &dyn DiskView;
 
     /// Executes a request that changes the folder.
@@ -56,8 +57,8 @@ pub struct FileError {
     pub(crate) source: io::Error,
 }
 
-// `OpenFailure`, the public error of a node's start, contains this type and was released with these
-// traits. They are sound, since an error never changes.
+// `OpenFailure`, the public error of a node's start, contains this type and must keep implementing
+// these traits. They are sound, since an error never changes.
 impl std::panic::UnwindSafe for FileError {}
 impl std::panic::RefUnwindSafe for FileError {}
 
@@ -97,7 +98,6 @@ pub(crate) fn read(folder: &dyn Folder, name: &str) -> Result<Option<String>, Fi
 
 /// Creates or replaces a marker atomically.
 pub(super) fn write(folder: &mut dyn Folder, name: &str, text: &str) -> Result<(), FileError> {
-    // A `Chunk` is a buffer of bytes to write.
     let (path, data) = (path(name), vec![Chunk::from(text.as_bytes().to_vec())]);
     execute(folder, DiskOp::Replace { path, data })
 }

@@ -1,16 +1,17 @@
 //! Detects that an older release has used the data folder since this one, and deletes the derived
 //! files that are outdated as a result.
 //!
-//! Derived files describe other files, and older releases do not keep them up to date. Each data
-//! format therefore leaves a marker in the runtime folder. At its start, a release removes all
-//! files there except the markers that it knows, and then writes its configuration. So the newest
-//! marker shows which release ran last, and a configuration without any marker means the first
-//! release.
+//! *Derived* files, such as the segment manifest, describe other files, and older releases do not
+//! keep them up to date. Each *data format*, a numbered version of the folder's layout, therefore
+//! has a marker in the *runtime folder*, which has the files that describe the running process. A
+//! *marker* here is an empty file whose existence records a fact. At its start, a release removes
+//! all files there except the markers that it knows, and then writes its configuration. So the
+//! newest marker shows which release ran last, and a configuration without any marker means the
+//! first release.
 //!
 //! An empty runtime folder proves nothing, because a tmpfs is empty after each reboot.
 //!
-//! A *marker* here is an empty file whose existence records a fact. The *runtime folder* has the
-//! files that describe the running process. A `DiskView` is read-only access to the data folder.
+//! A `Folder` gives blocking access to the data folder, and a `DiskView` read-only access.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskView, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;
@@ -84,10 +85,10 @@ fn may_be_outdated(view: &dyn DiskView, runtime: &DiskPath) -> bool {
     {
         return true;
     }
-    // Without evidence, the feature level decides. Above the first level such releases are not
-    // supported, and the tail log needs the partitions' checkpoint files. Up to it, the segments
-    // and offset files have all data, so rebuilding loses nothing. A new or restored folder has no
-    // runtime folder.
+    // An empty runtime folder leaves the decision to the feature level. Above the first level, such
+    // releases are not supported, and the tail log needs the partitions' checkpoint files. Up to
+    // that level, the segments and offset files have all data, so rebuilding loses nothing. A new
+    // or restored folder has no runtime folder.
     let level = LevelRecord::read(view).unwrap_or_default().level;
     level <= Level::FIRST && is_directory(view, runtime)
 }

@@ -1,10 +1,10 @@
-//! Salvages redo files at the start, if they are damaged or have writes for folders that are
-//! missing.
+//! Saves what it can of the redo files when a node starts, if they are damaged or have writes for
+//! folders that are missing.
 //!
 //! A lost record of a redo file may have had writes for any prepare log, so the node no longer
-//! knows what it acknowledged. It keeps every write that is left and recovers from its peers:
-//! `rejoin` marks the folder, so that the node neither votes nor leads until it has caught up. Only
-//! nodes with peers have redo files.
+//! knows what it acknowledged. The node applies every write that is left, and recovers from its
+//! peers: `rejoin` marks the folder, so that the node neither votes nor leads until it has caught
+//! up. Only nodes with peers have redo files.
 //!
 //! A `Replay` has the writes that were read from the redo files. `Folder` gives blocking access to
 //! the data folder, and `name_suffix` makes the names of quarantined files unique.
@@ -27,9 +27,11 @@ pub(super) fn salvage_redo_files(
     let Ok((replay, damage)) = Replay::salvage(folder.view()) else {
         return Ok(Vec::new());
     };
+    // These files are truncated, but only after their last write.
     for path in replay.shortened() {
         warn!(%path, "a redo file is cut off behind its last write; nothing is lost");
     }
+    // `kept_writes` plans the disk requests (`steps`) that save the writes for missing folders.
     let kept = kept_writes(&replay, folder.view())?;
     let mut lost = kept.damaged;
     for path in &lost {
@@ -38,8 +40,8 @@ pub(super) fn salvage_redo_files(
     if kept.is_damaged {
         super::rejoin(folder)?;
     }
-    // The `records` are files that say which kept writes must exist. Older releases would leave
-    // them stale, so they need a feature level.
+    // The `records` write files that say which kept writes must exist. Older releases would leave
+    // those files stale, so the feature level must include `FileRecords`.
     let level = LevelRecord::read(folder.view()).unwrap_or_default().level;
     let records = (kept.records.into_iter()).filter(|_| Feature::FileRecords.is_of_level(level));
     for step in kept.steps.into_iter().chain(records) {
@@ -72,7 +74,7 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Res
         }
         folder::execute(folder, DiskOp::Sync { path: path.clone() })?;
     }
-    // This file says that both redo files exist, so it must go before they do.
+    // This `marker` is a file that says that both redo files exist, so it is removed first.
     if let Some(marker) = replay.marker() {
         folder::remove(folder, &[marker.as_str()])?;
     }

@@ -1,9 +1,9 @@
 //! Tracks the earlier attempts of each write on a connection, so that a retry of a refused write is
 //! executed and not dropped as a duplicate.
 //!
-//! The replicated deduplication tables assume that a request number far enough below a client's
-//! highest has been executed. A 0.11 login has only one connection, so that connection knows
-//! better: it can tell which numbers were never accepted for replication.
+//! The replicated tables by which the planes recognise retries assume that a request number far
+//! enough below a client's highest has been executed. A 0.11 login has only one connection, so that
+//! connection knows better: it can tell which numbers were never accepted for replication.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) const REFUSED_MAX: usize = 4096;
 pub(super) enum AttemptHistory {
     /// There was no earlier attempt, or none was accepted.
     NeverAccepted,
-    /// An attempt may have been accepted. If so, it is in the metadata log after this op.
+    /// An attempt may have been accepted. If so, the metadata log has it after this op.
     UncertainAfter(Op),
     /// The connection has forgotten the earlier attempts, or one may still be in progress.
     Unknown,
@@ -38,13 +38,15 @@ pub(super) enum WriteOutcome {
 }
 
 impl WriteOutcome {
+    /// Classifies a frame that the node sends to the client.
     pub(super) fn of(reply: &ClientFrame) -> Self {
         let reply = match reply {
             ClientFrame::Message(reply) if reply.command() == Command::Reply => reply,
             _ => return Self::Final,
         };
         let header = reply.header::<ReplyHeader>();
-        // Some replies have their error code at the start of the body, and not in the header.
+        // A "result-framed" reply begins its body with a `ResultSection`, which then has the error
+        // code. Other replies have the code in the header.
         let is_framed = header.operation().is_result_framed(reply.body().len());
         let code = match is_framed.then(|| ResultSection::decode(reply.body())) {
             Some(Ok(ResultSection::Rejection(code))) => code,
@@ -61,6 +63,7 @@ impl WriteOutcome {
 /// One transmission of a write, from its arrival until its reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Attempt {
+    /// What became of the attempts before this one.
     pub(super) history: AttemptHistory,
     /// The last metadata op that the node had applied when the write arrived.
     applied: Op,
@@ -113,7 +116,8 @@ impl Attempts {
     }
 
     /// Returns an op up to which the metadata log is known not to contain this write, if a write
-    /// with a higher number has overtaken it.
+    /// with a higher number has overtaken it. The metadata plane needs that op to tell the retry
+    /// from a duplicate.
     pub(super) fn absent_through(&self, number: u64, attempt: Attempt) -> Option<Op> {
         match attempt.history {
             _ if number <= self.highest_of_earlier_logins || number >= self.highest => None,

@@ -2,7 +2,9 @@
 //! what it asked for. Administrative changes, refused logins and missing permissions are logged;
 //! routine traffic and transient errors are not.
 //!
-//! Here the *caller* is the user who makes a request, and a *right* is the name of a permission.
+//! Here the *caller* is the user who makes a request, and a *right* is the name of a permission. An
+//! `Actor` is that user as the audit log names it, with address and access token; a *token* is
+//! always an access token. `RequestInfo` is what the node keeps of a request apart from its body.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::Outcome;
@@ -58,6 +60,7 @@ fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'sta
         .users()
         .user(&target_user)
         .map_or(u32::MAX, |user| user.id);
+    // `on_user` builds the event for an action on that user, with the name from the metadata.
     let event = match header.operation() {
         Operation::ChangePassword => Names(state).on_user("reset_password", target_user),
         Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", target_user),
@@ -121,7 +124,8 @@ fn audit_result(status: u32, operation: Operation, right: &'static str) -> Optio
     }
 }
 
-/// Logs a handler's refusal if it needs a line, and returns the refusal unchanged.
+/// Logs a handler's refusal, an error status or an eviction, if it needs a line, and returns the
+/// refusal unchanged.
 #[cold]
 pub(super) fn refused(
     step: &mut Step<'_>,
@@ -180,6 +184,7 @@ pub(super) fn on_outcome(
     let Some(change) = change else { return };
     let result_of = |status| audit_result(status, change.operation, change.right);
     let result = match outcome {
+        // An op that was applied before the submission, or was answered before, means a retry.
         Outcome::Committed { op, code, .. }
             if op > change.applied && step.audit.is_new_op(op.0) =>
         {

@@ -4,7 +4,7 @@
 //!
 //! The body of a reply to a write begins with a `ResultSection`: a success with its payload, or a
 //! rejection with its error code. A `ClientFrame` is one buffer, or a header with a body in
-//! `Parts`.
+//! `Parts`. `RequestInfo` is what the node keeps of a request apart from its body.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_wire::v12::{self, Context, code, status};
@@ -18,11 +18,14 @@ use super::v12_records;
 use crate::core::io::ClientFrame;
 use crate::core::setup::Policy;
 
-/// Returns the command code of a request that is not replicated.
+/// Returns the command code of a request that is not replicated, such as a read. All such requests
+/// have the operation `NonReplicated`, so only the code tells them apart.
 pub(super) fn command_code(header: &RequestHeader) -> Option<u32> {
     (header.operation() == Operation::NonReplicated).then(|| header.code())
 }
 
+/// Whether the request is a write other than a login or logout. `Reserved` is the invalid operation
+/// 0.
 pub(super) fn is_write(header: &RequestHeader) -> bool {
     use Operation::{Logout, NonReplicated, Register, Reserved};
     !matches!(
@@ -50,6 +53,7 @@ pub(super) fn unsupported_error(header: &RequestHeader, body: &[u8]) -> Option<E
         header.operation(),
         O::UpdateStream | O::UpdateTopic | O::UpdateUser | O::PurgeStream | O::PurgeTopic
     );
+    // These commands exist only in protocol 0.11.
     let retired = [
         C::AttachConsumerSession,
         C::FlushUnsavedBuffer,
@@ -66,7 +70,8 @@ pub(super) fn unsupported_error(header: &RequestHeader, body: &[u8]) -> Option<E
             command_code(header),
             Some(code::POLL_DEFERRED | code::FETCH)
         );
-    // An external group is managed outside Biplane. It can store offsets here, but cannot poll.
+    // An external consumer group is managed outside Biplane. It can store offsets here, but cannot
+    // poll.
     let is_external = is_poll && body.first() == Some(&v12::EXTERNAL_GROUP);
     (is_external || command_code(header) == Some(code::GET_METADATA_CHANGES))
         .then_some(ErrorCode::FeatureUnavailable)
@@ -120,6 +125,8 @@ fn convert_write(
 ) -> Message {
     let header = *reply.header::<ReplyHeader>();
     let section = ResultSection::decode(reply.body());
+    // A creation returns the new stream, topic or user. `v12_records` converts it to the 0.12
+    // layout like the reply to the matching read.
     let created = match info.header.operation() {
         Operation::NonReplicated | Operation::Register | Operation::Logout => return reply,
         Operation::CreateStream => Some(ClientCode::GetStream),
@@ -127,7 +134,6 @@ fn convert_write(
         Operation::CreateUser => Some(ClientCode::GetUser),
         _ => None,
     };
-    // A creation returns the new entity, which `v12_records` converts like the reply to its read.
     if !is_committed {
         if refusal_of(&reply) == ErrorCode::RequestAlreadyApplied.as_u32() {
             return Message::from_parts(header, &result::rejection(status::REQUEST_TOO_OLD));

@@ -2,18 +2,20 @@
 //! partition, in order to recognise the member's stale offset stores (spec chapter 06 section
 //! 11.5).
 //!
-//! Official clients store their last offset of each partition on a timer and when they stop,
+//! Apache Iggy's clients store their last offset of each partition on a timer and when they stop,
 //! however long ago they read it. The request does not say which poll it belongs to. A stale store
 //! could rewind the group after a rebalance, or skip new messages after a purge.
 //!
-//! Here a *member* is a consumer in a consumer group, and a *batch* is the messages of one reply.
-//! `may_poll_elsewhere` says that another node may serve the member's polls too.
+//! Here a *group* is a consumer group, a *member* is one of its consumers, and a *batch* is the
+//! messages of one reply. The *owner* is the member to which the partition is assigned, and a
+//! *move* changes the owner. `may_poll_elsewhere` says that another node may serve the member's
+//! polls too.
 
-/// The metadata revision that created a partition, and its purge generation. So in this file a
+/// The topology revision that created a partition, and its purge generation. So in this file a
 /// purge also begins a new incarnation.
 pub(super) type Incarnation = (u64, u64);
 
-/// The offsets of the messages in one reply to a poll. This file calls them a batch.
+/// The offsets of one batch.
 #[derive(Clone, Copy)]
 pub(super) struct ServedRange {
     pub(super) incarnation: Incarnation,
@@ -48,6 +50,7 @@ impl Delivery {
         self.is_interrupted = true;
     }
 
+    /// Records that the member was told which node to poll.
     pub(super) fn on_poll_routed(&mut self) {
         self.may_have_read = true;
     }

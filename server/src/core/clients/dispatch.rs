@@ -1,13 +1,10 @@
-//! Routes each client request to its handler, after the checks that all share: protocol version,
-//! checksum, login and freeze. Routes each reply of a plane or a job back to its request.
+//! Routes each client request to its handler, after the checks that all requests need: protocol
+//! version, checksum (`body_seal`), login and freeze (`Admission`). The `Wait` that is stored under
+//! a token then leads the reply of a plane or a job back to its request.
 //!
 //! A *link* is a connection of a 0.12 session, whose *lease* is its timeout. A *cancel* ends a long
-//! poll. A *turn* is a connection's next request or woken poll. `ReadAs` and `LogInAs` act for a
-//! user whom the HTTP listener has authenticated, and `Caller` names the HTTP client's address.
-//! `Identify` and `Recognize` ask whose credential this is. An `EarlyRegister` is submitted before
-//! its login's read index ends. `RouteViews` keeps the views that clients are told from falling. A
-//! session is *revoked* if its user is inactive or its access token is deleted. A `withheld_reply`
-//! waits for a purge's markers. `SessionOutlivesUser` is a bug that keeps a deleted user's session.
+//! poll (`POLL_DEFERRED`, `FETCH`). A *route* names a partition's view and primary; `RouteViews`
+//! keeps that view from falling. `ReadAs`, `LogInAs` and `Caller` name an HTTP request's sender.
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::{Freshness, MetadataPlane};
@@ -168,6 +165,7 @@ impl Clients {
             Some((ReadIndexWait::Identify(number, credential), freshness)) => {
                 credentials::check_credential(step, number, credential, freshness);
             }
+            // A turn is a connection's next request, or its long poll that has woken.
             None => match step.sessions.next_turn(step.metadata.commit_min()) {
                 Some(Turn::Request(request)) => self.dispatch(step, request),
                 Some(Turn::Read(number)) => {
@@ -187,6 +185,7 @@ impl Clients {
         let Some(session) = step.sessions.get_mut(request.info.connection) else {
             return step.sessions.early_sends().on_request_ended(&request.info);
         };
+        // The reply to a purge is withheld until the partitions have logged their purge markers.
         if request.withheld_reply.is_some() {
             return purges::await_markers(step, request);
         }
@@ -197,7 +196,7 @@ impl Clients {
                 (Protocol::V11 | Protocol::Http, true) => {
                     session.record_write(&mut request, step.metadata.commit_min(), step.tick);
                 }
-                // Another login has numbered the write, so this login's would look like duplicates.
+                // The number is another login's, and would make new writes look like duplicates.
                 (Protocol::V11, false) if session.bound.is_some() => {
                     return step.refuse(&request.info, ErrorCode::Unauthenticated);
                 }
@@ -206,7 +205,7 @@ impl Clients {
         }
         let (info, mut bound) = (request.info, session.bound);
         let is_login = info.header.operation() == Operation::Register;
-        // The version is checked first, because the checksum is no hash in other versions.
+        // The version is checked first, because other versions use the checksum field differently.
         if (is_login || is_bind(&info.header))
             && let Ok(version) = ClientVersion::decode(request.frame.body())
         {
@@ -227,7 +226,7 @@ impl Clients {
             self.counts.bad_requests += 1;
             return step.refuse(&info, ErrorCode::InvalidFormat);
         }
-        // A session ends when its user is deleted, since the id may be another user's by now.
+        // A deleted user's id may be reused, so the session ends, unless the mutation is on.
         let is_gone = |bound: &mut Bound| user_of(step.metadata, bound.user).is_err();
         if !mutated!(SessionOutlivesUser)
             && let Some(ended) = bound.take_if(is_gone)
@@ -262,8 +261,7 @@ impl Clients {
         let (info, header) = (request.info, &request.info.header);
         let is_known =
             step.metadata.commit_min().0 >= bound.epoch && !step.metadata.is_recovering();
-        // A node that lags must still answer pings and return the roster, so that clients keep
-        // their connections and find the other nodes.
+        // A lagging node still answers these, so that clients stay connected and find other nodes.
         let reads_state = !matches!(
             codec::command_code(header).and_then(ClientCode::from_u32),
             Some(ClientCode::Ping | ClientCode::GetClusterMetadata)
@@ -417,8 +415,8 @@ impl Clients {
                 }
                 _ => {}
             },
-            // A credential that already has a session here is treated like a connection that has
-            // logged in: on an up-to-date metadata primary it needs no read index.
+            // Both inputs ask whose credential this is. With `Recognize` it already has a session
+            // here, so an up-to-date metadata primary needs no read index.
             Input::Recognize(number, credential) if credentials::has_all_changes(step.metadata) => {
                 credentials::check_credential(step, number, credential, Freshness::Current);
             }
@@ -470,6 +468,7 @@ impl Clients {
             (Some(Wait::Register(info, user, client)), Metadata::Registered { outcome, .. }) => {
                 login::on_registered(step, &mut self.reads, &info, user, client, outcome);
             }
+            // This `Register` was submitted while its login still waited for a read index.
             (Some(Wait::EarlyRegister(id, client)), Metadata::Registered { outcome, .. }) => {
                 self.logins
                     .on_early_register(step, id, token, client, outcome);
@@ -513,9 +512,8 @@ impl Clients {
                     status: BEFORE_HORIZON,
                     ..
                 } => {
-                    // The send may be a retry that predates the partition's receipts. A new
-                    // connection
-                    // proves that later sends are new.
+                    // The send may be a retry from before the horizon, when the replica last forgot
+                    // a receipt. A new connection proves that later sends are new.
                     session_links::force_reconnect(step, &mut self.reads, info.connection);
                     step.refuse(&info, ErrorCode::TransientNotAccepted);
                 }
@@ -553,11 +551,12 @@ impl Clients {
         }
     }
 
+    /// Ends the sessions of inactive users and of deleted access tokens.
     pub(in crate::core) fn end_revoked(&mut self, step: &mut Step<'_>) {
         revoked_sessions::end_sessions(step, &mut self.reads);
     }
 
-    /// Prepares to disconnect: the node answers the requests that it has read, and refuses others.
+    /// Drains the connections: the node answers the requests that it has read, and refuses others.
     pub(in crate::core) fn begin_drain(&mut self, step: &mut Step<'_>) {
         step.sessions.begin_drain();
         self.reads.refuse_all(step);
@@ -590,6 +589,7 @@ impl Clients {
         sessions.check_invariants(kept.chain(self.frozen.kept_requests()), pending);
     }
 
+    /// Names something that is still kept for clients, which is a leak once all are gone.
     pub(in crate::core) fn find_leak(&self) -> Leak {
         let requests = self.logins.find_leak().or(self.reads.find_leak());
         requests

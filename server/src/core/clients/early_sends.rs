@@ -20,6 +20,7 @@ pub(crate) const EARLY_SENDS_MAX: usize = 256;
 pub(super) struct EarlySends {
     /// The waiting sends, by connection and request number.
     sends: BTreeMap<(ConnectionId, u64), Request>,
+    /// The number of each connection's early sends that have no reply yet, waiting or forwarded.
     unanswered: BTreeMap<ConnectionId, usize>,
     free_bytes: usize,
     share_bytes: usize,
@@ -34,7 +35,8 @@ impl EarlySends {
         }
     }
 
-    /// Buffers a send. Returns false if a limit is reached, or if its number is already buffered.
+    /// Buffers a send, and may add an output for the driver to `out`. Returns false if a limit is
+    /// reached, or if its number is already buffered.
     pub(super) fn keep(&mut self, mut request: Request, out: &mut Vec<Output>) -> bool {
         let info = &mut request.info;
         let id = info.connection;
@@ -42,7 +44,8 @@ impl EarlySends {
         if self.sends.contains_key(&key) {
             return false;
         }
-        // A send that is buffered again after a recheck has already been counted.
+        // A waiting send is dispatched again from time to time. If it returns here, it has already
+        // been counted.
         if info.early_send_bytes == 0 {
             let bytes = info.size + size_of::<Request>();
             let own = self.unanswered.get(&id).copied().unwrap_or(0);
@@ -105,7 +108,7 @@ impl EarlySends {
         );
     }
 
-    /// Names what is still kept for clients, which is a leak once all of them are gone.
+    /// Reports the memory that early sends still take. Once all clients are gone, that is a leak.
     pub(super) fn find_leak(&self) -> Leak {
         first_leak([("an early send", self.share_bytes - self.free_bytes)])
     }

@@ -2,11 +2,13 @@
 //!
 //! A partition moves to its new owner once the old owner has stored the offset of what it was
 //! served (spec chapter 05 section 6.3). Until then the metadata has a *pending revocation* for it.
-//! The metadata primary also rebalances groups with uneven assignments, and members whose client is
-//! gone are logged out.
+//! The metadata primary also rebalances groups with uneven assignments, and the nodes log out
+//! members whose client is gone.
 //!
-//! In this file a `Group` is a consumer group, and a store is a request to store its offset. A poll
-//! with strategy `Next` starts after the stored offset. Other names:
+//! In this file a `Group` is a consumer group, whose `GroupAddress` is its stream, topic and id. A
+//! `GroupId` still names a partition. A *store* is a request to store the group's offset, and a
+//! *batch* is the messages of one reply. A poll with strategy `Next` starts after the stored
+//! offset. Other names:
 //!
 //! - A *member* belongs to a consumer group. Its `Ownership` of a partition is `Full`, `None`, or
 //!   `Revoking`, in which it may store offsets and may not poll.
@@ -63,7 +65,7 @@ pub(in crate::core) struct ConsumerGroups {
     /// The partitions that the rebalance of an uneven group will move. They are paused: 0.11 polls
     /// with strategy `Next` find nothing there.
     moving: BTreeSet<Cursor>,
-    /// The members whose node the metadata log does not show.
+    /// The members whose node the metadata log does not show, and what is known of where they are.
     unlocated: UnlocatedMembers,
     /// The tick of each peer's last metadata frame. An open link alone does not prove that the peer
     /// is alive.
@@ -108,8 +110,8 @@ impl ConsumerGroups {
         }
     }
 
-    /// Returns, in ascending order, the partitions whose owners have messages in flight. A join
-    /// leaves them with their owners for now.
+    /// Returns, in ascending order, the partitions whose owners have messages in flight. When a
+    /// member joins, these partitions do not move at once.
     pub(super) fn partitions_in_flight(
         &mut self,
         step: &Step<'_>,
@@ -179,7 +181,8 @@ impl ConsumerGroups {
             return Some(PolledMessages::RESYNC);
         }
         let is_paused = strategy == Strategy::Next && self.moving.contains(&cursor);
-        // Without the pause, this poll would have returned the messages in flight again.
+        // Without the pause, this poll would have returned the messages in flight again, which
+        // counts as a reread.
         if is_paused && self.in_flight.has_in_flight(cursor, member) {
             self.assignments.record_reread(cursor, member);
         }
@@ -187,6 +190,7 @@ impl ConsumerGroups {
             || self
                 .in_flight
                 .is_in_flight_elsewhere(cursor, member, strategy))
+        // `unpack` splits a `GroupId` into the ids of the stream, the topic and the partition.
         .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
 
@@ -230,6 +234,7 @@ impl ConsumerGroups {
         let may_poll_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
         let may_finish = self.in_flight.reaches_offset(cursor, member, offset)
             || may_poll_elsewhere && self.has_just_lost(step, cursor, member);
+        // This is `None` for a non-member. Here the `incarnation` also changes with a purge.
         let found = membership_status(step.metadata.state(), cursor, member);
         let delivery = found.and_then(|_| self.assignments.delivery(cursor, member));
         let (Some((incarnation, _)), Some(delivery)) = (found, delivery) else {
@@ -296,8 +301,8 @@ impl ConsumerGroups {
         }
         if !step.metadata.replica().is_primary() {
             self.moving.clear();
-            // Both checks wait while a rebalance is being committed (`is_evening_out`).
         } else if is_due && !step.metadata.is_evening_out() {
+            // Neither check runs while a rebalance is being committed (`is_evening_out`).
             self.check_revocations(step);
             self.check_balance(step);
         }
@@ -306,8 +311,9 @@ impl ConsumerGroups {
         }
     }
 
-    /// Expires in-flight messages that have delayed a move for too long, and reads the stored
-    /// offsets of the others, since their member may have stored through another node.
+    /// Stops waiting for in-flight messages that have delayed a move for too long. For the other
+    /// moves it asks the shard for the stored offsets, since a member may have stored through
+    /// another node.
     fn check_in_flight(&mut self, step: &mut Step<'_>) {
         let timeout = rebalance_ticks(step.policy);
         self.in_flight.expire(timeout, &self.assignments, step.tick);
@@ -347,8 +353,8 @@ impl ConsumerGroups {
         }
     }
 
-    /// Logs out 0.11 members that have sent nothing for 1.2 heartbeat intervals (spec chapter 07
-    /// section 10.1), or that are no longer connected.
+    /// Logs out 0.11 members that have sent nothing (are "silent") for 1.2 client heartbeat
+    /// intervals (spec chapter 07 section 10.1), or that are no longer connected.
     ///
     /// A mistaken logout only costs a rebalance. It names the epoch, so it cannot end a later
     /// login.
@@ -408,8 +414,8 @@ impl ConsumerGroups {
                 Some(node) => (Some(node), self.last_heard.get(&node).copied().unwrap_or(0)),
                 None => unlocated.add_elsewhere(epoch, &self.unlocated, now),
             };
-            // If a node's links have closed, it has lost its clients too. A node that is only
-            // silent may still have them, so the primary waits for the timeout.
+            // If a node's links have closed, it has lost its clients too. A node that merely sends
+            // nothing may still have them, so the primary waits for the timeout.
             let is_gone = node.is_some_and(|node| gone.contains(node));
             if is_primary && (is_gone || now - absent_since > timeout.max(peer_timeout)) {
                 step.end_session(client, epoch);

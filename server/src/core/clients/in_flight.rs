@@ -1,19 +1,21 @@
 //! Tracks the in-flight messages of consumer group members: those that this node has served to a
 //! member beyond the group's stored offset.
 //!
-//! When a partition is reassigned, the former owner's in-flight messages delay the handover, so
-//! that they are not processed twice. The new owner's polls with strategy `Next` (from the stored
+//! When a partition is reassigned, the former owner's in-flight messages delay the move, so that
+//! they are not processed twice. The new owner's polls with strategy `Next` (from the stored
 //! offset) find nothing, and the former owner may still store its offset. The delay ends with that
 //! store, with the membership, or after a timeout. The assertions here and spec chapter 06 section
 //! 11.5 call a member's in-flight messages a *hold*.
 //!
-//! None of this is replicated, so the assignments in the metadata equal those of any peer.
+//! This state is local to the node and is not replicated, so it never makes the assignments in the
+//! metadata differ from those of a peer.
 //!
-//! In this file a *handover* or *move* is the reassignment of a partition between consumers, a
-//! *batch* is the messages of one reply, and an `Incarnation` also changes with a purge.
-//! `AssignmentHistory` records which partitions each member has gained and lost. Its `PollHistory`
-//! counts a member's polls, and says whether it has polled the same messages twice (*rereads*
-//! them).
+//! In this file a *member* is a consumer in a consumer group, and the *owner* is the member to
+//! which a partition is assigned. A *move* (`HANDOVER` in the constants) is the reassignment of a
+//! partition, a *batch* is the messages of one reply, and an `Incarnation` also changes with a
+//! purge. `AssignmentHistory` records which partitions each member has gained and lost. Its
+//! `PollHistory` counts a member's polls, and says whether it has polled the same messages twice
+//! (*rereads* them).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,16 +29,16 @@ use super::delivery::{Incarnation, ServedRange};
 use crate::core::invariants::{Leak, first_leak};
 use crate::core::shard::Cursor;
 
-/// The longest that a 0.12 member delays a handover. Its client drops what it has prefetched when
-/// it learns of the move, so it may never store all that it was served.
+/// The longest that a 0.12 member delays a move. Its client drops what it has prefetched when it
+/// learns of the move, so it may never store all that it was served.
 const V12_HANDOVER_TICKS: u64 = ticks_from_secs(3);
 /// How long a move is hidden from a 0.12 member with messages in flight. Once its client knows, it
-/// discards its commits for that partition. The client asks for its assignment every second, which
-/// leaves it one more second to store.
+/// discards the offsets that it has yet to store for that partition. The client asks for its
+/// assignment every second, which leaves it one more second to store.
 const V12_HIDDEN_MOVE_TICKS: u64 = ticks_from_secs(1);
-/// How long a member that rereads messages delays a handover, counted from its first poll after the
-/// move. That poll shows that it has processed its batch, and a periodic commit has this long to
-/// follow.
+/// How long a member that rereads messages delays a move, counted from its first poll after the
+/// reassignment. That poll shows that it has processed its batch, and a periodic store of its
+/// offset has this long to follow.
 const REREADER_HANDOVER_TICKS: u64 = ticks_from_secs(3);
 
 /// The in-flight messages of one member in one partition.
@@ -59,7 +61,8 @@ struct Move {
     tick: u64,
     /// The number of polls that the member had made by that tick.
     polls: u64,
-    /// The tick at which the node first saw that the member had polled again.
+    /// The tick at which the node first saw that the member had polled again. The shorter timeout
+    /// for a member that rereads, the "short hold" of an assertion, counts from here.
     polled_at: Option<u64>,
 }
 
@@ -97,6 +100,7 @@ impl Poll {
 /// A request whose reply changes which messages are in flight.
 enum Awaited {
     Poll(Poll),
+    /// A request to store this consumer offset.
     Store(u64),
 }
 
@@ -163,7 +167,8 @@ impl InFlightMessages {
         moved.is_some_and(|moved| now < moved.tick + V12_HIDDEN_MOVE_TICKS)
     }
 
-    /// Records a poll that is forwarded to its partition. Ignores the poll of a plain consumer.
+    /// Records a poll that is forwarded to its partition. Ignores the poll of a consumer without a
+    /// group.
     pub(super) fn record_poll(
         &mut self,
         token: u64,
@@ -268,8 +273,9 @@ impl InFlightMessages {
         });
     }
 
-    /// Starts a move before the metadata has it, for the members whose polls can be paused. Returns
-    /// whether any of them has in-flight messages whose offset it can be expected to store.
+    /// Starts a move before the metadata has committed it, for the members whose polls can be
+    /// paused. Returns whether any of them has in-flight messages whose offset it can be expected
+    /// to store.
     pub(super) fn pause(
         &mut self,
         cursor: Cursor,
@@ -286,7 +292,7 @@ impl InFlightMessages {
         has_in_flight
     }
 
-    /// Drops the entries that have delayed a handover for too long.
+    /// Drops the entries that have delayed a move for too long.
     pub(super) fn expire(&mut self, timeout_ticks: u64, assignments: &AssignmentHistory, now: u64) {
         self.retain(|cursor, member, entry| {
             let Some(moved) = &mut entry.moved else {
@@ -308,7 +314,8 @@ impl InFlightMessages {
         });
     }
 
-    /// Returns the partitions and groups in which in-flight messages delay a handover.
+    /// Returns the partitions, each with its consumer group, in which in-flight messages delay a
+    /// move.
     pub(super) fn moved(&self) -> Vec<Cursor> {
         let has_moved = |entry: &MemberInFlight| entry.moved.is_some();
         let moved = self

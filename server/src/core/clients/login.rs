@@ -4,7 +4,12 @@
 //!
 //! Logins by password and by access token are the same operation. The layout of the body tells them
 //! apart, and the password layout is tried first. A 0.12 login also has a `Secret`, which the
-//! client presents again to bind further connections, called links, to its session.
+//! client presents again to bind further connections, called links, to its session. The node
+//! derives the session key from it.
+//!
+//! An `Account` is a user's id and creation time, and `Identified` adds what is known of the user's
+//! credential. `WaitingReads` has the long polls, which end when their connection loses its
+//! session. `reject` replies with an error code in the body.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -33,12 +38,14 @@ use crate::core::invariants::{Leak, first_leak};
 use crate::core::io::{Account, ConnectionId, Credential, Identified, Job, JobResult, Output};
 use crate::core::setup::SERVER_VERSION;
 
-/// The oldest client version that a refusal directs to 0.12.2 rather than 0.11.0.
+/// Protocol version 0.12.0. A refused client of this version or a later one is told to use 0.12.2,
+/// and an older one to use 0.11.0.
 const FIRST_V12: ProtocolVersion = ProtocolVersion(12 << 10);
 const TRY_AGAIN: ErrorCode = ErrorCode::TransientNotAccepted;
 
 /// The result of checking a login's credentials against this node's metadata.
 enum CredentialCheck {
+    /// This job must first verify the password.
     Unverified(Job),
     Granted(Identified),
     Refused(EvictionReason),
@@ -103,12 +110,14 @@ impl Logins {
             audit_events::login_refused(step, &info, &PresentedCredential::Malformed, "");
             return session_links::evict_client(step, reads, &info, EvictionReason::MalformedLogin);
         };
+        // The gate is `Undecided` until the node knows whether all peers support protocol 0.12.
         let must_retry = step.metadata.is_recovering()
             || secret.is_some()
                 && step.agreement.feature_gate(Feature::ClientProtocol12) == FeatureGate::Undecided
             || matches!(request.job_result, Some(JobResult::Failed));
         let Some(freshness) = request.freshness else {
-            // Only a caught-up primary checks the credentials before the read index has ended.
+            // Only a caught-up primary (`has_all_changes`) checks the credentials before the read
+            // index has ended.
             let is_early = !must_retry && has_all_changes(step.metadata);
             let register = match is_early
                 .then(|| check_credentials(step.metadata, &body, request.job_result.as_ref()))
@@ -330,12 +339,13 @@ pub(super) fn check_version(
 ) -> bool {
     let is_login = info.header.operation() == Operation::Register;
     let is_new = client.protocol >= FIRST_V12;
+    // `ProtocolVersion::CURRENT` is 0.11.
     let (mut older_peer, old) = (None, ProtocolVersion::CURRENT);
     let gate = step.agreement.feature_gate(Feature::ClientProtocol12);
     let served = match (step.sessions.bound(info.connection), gate) {
         // A session fixes the protocol of its connection.
         (Some(bound), _) if !v12::is_key(bound.client) => old,
-        // This peer's release does not support protocol 0.12.
+        // The gate is closed by a peer whose release does not support protocol 0.12.
         (_, FeatureGate::ClosedBy(peer)) if is_new && is_login => {
             older_peer = Some(peer.0);
             old
@@ -374,6 +384,7 @@ fn check_credentials(
     login: &Login<'_>,
     job: Option<&JobResult>,
 ) -> CredentialCheck {
+    // A `Verifier` checks passwords and access tokens against this node's metadata.
     let verifier = Verifier::new(metadata, Freshness::Current);
     let mut refusal = None;
     if let Ok(layout) = login.password() {
@@ -400,6 +411,7 @@ fn check_credentials(
     })
 }
 
+/// Returns the credential of a refused login, from which the audit log works out the exact reason.
 fn presented_credential(login: &Login<'_>, reason: EvictionReason) -> PresentedCredential {
     match (login.password(), login.token()) {
         (Ok(layout), _) if reason == EvictionReason::InvalidCredentials => {
@@ -499,6 +511,7 @@ fn confirm_login(step: &mut Step<'_>, info: &RequestInfo, bound: Bound) {
         Operation::Register => result::success(&body.encode()),
         _ => body.encode(),
     };
+    // These are the `op` and `commit` fields of the reply's header.
     let position = ReplyPosition {
         op: bound.epoch,
         commit: step.metadata.commit_min().max(Op(bound.epoch)),

@@ -3,7 +3,9 @@
 //! connection has already seen, so that a client reads its own writes.
 //!
 //! Three calls put a request aside and dispatch it again: `queue_until_metadata` after the next
-//! metadata op, `run_job` with its `job_result`, and `ask_shard` with its `shard_answer`.
+//! metadata op, `run_job` with its `job_result`, and `ask_shard` with its `shard_answer` to a
+//! `Question` about partitions. A *token* here is an access token, and `read_group` and
+//! `sync_group` concern consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +39,9 @@ impl Statistics for LocalStatistics<'_> {
     }
 }
 
-/// Handles every non-replicated command except polls, offsets and routing. A request that needs a
-/// job or partition counters is suspended, and comes back here with the result.
+/// Handles every command that needs no op, except polls, reads of consumer offsets, and lookups of
+/// a partition's primary. A request that needs a job or partition counters is suspended, and comes
+/// back here with the result.
 pub(super) fn read(
     step: &mut Step<'_>,
     groups: &mut ConsumerGroups,
@@ -57,7 +60,7 @@ pub(super) fn read(
     {
         step.queue_until_metadata(request);
     } else if request.job_result.is_none() && matches!(code, GetStats | GetSnapshot) {
-        // The driver collects the information about the machine.
+        // The driver collects the information about the machine, which is the "host" here.
         let job = system::host_job(step.metadata, code, request.frame.body(), bound.user.id)?;
         step.run_job(request, job);
     } else if request.shard_answer.is_none()
@@ -121,9 +124,11 @@ fn read_body(
         ClientCode::GetClusterMetadata => Ok(system::cluster_metadata(step, &request.info)),
         ClientCode::GetStats => system::stats(step, request.job_result, stats.values().copied()),
         ClientCode::GetSnapshot => system::archive(request.job_result),
+        // `GetMe` describes the client's own connection.
         ClientCode::GetMe => Ok(system::client_details(step, request.info.connection)),
         ClientCode::GetClient => system::read_client(step, body, user),
         ClientCode::GetClients => system::read_clients(step, user),
+        // `DescribeOptions` lists the options that a stream, topic or user can have.
         ClientCode::DescribeOptions => state.describe_options(body),
         ClientCode::GetUser => {
             let target = UserRequest::decode(body).map_err(malformed)?;

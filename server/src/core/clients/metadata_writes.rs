@@ -4,10 +4,10 @@
 //! `TransientNotAccepted`, and never forwards a write.
 //!
 //! A request that needs a job, an answer of the shard, or a metadata op to be applied first
-//! (`queue_until_metadata`) is set aside, and later passes through here again from the start.
+//! (`queue_until_metadata`) is suspended, and later passes through here again from the start.
 //! `refuse` replies with an error in the header's status, and `reject` with one in the body. In
-//! this file, `AddToken` and `tokens_max` refer to access tokens, and `Caller` is the requesting
-//! user.
+//! this file, a *token* is an access token, except for the one from `pending.add`, and `Caller` is
+//! the user for whom the write is made.
 
 use std::sync::Arc;
 
@@ -51,7 +51,8 @@ pub(super) fn write_metadata(
 ) -> Served {
     let info = request.info;
     let frame = request.frame.clone();
-    // An HTTP write may have waited for its turn since the listener checked its token.
+    // An HTTP write may have been queued since the listener checked its access token, and that
+    // token may have been deleted (revoked) meanwhile.
     let session = step.sessions.get(info.connection);
     let served = if session.is_some_and(|session| has_revoked_token(step.metadata, session)) {
         Err(ErrorCode::Unauthenticated.into())
@@ -68,8 +69,8 @@ fn check_and_submit(
     bound: Bound,
 ) -> Served {
     let info = request.info;
-    // Protocol 0.12 has one request that updates some options of a stream, topic or user. It is
-    // translated into the matching 0.11 update below.
+    // Protocol 0.12 has one request, the patch, that updates some options of a stream, topic or
+    // user. It is translated into the matching 0.11 update below.
     let is_patch = info.header.operation_byte() == v12::UPDATE_RESOURCE;
     let mut operation = match info.header.operation() {
         _ if is_patch => Operation::UpdateStream,
@@ -96,6 +97,8 @@ fn check_and_submit(
         return Ok(());
     }
     let (state, body) = (step.metadata.state(), request.frame.body());
+    // `options` converts the body to its 0.11 form. For a creation, it drops the options that are
+    // only checked and not stored.
     let converted = match info.protocol {
         Protocol::V11 => Ok(None),
         _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
@@ -113,7 +116,8 @@ fn check_and_submit(
     };
     let converted = converted.map_err(Refusal::Status)?;
     let body = converted.as_deref().unwrap_or(body);
-    // The resize policy is the option that says whether a topic's partition count may change.
+    // The resize policy is the option that says whether a topic's partition count may change. The
+    // feature `FixedPartitions` enables it.
     if options::has_resize_policy(operation, body) {
         if info.protocol == Protocol::V11 {
             return Err(ErrorCode::UnsupportedOptionKey.into());
@@ -136,13 +140,15 @@ fn check_and_submit(
         client: bound.client,
         tokens_max: step.policy.tokens_max,
     };
-    // The preflight says what it `needs`, such as a hash, and this node has it `supplied`.
+    // The preflight first says what it `needs`, such as a hash. `supplied` is that value, or the
+    // job that computes it.
     let needs = preflight::needs(state, &caller, operation, body)?;
     let (in_flight, token_hash): (Vec<u32>, _);
     let mut secret = None;
     let supplied = match (needs, &request.job_result) {
         (Needs::Nothing, _) => Ok(Supplied::Nothing),
         (Needs::InFlight { target }, _) => {
+            // A join of a consumer group needs the partitions with messages in flight.
             in_flight = groups.partitions_in_flight(step, &target);
             Ok(Supplied::InFlight(&in_flight))
         }
@@ -219,7 +225,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
     let up_to_offset = match (group, &request.shard_answer) {
         // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
         (None, _) => 0,
-        // The shard has answered with the offset at which the segments to delete end.
+        // `SealedEnd` is the shard's answer: the offset at which the sealed segments to delete end.
         (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
             SealedEnd::UpTo(offset) => *offset,
             SealedEnd::Nothing => 0,
@@ -269,10 +275,11 @@ fn submit_metadata(
         }
         _ => FollowUp::Reply,
     };
+    // This header has the client id, epoch and user of the connection's login.
     let mut header = header_for_plane(&info, bound, GroupId::METADATA);
     header.set_operation(operation);
-    // The client table recognises a retry by its checksum. A body with a password gets none,
-    // because a fast hash of a password must not be stored.
+    // The client table recognises a retry by the checksum of its body (`body_seal`). A body with a
+    // password gets none, because a fast hash of a password must not be stored.
     let has_password = matches!(operation, Operation::CreateUser | Operation::ChangePassword);
     if info.protocol == Protocol::V11 && header.request_checksum().is_zero() && !has_password {
         header.set_request_checksum(body_seal(request.frame.body()));
@@ -283,15 +290,15 @@ fn submit_metadata(
         .pending
         .add(Wait::Metadata(info, follow_up, span, change));
     let is_http = info.protocol == Protocol::Http;
-    // A retry that later writes have overtaken would count as a duplicate, unless the connection
-    // knows an op up to which the log lacks it.
+    // A retry that later writes have overtaken would count as a duplicate, unless the connection's
+    // record of earlier `attempts` gives an op up to which the log lacks the write.
     let absent_through = step.sessions.get(info.connection).and_then(|session| {
         let number = header.request().0;
         session.attempts.absent_through(number, info.attempt?)
     });
     let context = info.context().filter(|_| is_http);
-    // `SubmitIf` adds the preconditions of an HTTP request. `SubmitOvertaken` passes that op along,
-    // so that the plane does not take the retry for a duplicate.
+    // `SubmitIf` adds the preconditions of an HTTP request. `SubmitOvertaken` passes
+    // `absent_through` along, so that the plane does not take the retry for a duplicate.
     step.work.push_back(match (context, absent_through) {
         (Some(context), _) => {
             Work::SubmitIf(write_preconditions::of_context(context), token, request)
@@ -317,14 +324,15 @@ pub(super) fn on_written(
     }
     if let Outcome::Committed { op, code, .. } = outcome {
         if step.admission() == Admission::Sealed {
-            // The node is sealed, and the last `biplane backup` of the frozen cluster may lack this
-            // write, so the client must not be told that it succeeded.
+            // The node is sealed by a freeze, and the last `biplane backup` of the frozen cluster
+            // may lack this write, so the client must not be told that it succeeded.
             return step.refuse(info, ErrorCode::TransientNotCommitted);
         }
         if let Some(session) = step.sessions.get_mut(info.connection) {
             session.watermark = session.watermark.max(op);
         }
         match follow_up {
+            // The log has only the hash of a new access token, so its text is spliced in here.
             FollowUp::AddToken(token) if code == 0 => message = splice_token(&message, &token),
             // The reply to a purge waits until every partition has logged that purge.
             FollowUp::AwaitPurgeMarkers(frame) if code == 0 => {

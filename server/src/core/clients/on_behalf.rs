@@ -1,5 +1,5 @@
-//! Authorizes what a user with `manage_users` does on behalf of another user: list or delete that
-//! user's tokens, or set the password.
+//! Authorizes what an administrator, a user with the permission `manage_users`, does on behalf of
+//! another user: list or delete that user's access tokens ("tokens" below), or set the password.
 //!
 //! The client protocols have no such requests. The HTTP listener sends the ordinary ones, with the
 //! other user's identifier appended to the body. The metadata state machine checks neither a
@@ -13,12 +13,14 @@ use biplane_wire::{ClientCode, Codec as _, Cursor, ErrorCode, Identifier, Operat
 
 use super::request::{Protocol, RequestInfo};
 
-/// Returns the user on whose behalf a request is made, if it names one.
+/// Returns the user on whose behalf a request is made, if it names one. An `Identifier` is a
+/// numeric id or a name.
 pub(super) fn target_user<'a>(info: &RequestInfo, body: &'a [u8]) -> Option<Identifier<'a>> {
     if info.protocol != Protocol::Http {
         return None;
     }
     let mut cursor = Cursor::new(body);
+    // The ordinary body is skipped. The strings name the field in a decoding error.
     match command_of(&info.header)? {
         ClientCode::GetPersonalAccessTokens => {}
         ClientCode::DeletePersonalAccessToken => {
@@ -45,14 +47,15 @@ pub(super) fn authorize(
     }
     state.authorize(caller, Action::ManageUsers)?;
     match found.ok_or(ErrorCode::ResourceNotFound)? {
-        // A stolen token must not be enough to set its owner's password, and no manager may become
-        // root.
+        // A stolen token must not be enough to set its owner's password, and no administrator may
+        // become root.
         id if id == caller || id == ROOT_USER_ID => Err(ErrorCode::Unauthorized),
         id => Ok(id),
     }
 }
 
-/// Names, for the audit log, what a caller lacks whom [`authorize`] has refused.
+/// Returns what the user `caller` lacks if [`authorize`] has refused the request: a permission
+/// ("right"), the current password, or being root. The audit log shows it.
 pub(super) fn missing_right(
     state: &MetadataState,
     caller: u32,

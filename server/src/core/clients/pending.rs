@@ -1,6 +1,8 @@
 //! The table of outstanding work that the node has passed to a plane or a job on behalf of clients.
 //! Each entry has a token, a number that the answer carries back, by which the node finds the
 //! request to reply to.
+//!
+//! `RequestInfo` is what the node keeps of a request apart from its body.
 
 use std::collections::BTreeMap;
 
@@ -19,17 +21,19 @@ pub(super) type PartitionAndStartTime = (GroupId, u64);
 #[derive(Debug)]
 pub(super) enum FollowUp {
     Reply,
-    /// This raw access token goes into the reply.
+    /// The text of a new access token goes into the reply, because the log has only its hash.
     AddToken(String),
     /// The reply to this purge waits until each partition has committed the op that purges it.
     AwaitPurgeMarkers(Typed<RequestHeader>),
 }
 
-/// What the audit line of a metadata write will say. It is captured at submission, because the
+/// What the audit log will say about a metadata write. It is captured at submission, because the
 /// names may be gone once the write has committed.
 #[derive(Debug)]
 pub(super) struct AuditedChange {
+    /// Who made the request.
     pub(super) actor: Actor,
+    /// What the request asks for.
     pub(super) event: AuditEvent,
     pub(super) operation: Operation,
     /// The name of the permission that the write needs, which is logged if the user lacks it.
@@ -52,7 +56,7 @@ pub(super) enum Wait {
     EarlyRegister(ConnectionId, ClientId),
     /// A logout of the session with this epoch.
     Logout(RequestInfo, u64),
-    /// A metadata write, with its trace.
+    /// A metadata write, with its tracing span and its data for the audit log.
     Metadata(
         RequestInfo,
         FollowUp,
@@ -81,7 +85,7 @@ pub(in crate::core) struct Pending {
 }
 
 impl Pending {
-    /// Returns the token under which `wait` is found again.
+    /// Stores `wait`, and returns its new token.
     pub(super) fn add(&mut self, wait: Wait) -> u64 {
         self.add_forwarded(wait, None)
     }
@@ -97,7 +101,7 @@ impl Pending {
         self.waiting.insert(token, Box::new((wait, None)));
     }
 
-    /// Returns for whom the job with this token runs, so that the driver can give up the job of a
+    /// Returns for whom the job with this token runs, so that the driver can cancel the job of a
     /// client that has gone.
     pub(in crate::core) fn owner(&self, token: u64) -> Option<JobOwner> {
         match &self.waiting.get(&token)?.0 {
@@ -118,7 +122,7 @@ impl Pending {
         self.waiting.remove(&token).map(|wait| *wait)
     }
 
-    /// Whether a plane has yet to answer a request of an application.
+    /// Whether a plane has yet to answer a client's write, poll or offset request.
     pub(in crate::core) fn has_unanswered_request(&self) -> bool {
         let mut waits = self.waiting.values().map(|wait| &wait.0);
         waits.any(|wait| {

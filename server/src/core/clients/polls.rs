@@ -1,7 +1,8 @@
 //! Handles the polls of protocol 0.11 and HTTP, and the requests by which a client finds the
 //! primary of a partition (spec chapter 06 sections 11 and 12, chapter 07 section 9.5). Only the
-//! primary can store an offset, so a consumer connects there and attaches that connection to its
-//! session.
+//! primary can store an offset, so a consumer connects there and *attaches* that connection to its
+//! session, the `parent`. The reply that names the primary is a *route*. A *member* here is a
+//! consumer in a consumer group.
 //!
 //! Names from other modules:
 //!
@@ -42,6 +43,8 @@ pub(super) const PARTITION_OPEN_TICKS: u64 = ticks_from_secs(1);
 /// response that another node relays, or the offset would pass messages that the client never gets.
 const RELAYED_BYTES_MAX: usize = 8 << 20;
 
+/// Converts the wire form of a strategy, which says where a poll starts. `Next` starts after the
+/// stored consumer offset.
 pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
     match strategy.kind {
         PollingKind::Offset => Strategy::Offset(strategy.value),
@@ -62,7 +65,8 @@ pub(super) fn named<'a>(poll: &PollMessages<'a>) -> GetConsumerOffset<'a> {
     }
 }
 
-/// Returns partition 0 for a plain consumer. A group member has no default, and must name one.
+/// Returns partition 0 for a consumer without a group. A group member has no default, and must name
+/// one.
 pub(super) fn default_partition(consumer: &Consumer<'_>) -> Option<u32> {
     (consumer.kind == ConsumerKind::Consumer).then_some(0)
 }
@@ -135,6 +139,7 @@ pub(super) fn poll(
     if !query.primary_only && !step.pass_read_barrier(request, group, recency)? {
         return Ok(());
     }
+    // The partition checks these when the poll reaches it, for example its incarnation.
     let mut preconditions =
         resolve::preconditions(step, &info, group, info.context(), PARTITION_OPEN_TICKS)
             .map_err(Refusal::Status)?;
@@ -160,10 +165,11 @@ pub(super) fn on_polled(
     if answer.status != 0 {
         step.refuse_with(info, answer.status);
     } else if answer.body_len == 0 {
+        // `head` encodes a reply without messages, and `unpack` gives the partition's id.
         let partition = group.unpack().map_or(0, |key| key.partition);
         step.succeed(info, &PolledMessages::head(partition, 0, 0));
     } else {
-        // These are the `op` and `commit` fields of the reply.
+        // This position is the `op` and `commit` fields of the reply's header.
         let position = step.reply_position(info);
         let frame = reply::parts(&info.header, position, answer.body, answer.body_len);
         step.reply(info, frame);
@@ -218,6 +224,7 @@ pub(super) fn route(
         // mistake its store for the completion of in-flight messages.
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
+    // This `member` is the primary's entry in the roster.
     let primary = primary.and_then(|primary| step.policy.identity.member(primary));
     let primary = primary.ok_or(ErrorCode::TransientNotAccepted)?;
     let routing = Routing {
@@ -257,8 +264,8 @@ pub(super) fn route_partition(
             if primary != own && must_read_roster(step, &request.info) {
                 return Err(ErrorCode::TopicIdNotFound.into());
             }
-            // The client discards a route whose op is below one that it has seen, even if it saw
-            // that op in another cluster history.
+            // The client discards a route whose metadata op is below one that it has seen, even if
+            // it saw that op in another cluster history.
             let context = request.info.context();
             let seen = context.map_or(0, |context| context.metadata_op);
             let applied = step.metadata.commit_min().0.max(seen);
@@ -283,7 +290,7 @@ pub(super) fn route_partition(
 /// node it distrusts that reply and keeps asking.
 fn must_read_roster(step: &Step<'_>, info: &RequestInfo) -> bool {
     let session = step.sessions.get(info.connection);
-    // A resize is a restore of a backup onto another number of nodes.
+    // A resize restores the output of `biplane backup` onto another number of nodes.
     step.agreement.is_restored()
         && metadata_leader(step.metadata) != Some(step.policy.identity.replica)
         && session.is_some_and(|session| !session.has_read_roster)

@@ -1,5 +1,6 @@
 //! The state of one read of protocol 0.12, which may wait for messages (a long poll): its decoded
-//! request, what its partitions have reported, and its reply so far.
+//! request, what its partitions have reported, and its reply so far. The node keeps this between
+//! the steps of the core until it replies.
 //!
 //! A fetch reads several partitions, called its targets, and a poll is a fetch with one target. A
 //! watch on each partition reports how many messages are available there.
@@ -22,13 +23,14 @@ use super::session::{Bound, RequestInfo};
 pub(super) enum Phase {
     /// The read waits for messages.
     Waiting,
-    /// The read is due, and waits until its connection has finished the current request.
+    /// The read's wait for messages has ended. It now waits until its connection has finished the
+    /// current request.
     Woken,
     /// The read polls its targets, one at a time.
     Polling,
 }
 
-/// How a read counts against the memory budget.
+/// How a read counts against the memory budget. A *slot* here is the memory that lets a read wait.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WaitSlot {
     /// The read does not want to wait, and counts as any request.
@@ -43,6 +45,7 @@ pub(super) enum WaitSlot {
 pub(super) struct Read {
     /// Identifies the read in its watches, timers and polls.
     pub(super) number: u64,
+    /// The request's connection and header.
     pub(super) info: RequestInfo,
     pub(super) bound: Bound,
     /// The consumer and its topic by their numeric ids, without a partition.
@@ -63,8 +66,8 @@ pub(super) struct Target {
     pub(super) strategy: Strategy,
     pub(super) bytes_max: usize,
     pub(super) context: Option<Context>,
-    /// The range of offsets that its watch last reported, or the status that says why it has no
-    /// watch.
+    /// The `Prospect` that its watch last reported, which is the range of offsets that a poll would
+    /// find, or the status that says why it has no watch.
     pub(super) found: Option<Result<Prospect, u32>>,
     /// The number of messages in that report. It is reset when the partition is polled.
     pub(super) ready: u32,
@@ -172,15 +175,18 @@ impl ReadDemand {
 /// A reply that is being assembled from the polls of the targets.
 #[derive(Default)]
 pub(super) struct PartialReply {
-    /// One entry for each target so far, in order.
+    /// One entry for each target so far, in order. It has the partition's status, offsets and
+    /// message count.
     pub(super) entries: Vec<FetchEntry>,
+    /// The batches of all entries, as buffers that the reply shares without a copy.
     records: Vec<BodyPart>,
     pub(super) count: u32,
     pub(super) bytes: usize,
 }
 
 impl PartialReply {
-    /// Adds an entry without messages.
+    /// Adds an entry without messages. `served` is the partition's request context, or an error
+    /// status.
     pub(super) fn begin(&mut self, target: &Target, served: Result<Context, u32>) {
         let mut entry = FetchEntry::default();
         entry.partition = target.partition;
@@ -212,8 +218,8 @@ impl PartialReply {
         self.count == 0 && self.entries.iter().all(|it| it.status == 0)
     }
 
-    /// Drops these entries. An empty entry would name a `next_offset`, and the client would
-    /// continue from that offset, into messages that are in flight at another member.
+    /// Drops the entries of hidden targets. An empty entry would name a `next_offset`, and the
+    /// client would continue from that offset, into messages that are in flight at another member.
     pub(super) fn leave_out(&mut self, indexes: &BTreeSet<usize>) {
         for index in indexes.iter().rev() {
             self.entries.remove(*index);
@@ -222,6 +228,7 @@ impl PartialReply {
 
     /// Returns the body and its length, or the status of a poll that failed.
     pub(super) fn into_body(mut self, is_fetch: bool) -> Result<(Vec<BodyPart>, usize), u32> {
+        // A poll's reply begins with a `PollHead`, and a fetch's with a count and then the entries.
         let head = match self.entries[..] {
             [only] if !is_fetch && only.status != 0 => return Err(only.status),
             [it] if !is_fetch => PollHead::new(
@@ -285,6 +292,7 @@ pub(super) fn decode<'a>(info: &RequestInfo, body: &'a [u8]) -> Result<ReadReque
         }
         code::POLL_DEFERRED => DeferredPoll::decode(body).map_err(malformed)?,
         _ => {
+            // A plain poll does not wait, and has no size limit or timeout.
             let at_once = ReadLimits::new(0, 0, u32::MAX, u64::MAX);
             DeferredPoll::new(PollMessages::decode(body).map_err(malformed)?, at_once)
         }
