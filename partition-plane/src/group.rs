@@ -4,7 +4,7 @@
 //! # The problem
 //!
 //! One input often has a chain of consequences. An acknowledgement commits an op, applying the op
-//! frees a slot for a queued send, and the new bytes make a flush due. If the state machines called
+//! makes space for a queued send, and the new bytes make a flush due. If the state machines called
 //! each other, the result would depend on which of them saw the input first.
 //!
 //! So every entry point has the same two steps. It gives the input to the one state machine that it
@@ -13,9 +13,10 @@
 //! lower-layer state machines that are passed to it. It returns any other request, and the group
 //! carries that out. What has to wait for time to pass is scheduled in `group/waking.rs`.
 //!
-//! `cx.scratch.vsr` buffers the replica's outputs. A *split* moves what follows gap batches into a
-//! new segment. The files are *locked* during a purge, an install or a split. A *fork* is a
-//! divergence.
+//! `cx.scratch.vsr` buffers the replica's outputs. A *split* cuts a segment in two to remove gap
+//! batches. The files are *locked* during a purge, an install or a split. To *evict* is to drop
+//! from memory. A *task* is any state machine but the replica, and a *fork* is a divergence. Data
+//! is *unreliable* while the replica is not a member, or needs or installs a state transfer.
 //!
 //! # Example
 //!
@@ -37,8 +38,7 @@
 //!
 //! # Invariants
 //!
-//! The tests are in this crate's `tests` folder. Its test cluster calls
-//! `PartitionPlane::check_invariants` after every step.
+//! The cluster in this crate's `tests` calls `PartitionPlane::check_invariants` after every step.
 //!
 //! - A committed message is on disk or in memory, so eviction never precedes the flush.
 //!   `Partition::check_invariants` asserts that.
@@ -130,15 +130,13 @@ pub(crate) struct Group {
 
 impl Group {
     fn accepts_requests(&self) -> bool {
-        // A pending purge leaves the next offset undecided (`allows_offsets`), and a replica may
-        // lack messages that precede its log.
+        // A purge leaves the next offset undecided, and messages before the log may be missing.
         self.part.replica.is_primary()
             && self.purge.allows_offsets(&self.part)
             && !self.part.state.lacks_messages()
     }
 
-    /// Whether a client's write has to be parked until this dormant partition has created its
-    /// files.
+    /// Whether client writes must be parked until this dormant partition has created its files.
     pub(crate) fn parks_requests(&self) -> bool {
         !self.storage.superblock.has_files() && self.part.replica.is_primary()
     }
@@ -184,8 +182,7 @@ impl Group {
         });
     }
 
-    /// Deletes the offset of a consumer or consumer group that no longer exists. Only the primary
-    /// acts.
+    /// On the primary, deletes the offset of a consumer or consumer group that no longer exists.
     pub(crate) fn forget_offset(&mut self, key: ConsumerKey, cx: &mut Context) {
         let part = &mut self.part;
         let is_stored = part.state.offsets.is_stored(key);
@@ -239,6 +236,7 @@ impl Group {
             // no other way to slow the primary. Repair fetches it when the disk has caught up.
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
                 if !part.replica.is_primary() && storage.flusher.is_overfull(cx) => {}
+            // A prepare is also dropped if the prepare log has no capacity for it.
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
             ReplicaFrame::Prepare(ref it) => {
                 self.on_divergence(divergence::in_prepare(it.header(), &self.part), cx);
@@ -270,6 +268,7 @@ impl Group {
                 self.apply_committed(cx);
                 self.step_repair(RepairStep::Done(it.header()), cx);
             }
+            // The peer no longer has the first prepares that repair has asked for.
             ReplicaFrame::RangeEvicted(it) => {
                 self.step_repair(RepairStep::Evicted(it.header()), cx)
             }
@@ -282,6 +281,7 @@ impl Group {
             ReplicaFrame::RequestStateChunk(it) => {
                 self.offers.serve_chunk(from, it.header(), part, cx)
             }
+            // A *target* frame carries a peer's offer, or its answer to a peer query.
             ReplicaFrame::StateTransferTarget(it) => self.on_transfer_target(from, &it, cx),
             ReplicaFrame::StateChunk(it) => self.step_transfer(PullCommand::Chunk(from, &it), cx),
             ReplicaFrame::RoutedRequest(_)
@@ -304,12 +304,13 @@ impl Group {
     }
 
     /// Applies committed ops and advances repair. This comes first because all other phases act on
-    /// applied ops, and because applying frees pipeline slots for queued writes.
+    /// applied ops, and because applying makes space in the pipeline for queued writes.
     fn advance_replica(&mut self, cx: &mut Context) {
         self.advance_log(cx);
         if !self.write_queues.is_empty() {
             self.advance_write_queues(cx);
         }
+        // A repair *session* fetches one range of prepares from one peer.
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
@@ -385,8 +386,7 @@ impl Group {
         while !cx.scratch.vsr.is_empty() {
             let mut outputs = std::mem::take(&mut cx.scratch.vsr);
             outputs.drain(..).for_each(|it| self.handle_output(it, cx));
-            // An append to the prepare log may have produced more outputs. If not, reuse the
-            // vector.
+            // The vector is reused, unless an append to the prepare log has produced more outputs.
             if cx.scratch.vsr.is_empty() {
                 cx.scratch.vsr = outputs;
             }
@@ -443,8 +443,8 @@ impl Group {
             let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
             let is_unreserved =
                 |it: BatchHeader| it.meta().next_offset() > self.membership.reserved_until();
-            // A single node must first record its offset reservation durably. Otherwise a crash
-            // could make it assign these offsets again.
+            // A single node must first *reserve* these offsets, by recording an upper bound in the
+            // registry. Otherwise a crash could make it assign them again.
             if !cx.is_replicated() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
                 return;
             }
@@ -504,7 +504,7 @@ impl Group {
         if !is_primary {
             cx.transfer_provider.withdraw(group);
         }
-        // Forget any batch that was refused for its offsets under the previous primary.
+        // Repair forgets any batch that was refused for its offsets under the previous primary.
         self.repair.forget_refusal(part);
         let (view, primary) = (part.replica.view(), part.replica.primary());
         cx.out.push(Output::Role(RoleChange {
@@ -554,8 +554,7 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Hands the primary role to another replica. With `is_final`, this replica never takes it
-    /// again.
+    /// Starts a handover. With `is_final` this replica *retires*: it never becomes primary again.
     pub(crate) fn hand_over(&mut self, is_final: bool, to: Option<ReplicaId>, cx: &mut Context) {
         let Partition { replica, state, .. } = &mut self.part;
         match to {
@@ -566,8 +565,7 @@ impl Group {
         self.settle(cx);
     }
 
-    /// Applies new metadata: options, purge generation or the offset up to which segments are
-    /// deleted.
+    /// Applies a new spec: its options, purge generation, and the offset to delete segments up to.
     pub(crate) fn update(&mut self, spec: GroupSpec, cx: &mut Context) {
         self.purge
             .on_committed(spec.purge_generation, &mut self.part, cx.now);
@@ -584,7 +582,9 @@ impl Group {
         self.part.evict_all(cx);
         self.storage.clear_backlog(cx);
         self.storage.deferred.end(&self.part, cx);
+        // `tail_records` tracks this partition's records in the tail log.
         self.storage.tail_records.close(&self.part, cx);
+        // `loaded_bytes` has the memory that each group has loaded since the host last asked.
         cx.loaded_bytes.remove(&self.part.id());
         self.refuse_queued_writes(|_| true, cx);
         let queued = self

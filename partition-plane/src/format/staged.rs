@@ -2,10 +2,12 @@
 //! progress log (the file `notes.staging`), so that the transfer can resume after a restart.
 //!
 //! A record is appended only once the bytes that it describes are synced. So losing a record only
-//! means pulling those bytes again. An earlier build removes the log together with the staging
-//! files.
+//! means pulling those bytes again. A Biplane release that does not know this log takes it for a
+//! staging file, and removes it with the others.
 //!
-//! A *word* is a `u64`. Each record is tied to the `revision` that created the partition.
+//! A record is a length, a magic number, a list of `u64` *words* and a checksum. The checksum is
+//! seeded with the `revision` that created the partition, so that the records of another
+//! incarnation do not verify.
 
 use std::collections::BTreeMap;
 
@@ -44,8 +46,9 @@ pub(crate) enum RelationToLocal {
 /// A staged segment, up to its last verified batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StagedSegment {
-    /// A summary of the segment: its size, offsets and message count, and its last index entry. Its
-    /// `index_size` is that of the staged index file.
+    /// A summary of the segment: its size, offsets and message count, and the last entry of its
+    /// index, which maps offsets to byte positions. Its `index_size` is that of the staged index
+    /// file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
     pub(crate) relation: RelationToLocal,
@@ -70,12 +73,13 @@ impl StagedSegment {
         }
     }
 
-    /// Returns the number of valid bytes in the staging file.
+    /// Returns the number of valid bytes in the staging file of the segment's `.log` file.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.segment.size.saturating_sub(self.local_bytes())
     }
 
     fn encode(&self, revision: u64) -> Vec<u8> {
+        // The words are the sum, the relation with its local prefix, the summary and the gap runs.
         let head = match self.relation {
             RelationToLocal::Replaces => [self.sum, 0, 0, 0],
             RelationToLocal::Continues(own) => [self.sum, 1, own.size, own.sum],
@@ -120,9 +124,10 @@ impl StagedSegment {
     }
 }
 
-/// The state of the progress log.
+/// What a partition must remember to append to its progress log and to truncate it.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressLog {
+    /// The length of the file.
     bytes: u64,
     /// The byte position of each segment's first record, by segment start.
     firsts: BTreeMap<u64, u64>,
@@ -150,6 +155,7 @@ impl ProgressLog {
         self.bytes
     }
 
+    /// Returns the unsynced write that appends a record. `paths` names the partition's files.
     pub(crate) fn append(
         &mut self,
         staged: &StagedSegment,
@@ -177,6 +183,7 @@ impl ProgressLog {
         Some(removal::trim(paths.file(PROGRESS_LOG_NAME), self.bytes))
     }
 
+    /// Resets this state, and returns the disk operations that delete the file durably.
     pub(crate) fn remove(&mut self, paths: &Paths) -> [DiskOp; 2] {
         *self = Self::default();
         [

@@ -79,7 +79,8 @@ impl Sums {
     }
 
     /// Returns a counter that rises by the checksum of each appended batch, even while the sum is
-    /// unknown. A reader uses it to sum a segment that grows during the read.
+    /// unknown. Code that reads a growing segment uses the counter's increase to add the batches
+    /// that were appended during the read.
     pub(crate) fn running_sum(&self, start: u64) -> u64 {
         self.find(start).map_or(0, |at| self.entries[at].value)
     }

@@ -1,6 +1,6 @@
-//! The file format of the tail log. That log has the small applied ops of a node's partitions until
-//! their own files do, so that one sync covers many partitions. A *batch* here is one write of
-//! records, not a batch of messages.
+//! The file format of the tail log. A node appends the small applied ops of many partitions to that
+//! log, so that one sync makes them all durable. The records are needed until the partitions' own
+//! files have those ops. A *batch* here is one write of records, not a batch of messages.
 //!
 //! ```text
 //! name    streams/NUMBER-SALT.tail, both in hexadecimal
@@ -8,9 +8,10 @@
 //! record  created revision 8 | serial 8 | view 4 | log view 4 | prepare
 //! ```
 //!
-//! The checksum is seeded with the salt and the batch's position. So neither a message payload nor
-//! a block of a removed file can be mistaken for a batch, and a reader can safely search for the
-//! next batch after a defect.
+//! The numbers are sizes in bytes. The checksum is seeded with the file's *salt*, a number in its
+//! name, and with the batch's byte position. So neither a message payload nor a block of a removed
+//! file can be mistaken for a batch, and a reader can safely search for the next batch after a
+//! *defect*: bytes that do not verify.
 
 pub(crate) mod manifest;
 
@@ -27,8 +28,8 @@ const MAGIC: &[u8; 8] = b"bipltal1";
 const BATCH_HEAD_BYTES: usize = 24;
 const RECORD_HEAD_BYTES: usize = 24;
 const CHECKSUM_BYTES: usize = 8;
-/// The size at which a batch ends when a whole file is written at once. Damage costs a whole batch,
-/// so batches stay small.
+/// The size at which a batch ends when a whole file is written at once. Damage destroys a whole
+/// batch, so batches stay small.
 const BATCH_BYTES: usize = 32 << 10;
 
 /// A partition, with the revision that created it.
@@ -93,7 +94,7 @@ impl Name {
         batch
     }
 
-    /// Encodes a whole file. The caller must sync it before giving it this name, because each batch
+    /// Encodes a whole file. The file must be synced before it gets this name, because each batch
     /// claims that all earlier bytes are synced.
     pub(crate) fn encode_file<'a>(self, records: impl IntoIterator<Item = &'a Record>) -> Vec<u8> {
         let mut file = Vec::new();
@@ -146,6 +147,7 @@ impl Name {
     /// Returns the synced length and the encoded records of the batch at `position`, if it
     /// verifies.
     fn batch_at(self, position: usize, file: &[u8]) -> Option<(u64, &[u8])> {
+        // `take` splits a fixed number of bytes off the front of `rest`.
         let rest = &mut file[position..].strip_prefix(MAGIC)?;
         let length = usize::try_from(u64::from_le_bytes(take(rest)?)).ok()?;
         let synced_len = u64::from_le_bytes(take(rest)?);

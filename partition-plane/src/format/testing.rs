@@ -1,14 +1,16 @@
-//! Test data that several test modules share: the messages and batches of the specification's test
-//! vectors (chapter 06 section 23).
+//! Test data that several test modules share: the messages and batches of the test vectors in
+//! Apache Iggy's specification (chapter 06 section 23). With them, tests can check that Biplane
+//! stores the same bytes as Apache Iggy.
 
 use biplane_wire::batch::FRAME_HEADER_SIZE;
 use biplane_wire::{BatchHeader, PartitionKey, xxh3};
 
 use crate::format::batch::{BATCH_HEADER, stamp};
 
-/// Base time of the vectors, in microseconds.
+/// The base time of the vectors, in microseconds.
 pub(crate) const T: u64 = 1_700_000_000_000_000;
 
+/// The ids of the stream, the topic and the partition that the tests use.
 pub(crate) const PARTITION: PartitionKey = PartitionKey {
     stream: 1,
     topic: 2,
@@ -30,7 +32,8 @@ pub(crate) static FRAMES: std::sync::LazyLock<[Vec<u8>; 4]> = std::sync::LazyLoc
     ]
 });
 
-/// Encodes one message.
+/// Encodes one message. `delta` and `time` are its offset and its timestamp relative to those of
+/// its batch, and `headers` are the application's message headers.
 pub(crate) fn frame(id: u128, delta: u32, time: u32, payload: &[u8], headers: &[u8]) -> Vec<u8> {
     let mut out = vec![0; FRAME_HEADER_SIZE];
     out[8..24].copy_from_slice(&id.to_le_bytes());
@@ -55,6 +58,7 @@ pub(crate) fn batch_of(frames: &[Vec<u8>], origin_timestamp: u64) -> Vec<u8> {
     header.set_message_count(frames.len() as u32);
     let mut out = header.to_bytes().to_vec();
     frames.iter().for_each(|frame| out.extend_from_slice(frame));
+    // This leaves the base offset and timestamp at 0, and computes the batch checksum.
     stamp(&mut out, 0, 0);
     out
 }

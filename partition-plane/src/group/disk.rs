@@ -2,13 +2,17 @@
 //! the request, and decides when flushes, retention, purges and installs may touch the files,
 //! because they must not change the same segments at the same time.
 //!
-//! Besides those, these parts of a group appear here:
+//! These parts of a group also appear here:
 //!
 //! - `splitter` splits a segment in two, to remove the gap batches in it.
-//! - `syncer` runs the sync rounds.
+//! - `flusher` runs the flushes, and `syncer` the sync rounds.
 //! - `offers` provides state transfers to peers, and `transfer` pulls them.
 //! - `membership` tracks whether the registry lists this replica as a member or as amnesic.
 //! - `pending_replies` has the replies that wait for a write to disk.
+//! - `storage.offsets` writes the *offset files*, one for each consumer offset.
+//!
+//! A replica's data is *unreliable* while it is not a member, or needs or installs a state
+//! transfer.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -39,7 +43,7 @@ impl Group {
         self.storage.is_idle() && !self.are_files_locked()
     }
 
-    /// Applies the node's conditions; every call of the group begins with this.
+    /// Applies the node's conditions. The plane calls this before it gives the group any input.
     ///
     /// A backup whose log is in memory withholds acknowledgements while the write backlog is over
     /// its limit. A primary delays its replies instead. A dormant replica acknowledges nothing.
@@ -59,8 +63,8 @@ impl Group {
     }
 
     /// Reports the group's write backlog to the node. Files that an install or a purge is about to
-    /// replace do not count. Both may wait for peers, and a node whose disk counts as stalled falls
-    /// silent.
+    /// replace do not count. Those two may wait for peers, and the backlog would meanwhile make the
+    /// disk look stalled, so that the node would fall silent.
     pub(super) fn report_backlog(&mut self, cx: &mut Context) {
         if self.transfer.is_installing() || self.purge.has_reached_marker() {
             self.storage.clear_backlog(cx)
@@ -94,6 +98,7 @@ impl Group {
         self.settle(cx);
     }
 
+    /// Handles a completion from one of the queues that several state machines of the group use.
     fn on_shared_queue(&mut self, mut done: DiskCompletion, cx: &mut Context) {
         let is_locked = self.are_files_locked();
         let (part, storage) = (&mut self.part, &mut self.storage);
@@ -105,10 +110,10 @@ impl Group {
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
-        // Folders with segments that were quarantined after a torn write.
+        // `torn_folders` removes the folders of segments that were quarantined after a torn write.
         self.torn_folders.complete(&done);
         storage.retention.remover.complete(&done, part, cx);
-        // The disk space that is preallocated for the active segment.
+        // `preallocation` allocates disk space for the active segment ahead of its writes.
         storage.preallocation.complete(&done, part);
         if storage
             .syncer
@@ -135,6 +140,7 @@ impl Group {
         }
     }
 
+    /// Handles a completion from the queue on which flushes, purges and installs change the files.
     fn on_file_queue(&mut self, done: &DiskCompletion, cx: &mut Context) {
         let (part, storage) = (&mut self.part, &mut self.storage);
         if let Some(written) = storage.flusher.complete(done, part, cx) {
@@ -159,6 +165,7 @@ impl Group {
         let Some(record) = self.storage.superblock.on_write(done, cx) else {
             return self.part.step(vsr::Input::PersistFailed, cx);
         };
+        // A purge or an install may remove segments once the superblock has their frontier.
         let frontier = record.offset_frontier;
         let event = self
             .purge
@@ -177,8 +184,8 @@ impl Group {
         part.step(Views::of(0, &record).persisted_input(), cx);
     }
 
-    /// Handles the removal of a dormant group's row from the shared file. Returns whether the group
-    /// now has its own files.
+    /// Handles the removal of a dormant group's row from `dormant.superblocks`, the shared file
+    /// that had its views. Returns whether the group now has its own files.
     pub(crate) fn on_dormant_row_removed(&mut self, cx: &mut Context) -> bool {
         let has_files = self.storage.superblock.on_row_removed(&mut self.part, cx);
         if has_files {
@@ -198,6 +205,7 @@ impl Group {
         self.settle(cx);
     }
 
+    /// Starts to write the offset files that are out of date, unless they are locked or deferred.
     pub(super) fn write_offsets(&mut self, cx: &mut Context) {
         while !self.are_files_locked()
             && !self.storage.deferred.is_waiting()
@@ -263,6 +271,7 @@ impl Group {
             // An install that began after this would invalidate the saved log.
             self.step_transfer(PullCommand::Cancel, cx);
             self.storage.begin_stop();
+            // On a single node, the last write of `segments.end` may still be unsynced.
             if cx.is_stopping && self.part.manifest.needs_end_sync_at_stop {
                 self.storage.syncer.schedule_now(cx);
             }
@@ -293,7 +302,8 @@ impl Group {
         if cx.disk.is_full && self.purge.awaits_marker() {
             self.remove_segments_for_space(RemovalReason::Purged, cx);
         }
-        // An offset means the same message to metadata and to the log only in one purge generation.
+        // Offsets restart at each purge, so an offset from the metadata names a message of this log
+        // only while both are in the same purge generation.
         let is_current = self.purge.allows_offsets(&self.part)
             && self.purge.applied() == self.part.spec.purge_generation;
         let generation = if is_current {
@@ -331,7 +341,7 @@ impl Group {
             storage.flusher.remove_unfinished(reason, part, cx);
         }
         let count = part.segments.count() - usize::from(is_flushing);
-        // This removes the oldest `count` segments.
+        // This removes the oldest `count` segments, which the purge or deletion includes.
         storage.retention.remove_covered(count, reason, part, cx);
     }
 
@@ -374,12 +384,13 @@ impl Group {
                 let flusher = &mut self.storage.flusher;
                 flusher.remove_unfinished(RemovalReason::Purged, &self.part, cx);
                 flusher.abandon();
-                // Forget any batch that was refused for its offsets, which now restart at 0.
+                // Offsets restart at 0, so repair forgets any batch that was refused for them.
                 self.repair.forget_refusal(&mut self.part);
                 self.purge.retry(cx);
             }
             Some(PurgeEvent::NeedsTransfer) => self.request_state_transfer(cx),
-            // The files name a purge that metadata lacks, and would ignore the next real one.
+            // The files have a higher purge generation than the metadata, so the replica would
+            // ignore the next purge.
             Some(PurgeEvent::Uncommitted) if self.are_files_idle() => {
                 let (part, storage) = (&mut self.part, &mut self.storage);
                 self.purge.lower_generation(part, storage, cx);

@@ -27,13 +27,13 @@ pub struct Standing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Extent {
-    /// Highest op of the log. An earlier primary may have acknowledged ops up to here.
+    /// The highest op of the log. An earlier primary may have acknowledged ops up to here.
     pub head: Op,
-    /// Highest op whose effect the other fields include.
+    /// The highest op whose effect the other fields include.
     pub applied: Op,
-    /// Offset of the oldest message that is retained.
+    /// The offset of the oldest message that is retained.
     pub first: u64,
-    /// Offset after the last message.
+    /// The offset after the last message.
     pub end: u64,
     /// Offsets that were skipped after a possible loss. No batch has them.
     pub skips: Vec<Range<u64>>,
@@ -57,8 +57,8 @@ pub enum SyncProgress {
 
 impl Group {
     /// Whether the replica has all messages of its applied ops, in this purge generation. Its data
-    /// must not be possibly wrong or incomplete, and no messages from before its log may be
-    /// missing.
+    /// is *unreliable* if it is not a member, or needs or installs a state transfer. It
+    /// `may_lack_messages` if some from before its log could be missing.
     fn has_all_messages(&self, generation: u64) -> bool {
         !self.has_unreliable_data()
             && !self.may_lack_messages()
@@ -80,6 +80,7 @@ impl Group {
             return SyncProgress::Synced;
         }
         let replica = &self.part.replica;
+        // `committed_next` is the offset after the last committed message.
         let has_applied = self.has_all_messages(generation)
             && replica.is_normal()
             && replica.view() == view
@@ -107,6 +108,7 @@ impl Group {
             && part.faults.lost_consumer_offsets.is_empty();
         let segments = &part.segments;
         // A single node acknowledges and serves only what it has written.
+        // `is_replicated` says that the node has peers, whatever the topic's policy.
         let end = if cx.is_replicated() {
             part.state.committed_next
         } else {

@@ -14,6 +14,8 @@
 //!   synced.
 //! - The `syncer` schedules the sync rounds, and `findings.scrub` counts the damage that was found
 //!   and repaired.
+//! - `cx.identity` names the cluster and this replica, and `cx.options` has the options of this
+//!   start.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +63,7 @@ use crate::transfer::pull::Transfer;
 
 impl Group {
     /// Opens a group whose files have been prepared. `opening.start_kind` says whether the
-    /// partition is new or may have run before.
+    /// partition is new or may have run before. The error says why the files cannot be used.
     pub(crate) fn open(
         opening: Opening,
         registry_row: RegistryRow,
@@ -80,6 +82,7 @@ impl Group {
         };
         let in_memory = log_storage == LogStorage::Memory;
         let mut boot = boot_state(&spec, &recovered, opening.start_kind, cx);
+        // `opening.row` has the views of a dormant group, which a shared file keeps for it.
         let superblock =
             Superblock::new(opening.superblock, opening.row, &recovered, boot.commit_min);
         if let Some(checkpoint) = recovered.checkpoint.as_ref().filter(|_| in_memory) {
@@ -158,6 +161,9 @@ impl Group {
         } else if part.manifest.has_uncertain_bytes {
             storage.syncer.on_written(None, &part, cx);
         }
+        // A sync round updates the partition's own files where they are out of date: the shared
+        // file has its views, a file was rebuilt, a checkpoint is unsynced, or `segments.table`
+        // lists the wrong offset files or lacks the gap runs.
         if recovered.views.is_some()
             || !recovered.damaged_files.is_empty()
             || storage.checkpoints.needs_sync()
@@ -173,6 +179,7 @@ impl Group {
             polls: Polls::default(),
             purge: Purge::new(
                 recovered.purge_generation,
+                // The generation is above that of the metadata, and no checksum confirms it.
                 recovered.is_generation_unverified,
                 &mut part,
                 cx.now,
@@ -180,15 +187,17 @@ impl Group {
             transfer: Transfer::new(&part, cx).resume(&mut recovered),
             offers: Offers::default(),
             older_primary: OlderPrimaryQuery::new(may_lack_base),
-            // Remembers the committed ops that the next view must contain.
+            // It remembers the committed ops that the next view must contain, to detect that this
+            // replica has diverged (a fork).
             fork_detector: DivergenceDetector::recovered(&recovered, &part),
             membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),
             segment_repair,
             pending_offer: None,
-            // Folders with segments that were quarantined after a torn write.
+            // These folders have the segments that were quarantined after a torn write.
             torn_folders: TornFolders::new(recovered.torn_folders, cx),
-            // The replica does not yet know how far it lags, which read barriers ask.
+            // This is what the replica knows of its lag, for read barriers, and not the result of a
+            // read index.
             freshness: Freshness::Unknown,
             wake_state: WakeState::new(cx.now),
             part,
@@ -205,7 +214,8 @@ impl Group {
     }
 }
 
-/// Logs and counts the damaged files that the start has found.
+/// Logs and counts the damaged files that the start has found. Fixups replace `damaged_files`,
+/// other files have the content of `redundant_files`, and `lost_files` may have cost data.
 fn report_damage(recovered: &Recovered, part: &Partition, cx: &mut Context) {
     let group = part.id();
     let replaced = recovered.damaged_files.iter().map(String::as_str);
@@ -240,8 +250,8 @@ fn report_damage(recovered: &Recovered, part: &Partition, cx: &mut Context) {
         (part.faults.lost_consumer_offsets.len() + recovered.lost_files.len()) as u64;
 }
 
-/// Restores the position of a replica whose log is in memory. It also marks the offset files that
-/// differ from the checkpoint, so that they are rewritten.
+/// Restores the position of a replica whose log is in memory. Each consumer offset has an *offset
+/// file*. Those that differ from the checkpoint are marked as *dirty*, so that they are rewritten.
 fn resume(
     part: &mut Partition,
     recovered: &mut Recovered,
@@ -255,8 +265,8 @@ fn resume(
         (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
         resume.applied = checkpoint.header.as_deref().copied();
         resume.prepares.clone_from(&checkpoint.prepares);
-        // Finish an interrupted retention. If all replicas restarted, no primary repeats its drop
-        // marker.
+        // If the checkpoint's op is a drop marker, a crash may have interrupted the removal of the
+        // segments `below` its offset. If all replicas restarted, no primary repeats that marker.
         if let Some(below) = checkpoint.dropped_below
             && checkpoint.purge_generation == recovered.purge_generation
             && rule::count_below(&part.segments, below) > 0
@@ -295,6 +305,7 @@ fn boot_state(
     begin: StartKind,
     cx: &Context,
 ) -> vsr::Boot {
+    // `created_view` is the view in which a new partition starts.
     let (view, record) = (spec.created_view, recovered.superblock.record);
     // The shared file may have newer views than the superblock.
     let record = record.map(|record| recovered.views.map_or(record, |it| it.applied_to(record)));
@@ -340,7 +351,8 @@ fn boot_state(
     }
 }
 
-/// Rebuilds the offsets from the segments, the offset files and the unapplied prepares.
+/// Rebuilds the message offsets and the consumer offsets from the segments, the offset files and
+/// the prepares above the `applied` op.
 fn state_of(recovered: &Recovered, applied: Op, log_storage: LogStorage, cx: &Context) -> LogState {
     let end = recovered.segments.last().map_or(0, |segment| segment.next);
     let mut state = LogState {

@@ -1,10 +1,10 @@
 //! Connects segment repair and the scrub to the rest of a group, so that they leave the files alone
-//! while a purge or a state transfer uses them. The same code reads the local segments whose
+//! while a purge or a state transfer uses them. Segment repair also reads the local segments whose
 //! digests an incoming state transfer needs.
 //!
 //! `pending_offer` is a peer's offer that waits for those digests, and `faults.to_verify` lists the
-//! segments that have yet to be read. The files are *locked* while a purge, an install or a restart
-//! changes them.
+//! segments that have yet to be read. The files are *locked* while a purge, an install or the
+//! splitting of a segment has exclusive use of them.
 
 use std::cmp::Ordering;
 
@@ -74,7 +74,8 @@ impl Group {
         }
     }
 
-    /// Returns the damage that keeps the group from counting as ready, if any.
+    /// Returns the damage, if any, for which the node's readiness check reports the group as not
+    /// ready (`Unready`).
     pub(super) fn damage_reason(&self) -> Option<Unready> {
         self.segment_repair.as_ref()?.unready(&self.part)
     }
@@ -89,7 +90,7 @@ impl Group {
             self.repair_conditions(),
             self.segment_repair.get_or_insert_default(),
         );
-        // A peer may ask for messages whose flush is deferred.
+        // A peer may ask for messages whose flush is deferred, so `release` lets that flush start.
         self.storage.deferred.release();
         segment_repair.on_frame(
             (from, frame),
@@ -140,6 +141,7 @@ impl Group {
         from: ReplicaId,
         target: &Typed<StateTransferTargetHeader>,
     ) -> bool {
+        // `target` is the frame that carries the offer, and its body is the transfer manifest.
         let is_awaited = self.transfer.puller().awaits_target(from, target.header());
         let (Ok(manifest), true) = (Manifest::decode(target.body()), is_awaited) else {
             return false;
@@ -148,18 +150,18 @@ impl Group {
         let mut listed: Vec<_> = manifest.iter().filter(is_segment).collect();
         let part = &mut self.part;
         let last = part.stored_segments().next_back().map(|it| it.start);
+        // Only the segments that must be read remain. Those that `faults` lists are left out.
         listed.retain(|entry| {
             // An entry's `frontier` is the start offset of its segment.
             let own = part.segments.get(entry.frontier);
             own.is_some_and(|own| match own.size.cmp(&entry.length) {
                 Ordering::Equal => own.digest.is_none(),
-                // The peer's segment is longer. The local one must be verified, to compare it with
-                // the beginning of the peer's.
+                // The peer's segment is longer. The local one needs a current digest (its *verified
+                // prefix*), to compare it with the beginning of the peer's.
                 Ordering::Less => {
                     Some(own.start) == last && part.current_verified_prefix().is_none()
                 }
                 Ordering::Greater => false,
-                // A segment with known or suspected damage is left out.
             }) && !part.faults.affects(entry.frontier)
         });
         let starts = listed.iter().map(|entry| entry.frontier);

@@ -1,5 +1,6 @@
-//! Read-only queries of a group, for the plane: its statistics, consumer offsets, status and
-//! readiness. They hide data that a committed purge is about to remove (`purge.has_unapplied()`).
+//! The read-only queries by which the plane answers clients and operators about a group: its
+//! statistics, consumer offsets, status and readiness. They hide data that a committed purge is
+//! about to remove (`purge.has_unapplied()`).
 //!
 //! `committed_next` and `flushed_next` are the offsets after the last committed and the last
 //! flushed message. `stored_messages` records whether the messages in the files match the group's
@@ -54,8 +55,8 @@ impl Group {
         stored.filter(|_| !self.purge.has_unapplied())
     }
 
-    /// Reads a consumer offset from this replica's memory. The outer `None` means that the replica
-    /// cannot answer, the inner one that no offset is stored.
+    /// Reads a consumer offset from this replica's memory, encoded as the body of a reply. The
+    /// outer `None` means that the replica cannot answer, the inner one that no offset is stored.
     pub(crate) fn get_offset(&self, key: ConsumerKey, cx: &Context) -> Option<Option<[u8; 20]>> {
         (!self.has_unreliable_data() && self.knows_offset(key)).then(|| {
             polls::offset_body(key, &self.part, cx).filter(|_| !self.purge.has_unapplied())
@@ -81,6 +82,7 @@ impl Group {
         } else {
             PartitionStats {
                 segments_count,
+                // This is the offset of the last message that a poll may return.
                 current_offset: self.part.last_visible(cx).unwrap_or(0),
                 ..self.part.message_stats()
             }
@@ -117,6 +119,7 @@ impl Group {
         lasting.or(self.unready_without_damage()).or(damage)
     }
 
+    /// Whether damaged files are the only reason for which this replica is not ready.
     pub(crate) fn is_only_damaged(&self) -> bool {
         self.damage_reason().is_some() && self.unready_without_damage().is_none()
     }
@@ -141,6 +144,7 @@ impl Group {
             (self.purge.hides_messages(&self.part), Unready::Lagging),
         ];
         let own = reasons.into_iter().find(|(applies, _)| *applies);
+        // These are the reasons of the consensus core, which take precedence.
         let core = self
             .part
             .replica
@@ -159,6 +163,7 @@ impl Group {
     pub(crate) fn is_lagging(&self) -> bool {
         !self.part.replica.is_normal()
             || self.part.replica.commit_min() < self.part.replica.commit_max()
+            // A repair *session* fetches one range of prepares from one peer.
             || self.repair.requester().has_session()
             || self.transfer.is_active()
             || self.storage.log.no_space_error().is_some()

@@ -6,7 +6,8 @@
 /// A reason to withhold acknowledgements. Exactly one state machine sets and clears each.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum WithholdReason {
-    /// The prepares that the prepare log had at the start are not yet synced and in its witness.
+    /// The prepares that the prepare log had when it was opened are not yet synced, or its witness
+    /// does not name them yet.
     OpeningLog,
     /// A committed purge is being applied.
     Purge,

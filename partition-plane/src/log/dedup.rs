@@ -1,9 +1,10 @@
 //! The deduplication table of one partition, which keeps a retried request from being executed
 //! twice (chapter 06 section 9).
 //!
-//! Each client has one entry: its highest committed request number, and a 128-bit window of the
-//! numbers below it. The table changes only when an op commits, so it is equal on all replicas. The
-//! primary separately tracks the requests that are prepared or queued and not yet committed.
+//! Each client has one entry: its highest committed request number, and a bitmap (the *window*)
+//! that says which of the last 128 numbers have committed. The table changes only when an op
+//! commits, so it is equal on all replicas. The primary separately tracks the requests that are
+//! prepared or queued and not yet committed.
 //!
 //! A client can log in again under the same id. A `login` is the session epoch of one such login,
 //! and a `LoginWindow` has the numbers that the latest one has used. A `ContentDigest` is the hash
@@ -24,13 +25,14 @@ pub const WINDOW_BITS: u64 = 128;
 /// section 4.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// User the session belongs to; another user under the same client id is a new client.
+    /// The user that the session belongs to. Another user under the same client id is a new client.
     pub user_id: u32,
     /// Highest committed request number.
     pub watermark: u64,
     /// Bit `k` set means request `watermark - k` is committed.
     pub window: u128,
-    /// Op of the newest commit of this client; the lowest is evicted first.
+    /// The op of this client's newest commit. A full table drops (*evicts*) the entry with the
+    /// lowest one; that does not end the client's session.
     pub latest_commit: u64,
 }
 
@@ -39,13 +41,13 @@ pub struct Entry {
 pub enum Verdict {
     /// The number is unused: execute the request.
     New,
-    /// The same request is prepared or queued: reply `NOT_COMMITTED`.
+    /// The same request is prepared or queued: reply `TransientNotCommitted`.
     InFlight,
     /// Already committed, or too old to tell: do not execute it.
     Duplicate,
 }
 
-/// Committed windows of the clients of one group, and the requests in flight on a primary.
+/// The entries of one partition's clients, and the requests in flight on a primary.
 #[derive(Debug, Clone)]
 pub struct Dedup {
     /// Each client's entry, and the request numbers that its latest login has used.
@@ -55,7 +57,8 @@ pub struct Dedup {
     /// admitted it.
     in_flight: Vec<((u128, u64), Option<Fingerprint>)>,
     /// A number that is part of this table's keys in the node's fingerprint cache. A state transfer
-    /// resets it, so that requests from before the transfer cannot confirm a retry.
+    /// resets it, so that a hash cached before the transfer is never taken as proof that a request
+    /// is a retry.
     fingerprint_scope: Option<u64>,
 }
 
@@ -167,7 +170,7 @@ impl Dedup {
         }
     }
 
-    /// Forgets every request in flight: the view changed.
+    /// Forgets every request in flight, because the view has changed.
     pub fn forget_in_flight(&mut self) {
         self.in_flight.clear();
     }

@@ -2,9 +2,10 @@
 //! lost messages are never assigned again.
 //!
 //! The *lease* is a number of offsets. A replica acknowledges no offset that is more than one lease
-//! above its synced messages. Every committed offset is therefore within one lease of the synced
-//! end of a majority, and so of the log of any replica that wins the next election. If that new
-//! primary may have lost messages, it skips one lease of offsets (an offset jump).
+//! above its synced messages. Every committed offset is therefore at most one lease beyond what a
+//! majority has synced, and so at most one lease beyond the log of the replica that wins the next
+//! election. If that new primary may have lost messages, it skips one lease of offsets (an offset
+//! jump).
 
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ use crate::format::marker::Marker;
 pub(crate) struct Lease {
     /// The offset up to which the segments are synced.
     start: u64,
-    /// [`JUMP_LEASE`], or less in a simulation.
+    /// The number of offsets in a lease: [`JUMP_LEASE`], or less in a simulation.
     length: u64,
     /// Whether offset jumps are enabled. All peers must understand them.
     may_jump: bool,

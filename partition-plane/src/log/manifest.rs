@@ -1,13 +1,14 @@
-//! Builds the updates of a running partition's segment manifest.
+//! Builds the disk operations that keep a running partition's segment manifest up to date.
 //!
-//! The manifest is two files. The *end file* says how far the segments are written and synced, and
-//! the *table* summarises the sealed segments. With them, a start need not read the segments, and
-//! can distinguish damage from a write that never reached the disk.
+//! The manifest is two files. The *end file* (`segments.end`) says how far the segments are written
+//! and synced, and the *table* (`segments.table`) summarises the sealed segments. With them, a
+//! start need not read the segments, and can distinguish damage from a write that never reached the
+//! disk.
 //!
 //! A *summary* is a segment's totals and its last index entry. `manifest.synced` is the synced part
 //! of one segment; all earlier ones are completely synced. Each consumer offset has an *offset
 //! file*, which is *dirty* while it is out of date. A *tombstone* is a deleted offset file that
-//! remains under another name.
+//! remains under another name. `cx.is_replicated()` says that the node has peers.
 
 use std::collections::BTreeSet;
 
@@ -28,26 +29,27 @@ impl Partition {
         !cx.is_replicated() && self.spec.options.needs_prepare_log()
     }
 
-    /// Returns the next write of the end file. All such writes go through the partition's file
-    /// queue.
+    /// Returns the next write of the end file. All such writes must use the disk queue that also
+    /// has the partition's flushes.
     pub(crate) fn write_end_file(&mut self, sync: bool, cx: &Context) -> DiskOp {
         let manifest = &mut self.manifest;
-        // The file has two slots, chosen by the sequence number. While one is unsynced, overwrite
-        // that same slot, so that a power cut cannot tear both.
+        // The file has two copies of the record, and the sequence number chooses the one to write.
+        // While one is unsynced, it is overwritten again, so that a power cut cannot tear both.
         manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
         manifest.written_end = manifest.written_end.max(self.segments.next_offset());
         manifest.is_end_unsynced = cx.is_replicated() && !sync;
         manifest.needs_end_sync_at_stop = !cx.is_replicated() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
-            // Identifies the operating system's page cache. If a later start finds the same id, no
-            // unsynced write was lost.
+            // This id names the operating system's page cache. If a later start finds the same id,
+            // no unsynced write was lost.
             page_cache_id: cx.options.page_cache_id,
             first: self.segments.start(),
             written: manifest.written_end,
             synced: manifest.synced.clone(),
             sum: manifest.synced_sum,
             scrubbed: manifest.scrub_position,
+            // The partition has a synced checkpoint of this op or a later one.
             checkpoint_op: manifest.checkpoint_op,
         };
         end.write(&self.paths, self.spec.created_revision, sync)
@@ -75,7 +77,8 @@ impl Partition {
         }
     }
 
-    /// Returns the table without segment summaries: gap batches, damaged segments and offset files.
+    /// Returns a table without segment summaries. It lists only the gap runs, the damaged segments
+    /// and the `keys` of the offset files.
     pub(crate) fn table_without_segments(&self) -> SegmentTable {
         let keys = Vec::from_iter(self.manifest.offset_files.iter().copied());
         // One segment without gap batches needs no table.
@@ -91,7 +94,7 @@ impl Partition {
     }
 
     /// Returns the disk operations that remove one segment from the manifest. A start then reads
-    /// that segment in full, until the next background sync lists it again.
+    /// that segment in full, until the next sync round lists it again.
     pub(crate) fn unlist_segment(&mut self, start: u64, cx: &Context) -> [DiskOp; 3] {
         let synced = self.manifest.synced.clone();
         let table = self.segment_table_of(|other| other != start && other < synced.start);
@@ -101,7 +104,7 @@ impl Partition {
         if synced.start == start {
             self.manifest.synced = Segment::empty(start);
         }
-        // The end file is written twice, to replace both of its slots.
+        // The end file is written twice, to replace both copies of its record.
         let steps = [
             paths::replace(self.paths.file(segment_manifest::TABLE_NAME), bytes),
             self.write_end_file(true, cx),
@@ -130,7 +133,7 @@ impl Partition {
     }
 
     /// Returns the offset of the last message that a poll may return. On a single node a message is
-    /// visible only once it is written, because after a kill its offset would go to another
+    /// visible only once it is written, because after a crash its offset could go to another
     /// message.
     pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
         if cx.is_replicated() {

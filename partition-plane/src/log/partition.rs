@@ -1,9 +1,11 @@
 //! [`Partition`]: the state that all state machines of a group share. It consists of the consensus
-//! core, the state that results from its log, and the index of the segment files.
+//! core, the state that results from its log, and the list of its segments. The state machines each
+//! borrow it in turn, and so need no references to each other.
 //!
 //! `state.committed_next` is the offset after the last committed message, and `state.next_offset`
 //! the next one to assign. `state.dedup` has the requests that are committed or in flight, by which
-//! retries are recognised. `cx.scratch` has buffers for outputs that are reused in every step.
+//! retries are recognised. `cx.scratch` has buffers for outputs that are reused in every step, and
+//! `cx.identity` names the cluster and this replica. To *evict* an op is to drop it from memory.
 
 use biplane_state_transfer::SegmentPrefix;
 use biplane_vsr as vsr;
@@ -30,6 +32,7 @@ const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 /// One replica of one partition.
 pub(crate) struct Partition {
     pub(crate) spec: GroupSpec,
+    /// The ids of the partition's stream and topic, and its own.
     pub(crate) key: PartitionKey,
     /// The names of the partition's files.
     pub(crate) paths: Paths,
@@ -78,8 +81,8 @@ impl Partition {
                 ..vsr::Limits::default()
             },
             timers: cx.timers,
-            // It identifies the answers to this start's probes. Other kinds of replica pick their
-            // own.
+            // The incarnation identifies the answers to this start's probes. An amnesic replica,
+            // and one whose log is in memory, picks its own.
             incarnation: if is_member && state.has_prepare_log() {
                 u128::from(seed) << 1 | 1
             } else {
@@ -133,8 +136,8 @@ impl Partition {
             .step(input, &mut self.state, &mut cx.scratch.vsr);
     }
 
-    /// Passes a request to the replica and records it as in flight. The request may be a client's.
-    /// The error is the status that rejects it.
+    /// Passes a client's request or an own request to the replica, and records it as in flight. The
+    /// error is the status that rejects it.
     pub(crate) fn propose(
         &mut self,
         token: u64,
@@ -150,7 +153,8 @@ impl Partition {
             return Err(reason.code());
         }
         if let Some((key, offset)) = stored {
-            // The store is pending until it commits, and counts against the limit of offsets.
+            // The store is pending until it commits, and counts against the partition's limit on
+            // the number of consumer offsets.
             self.state.offsets.record_pending_store(key, offset);
         }
         self.state.dedup.began(client, number);
@@ -164,6 +168,7 @@ impl Partition {
         request: FrameBuffer,
         cx: &mut Context,
     ) -> vsr::Admission {
+        // This time becomes the timestamp of the prepare.
         let stamp = cx.stamp_micros();
         let out = &mut cx.scratch.vsr;
         self.replica
@@ -199,13 +204,14 @@ impl Partition {
     /// committed.
     pub(crate) fn only_awaits_commit(&self) -> bool {
         let replica = &self.replica;
+        // A replica `leads` while it has the primary's role, even if it accepts no requests yet.
         !replica.leads()
             && replica.is_normal()
             && replica.commit_min() == replica.commit_max()
             && replica.repair_need().is_none()
     }
 
-    /// Whether `op` is applied, and the segments lack offsets up to its end.
+    /// Whether `op` is applied, and the segments still lack its offsets or earlier ones.
     pub(crate) fn is_unwritten(&self, op: Op) -> bool {
         let later_ops = self.replica.commit_min().0.saturating_sub(op.0);
         let entry = self.state.resident.iter().nth_back(later_ops as usize);
@@ -224,7 +230,8 @@ impl Partition {
         rest.filter(|entry| entry.count() > 0)
     }
 
-    /// Decides into which segments these unflushed batches go.
+    /// Decides into which segments these unflushed batches go. The plan has one *part* for each of
+    /// those segments. A batch `begins_segment` if it follows a roll marker.
     pub(crate) fn plan_flush<'a>(
         &self,
         batches: impl Iterator<Item = &'a Resident> + Clone,
@@ -314,8 +321,8 @@ impl Partition {
         cx.resident_total -= std::mem::take(&mut self.state.resident_bytes);
     }
 
-    /// Returns the source for a state transfer: the primary or, on the primary, the next connected
-    /// peer.
+    /// Returns the peer to pull a state transfer from. That is the primary, and on the primary
+    /// itself the next connected peer.
     pub(crate) fn transfer_source(&self, cx: &Context) -> ReplicaId {
         let (primary, count) = (self.replica.primary(), cx.identity.replica_count);
         if primary != cx.identity.replica {
@@ -333,6 +340,7 @@ impl Partition {
         self.replica.is_partial() || self.replica.is_detached()
     }
 
+    /// Tells the host that acknowledged messages may be lost.
     pub(crate) fn report_loss(&self, cause: LossCause, cx: &mut Context) {
         cx.findings.record_loss(Loss {
             group: self.id(),

@@ -7,7 +7,8 @@
 //! batch.
 //!
 //! An *unapplied* op is in the log above `commit_min`. A *pending purge* is one that the metadata
-//! has committed and whose marker this log has not reached.
+//! has committed and whose marker this log has not reached. A `ConsumerKey` names the consumer or
+//! consumer group that a consumer offset belongs to.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -36,7 +37,7 @@ use crate::log::unapplied::Unapplied;
 pub(crate) struct LogState {
     /// The offset that the next message gets. It counts uncommitted batches, jumps and purges too.
     pub(crate) next_offset: u64,
-    /// Operations above the applied one that move the next offset.
+    /// The unapplied ops that move the next offset.
     pub(crate) unapplied: Unapplied,
     /// Offset after the last committed message; 0 while the partition is empty.
     pub(crate) committed_next: u64,
@@ -61,7 +62,7 @@ pub(crate) struct LogState {
     /// Set when a batch was refused because its base offset is not the one that this replica
     /// expects.
     pub(crate) offset_mismatch: Option<OffsetMismatch>,
-    /// Applied operations that are kept in memory, ascending.
+    /// The applied ops that are kept in memory, ascending.
     pub(crate) resident: VecDeque<Resident>,
     /// The total size of `resident`.
     pub(crate) resident_bytes: usize,
@@ -88,7 +89,8 @@ pub(crate) enum LogStorage {
 /// The offsets named by drop markers since the last start, purge or state transfer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DropMarkers {
-    /// The highest applied offset, lowered to the first message that a consumer had not read.
+    /// The highest offset of an applied marker. Retention keeps unread messages, so it is lowered
+    /// to the first message that a consumer had not read.
     pub(crate) applied: u64,
     /// The offset of the marker that this primary has in flight, or 0.
     pub(crate) proposed: u64,
@@ -111,11 +113,11 @@ pub(crate) struct OffsetChange {
 /// A batch that does not continue this replica's offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OffsetMismatch {
-    /// Op of the prepare.
+    /// The op of the prepare.
     pub(crate) op: Op,
-    /// Offset the primary gave it.
+    /// The offset that the primary gave to the batch's first message.
     pub(crate) base_offset: u64,
-    /// Offset expected here.
+    /// The offset that this replica expected.
     pub(crate) expected: u64,
 }
 
@@ -166,8 +168,8 @@ impl LogState {
     }
 
     /// Whether the log continues after messages that this replica does not have. As a primary it
-    /// could confirm nothing, and its offsets might contradict the one peer that has those
-    /// messages.
+    /// could confirm no send, and the offsets that it assigned might conflict with those messages,
+    /// which may exist on only one peer.
     pub(crate) fn lacks_messages(&self) -> bool {
         self.unapplied.begins_beyond(self.committed_next)
     }
@@ -210,7 +212,8 @@ impl LogState {
             return Ok(());
         };
         let Some(offset) = request.offset else {
-            // Markers are encoded as deletes of keys that never exist.
+            // A request without an offset is a delete. Markers are encoded as deletes of keys that
+            // never exist.
             if let Some(Marker::Purge { .. } | Marker::Drop { .. } | Marker::Roll) =
                 Marker::of_request(header, body)
             {
@@ -285,7 +288,8 @@ impl LogState {
         self.readable_from(first)
     }
 
-    /// Adds batches from memory to a poll's selection until it is complete.
+    /// Adds batches from memory to the messages that a poll has selected for its reply, until the
+    /// poll wants no more (`Taken::Done`). `MessageSource` lets the reply share a prepare's bytes.
     pub(crate) fn select(&self, selection: &mut Selection) {
         for entry in self.batches_from(selection.looking_for()) {
             let source = MessageSource(&entry.message);
@@ -304,7 +308,8 @@ impl LogState {
         source: vsr::Source,
     ) -> Result<(), &'static str> {
         let stamped = match source {
-            // Its bytes were verified when it was accepted the first time.
+            // A `Restored` prepare comes from this replica's disk. Its bytes were verified when it
+            // was accepted the first time.
             vsr::Source::Restored => BatchHeader::read(body).ok_or("the batch is incomplete")?,
             vsr::Source::Live | vsr::Source::Repair => {
                 batch::verify(body).map_err(|_| "the batch does not verify")?
@@ -314,9 +319,9 @@ impl LogState {
             return Err("the offsets of the batch overflow");
         };
         let op = header.op();
-        // A batch from repair or from the disk (`Restored`), or one below such a batch, may lie
-        // next to a hole in the log. So `next_offset` cannot check it; its offsets are checked when
-        // it is applied. A `Live` batch has just been sent by the primary.
+        // A batch from repair or from the disk, or one below such a batch, may lie next to a hole
+        // in the log. So `next_offset` cannot check it; its offsets are checked when it is applied.
+        // A `Live` batch has just been sent by the primary.
         if source != vsr::Source::Live || self.unapplied.has_above(op) {
             if op > self.no_effect_through {
                 self.unapplied.batch(op, stamped.base_offset, next);
@@ -439,7 +444,7 @@ impl vsr::Plane for LogState {
 
     fn extent(&self) -> u64 {
         // Elections compare this number, so messages must not count if they are about to be purged,
-        // or are the part that an interrupted install has left.
+        // or are what an interrupted install has left behind.
         if self.has_pending_purge || self.stored_messages.is_incomplete() {
             0
         } else {

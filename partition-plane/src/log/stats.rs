@@ -1,5 +1,6 @@
 //! The values that the plane reports about one partition: its statistics (chapter 06 section 17),
-//! the status of its replica, and the end of its sealed segments.
+//! the status of its replica, and the end of its sealed segments. They are plain copies, so that
+//! the host can answer clients and operators without access to the group.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -39,23 +40,23 @@ impl PartitionStats {
 /// The state of a group on this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupStatus {
-    /// Its view.
+    /// The replica's view.
     pub view: View,
     /// The primary of that view.
     pub primary: ReplicaId,
-    /// Whether this node leads it, in status Normal.
+    /// Whether this node is that primary, in status Normal.
     pub is_primary: bool,
-    /// Whether it also applied everything committed.
+    /// Whether this node is a caught-up primary.
     pub caught_up: bool,
     /// Highest op applied here.
     pub commit_min: Op,
-    /// Highest op known committed.
+    /// Highest op that is known to be committed.
     pub commit_max: Op,
     /// Highest op of the log.
     pub head: Op,
     /// Whether a state transfer is wanted or under way.
     pub transferring: bool,
-    /// Offset the next message gets.
+    /// Offset that the next message gets.
     pub next_offset: u64,
     /// Offset after the last committed message.
     pub committed_next: u64,
@@ -65,16 +66,16 @@ pub struct GroupStatus {
     pub purge_generation: u64,
 }
 
-/// The offset to which a request to delete the oldest sealed segments resolves (chapter 06 section
-/// 15.2).
+/// A client may ask to delete a number of the oldest sealed segments. This is the offset at which
+/// those end, or the reason why there is none (chapter 06 section 15.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SealedEnd {
     /// The segments up to this offset are deleted.
     UpTo(u64),
-    /// Nothing is sealed: the request is a no-op.
+    /// No segment is sealed, so the request is a no-op.
     Nothing,
-    /// Nothing is sealed here, but this replica lags. The reply is `NOT_ACCEPTED`, which makes the
-    /// client retry.
+    /// No segment is sealed here, but this replica lags. The reply is `TransientNotAccepted`, which
+    /// makes the client retry.
     Lagging,
     /// The partition is not served here.
     Unknown,

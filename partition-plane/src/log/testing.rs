@@ -52,10 +52,11 @@ pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {
         1 => vsr::Start::Single,
         _ => vsr::Start::Fresh { view: View(0) },
     });
-    // The state in memory has room for 4 clients in its deduplication table, and for 2 consumer
+    // The state in memory has capacity for 4 clients in its deduplication table, and for 2 consumer
     // offsets.
     let data = (LogState::new(4, 2), vec![Segment::empty(0)]);
-    // It gets the disk queues of the first group that a node opens. `true` makes it a member.
+    // The replica gets the disk queues of the first group that a node opens, and `true` makes it a
+    // member.
     let part = Partition::open(spec, Queues::of_slot(1), (boot, true), data, &cx);
     (part.unwrap(), cx)
 }
@@ -79,11 +80,12 @@ pub(crate) fn complete(cx: &mut Context, error: Option<DiskErrorKind>) -> Vec<Di
     cx.out.drain(..).filter_map(answer).collect()
 }
 
-/// Returns a `SendMessages` whose body is only a batch of one message, without the stream, topic
-/// and partitioning that a client puts in front.
+/// Returns a `SendMessages` whose body is only a batch of one message, without the stream, the
+/// topic and the choice of partition that a client puts in front.
 pub(crate) fn batch_request(number: u64) -> FrameBuffer {
     let mut batch = producer_batch(&[0], 1);
     batch[..4].copy_from_slice(&PARTITION.partition.to_le_bytes());
+    // This recomputes the batch checksum, and leaves the base offset and timestamp at 0.
     crate::format::batch::stamp(&mut batch, 0, 0);
     request(Operation::SendMessages, number, &batch)
 }
@@ -95,6 +97,8 @@ pub(crate) fn apply_next(part: &mut Partition, cx: &mut Context) -> (PrepareHead
     (header, part.apply(&header, prepare, cx))
 }
 
+/// Builds a request of one fixed client. A *routed* request is one whose header can also name its
+/// group.
 pub(crate) fn request(operation: Operation, number: u64, body: &[u8]) -> FrameBuffer {
     let mut header = RoutedRequestHeader::new(Command::Request);
     header

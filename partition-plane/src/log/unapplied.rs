@@ -1,5 +1,5 @@
-//! Tracks the unapplied ops of the log that change the next offset: batches, offset jumps and purge
-//! markers.
+//! Tracks the ops above `commit_min` (the *unapplied* ops) that change the offset which the
+//! partition's next message gets: batches, offset jumps and purge markers.
 //!
 //! Repair inserts ops out of order, truncation removes the newest, and applying removes the oldest.
 //! A counter would be hard to keep right through all that, so the next offset is always read from
