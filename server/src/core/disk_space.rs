@@ -2,8 +2,8 @@
 //!
 //! A `replicated` message is acknowledged before it is written, so a node must not accept more than
 //! fits on its disk. Asking the partitions for their unwritten bytes is too slow for every send. So
-//! the node adds up what comes in, and recounts only when that sum exceeds a quarter of the free
-//! space or a send does not fit.
+//! the node adds up the sends and prepares that arrive, and *counts* the unwritten bytes only when
+//! that sum exceeds a quarter of the free space or a send does not fit.
 //!
 //! This is only bookkeeping, and is separate from the reserve that a node keeps for a full disk.
 
@@ -15,7 +15,7 @@ use super::Core;
 use super::invariants::Leak;
 use super::monitor::Planes;
 
-/// The interval between two counts while nothing comes in.
+/// The interval between two counts while no messages arrive.
 const IDLE_TICKS: u64 = ticks_from_millis(100);
 
 #[derive(Debug)]
@@ -91,16 +91,16 @@ impl DiskSpace {
         );
     }
 
-    /// Names a reservation that is left after all clients are gone. It counts only above the
-    /// threshold, because a smaller sum is never recounted.
+    /// Names a reservation that is left after all clients are gone. It is a leak only above a
+    /// quarter of the free space, because a smaller sum is never recounted.
     pub(super) fn find_leak(&self) -> Leak {
         (self.reserved > self.free / 4).then_some("reserved disk space")
     }
 }
 
 impl Core {
-    /// Recounts the unwritten bytes if that is due and no shard is lent. Lent shards come back for
-    /// the next readiness check at the latest.
+    /// Recounts the unwritten bytes if that is due and no shard is lent. The count is not delayed
+    /// for long, because the node's periodic readiness check needs all shards back too.
     pub(super) fn recount_disk_space(&mut self) {
         if self.space.needs_count(self.tick)
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
@@ -112,7 +112,8 @@ impl Core {
                 .map(PartitionPlane::held_disk_bytes)
                 .sum();
             let memory = self.memory();
-            // Writes that await admission, and admitted ops that are not applied yet.
+            // `waiting` is the writes that await admission, and `pending` the prepares that are not
+            // committed or not flushed.
             let bytes = (memory.waiting + memory.pending) as u64 + deferred;
             self.space.on_counted(self.tick, bytes);
         }

@@ -24,8 +24,8 @@ impl<K: Ord + Copy> FairShare<K> {
         }
     }
 
-    /// Gives `amount` to a user if the rule allows it, and returns whether it did. An unused pool
-    /// grants any amount.
+    /// Gives `amount` to a user if it is free and `FACTOR` allows it, and returns whether it did.
+    /// An unused pool grants any amount.
     pub(crate) fn take(&mut self, user: K, amount: usize) -> bool {
         let free = self.capacity.saturating_sub(self.used);
         let usage = self.usage.get(&user).copied().unwrap_or(0);
@@ -44,7 +44,8 @@ impl<K: Ord + Copy> FairShare<K> {
             .extend((usage > amount).then(|| (user, usage - amount)));
     }
 
-    /// `taken` lists everything that the users have yet to give back.
+    /// Asserts that the pool's counts are right. `taken` lists everything that the users
+    /// (*holders*) have yet to give back.
     pub(crate) fn check_invariants(&self, taken: impl Iterator<Item = (K, usize)>) {
         let mut usage = BTreeMap::new();
         for (user, amount) in taken {

@@ -1,5 +1,6 @@
-//! The record of `biplane freeze`, which stops applications so that the operator can take a backup
-//! with every confirmed write, and start a successor cluster from it. Each node stores the record,
+//! The record of `biplane freeze`, which makes a cluster refuse its applications' requests. The
+//! operator can then copy its data with every write that a client got a success reply for (a
+//! *confirmed* write), and start a successor cluster from that copy. Each node stores the record,
 //! as JSON with a checksum (`checked_json`), and sends it in its node reports.
 //!
 //! ```text
@@ -7,7 +8,7 @@
 //! ```
 //!
 //! Records are totally ordered and the greater one wins, so they need no replicated log. They are
-//! not part of the metadata, so a cluster that is restored from a backup is not frozen.
+//! not part of the metadata, so a cluster that is restored from such a copy is not frozen.
 
 use biplane_journal::{DiskPath, DiskView};
 use biplane_wire::View;
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use super::checked_json;
 
 const FILE: &str = "roster.freeze";
-/// The reason that HTTP gives for a refused request. Commands recognise a freeze by it.
+/// The reason that HTTP gives for a refused request. The `biplane` commands recognise a freeze by
+/// it.
 pub(crate) const REFUSAL: &str = "An operator has frozen the cluster; retry";
 /// The id of every freeze that stands in for a damaged file. Any other id names one freeze.
 pub(crate) const UNREADABLE_ID: &str = "0000000000000000";
@@ -32,7 +34,7 @@ pub(super) enum Phase {
     Sealed,
     /// A majority is sealed, and has committed and synced the same ops.
     Complete,
-    /// Nodes serve again once a majority has stored this.
+    /// The operator has undone the freeze. Nodes serve again once a majority has stored this phase.
     Thawing,
     #[default]
     Open,
@@ -42,12 +44,14 @@ pub(super) enum Phase {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct FreezeRecord {
     /// The metadata view of the primary that accepted the last operator command. A command
-    /// therefore outranks those that earlier primaries had no time to announce.
+    /// therefore compares greater than (*outranks*) those that earlier primaries accepted but had
+    /// no time to announce to their peers.
     view: u32,
     /// Counts the operator commands.
     serial: u64,
     pub(super) phase: Phase,
-    /// When the last freeze was requested, in microseconds since the epoch. This is also its id.
+    /// When the last freeze was requested, in microseconds since the Unix epoch. This is also its
+    /// id.
     pub(super) since: u64,
 }
 
@@ -91,6 +95,7 @@ impl FreezeRecord {
         (self.is_frozen() || self.since > 0).then(|| format!("{:016x}", self.since))
     }
 
+    /// Returns the record after the operator has requested a freeze from the primary of `view`.
     pub(super) fn freeze(self, view: View, now_micros: u64) -> Self {
         if self.is_frozen() {
             self.repeat(view)
@@ -132,8 +137,9 @@ impl FreezeRecord {
     /// Merges the record of a peer.
     pub(super) fn merge(self, other: Self) -> Self {
         let merged = self.max(other);
-        // An undo and a repeated freeze have crossed. Applications may have been served in between,
-        // so the freeze gets a new id and must complete again.
+        // This node has undone the freeze, while a later primary that missed the undo has repeated
+        // it. Applications may have been served in between, so the freeze gets a new id and must
+        // complete again.
         let is_revived = !self.is_frozen() && merged.is_frozen() && merged.since == self.since;
         if is_revived && self != Self::default() {
             Self {
@@ -152,12 +158,13 @@ pub(crate) struct FreezeReport {
     pub(crate) state: FreezeState,
     /// The id of the last freeze, even if it has been undone.
     pub(crate) id: Option<String>,
-    /// Microseconds since the epoch.
+    /// When the last freeze was requested, in microseconds since the Unix epoch.
     pub(crate) since: u64,
     /// What keeps the last operator command from being carried out.
     pub(crate) waits_for: Option<String>,
 }
 
+/// A `Phase` as operators see it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum FreezeState {

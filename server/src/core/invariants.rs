@@ -1,13 +1,14 @@
 //! Checks the invariants that hold between any two steps of the core, and finds state that has
 //! leaked once all clients are gone.
 //!
-//! Each part checks its own state. The simulator runs these checks every few steps. A server does
-//! not, because they walk all connections and requests.
+//! Each part of the core checks its own state. The simulator runs these checks every few steps. A
+//! server does not, because they visit all connections and requests.
 //!
 //! Among the parts, `sessions` has the client connections, `pending` the requests that await a
 //! plane or a job, and `work` the tasks that a step has queued for itself. `backlog` is the write
 //! backlog, `space` the disk space for unwritten messages, and `monitor` what operators are shown.
-//! `orphans` cleans up the offsets of deleted consumer groups, and `stop` is the graceful stop.
+//! `clients` has the request handlers, `network` measures the links to the peers, `orphans` cleans
+//! up the offsets of deleted consumer groups, and `stop` is the graceful stop.
 
 use super::Core;
 
@@ -43,6 +44,7 @@ impl Core {
             .check_invariants(sessions, pending, metadata, now);
         self.shards
             .check_invariants(|token| pending.contains(token));
+        // The writes that wait for admission must all come from connections that are still open.
         if let Some(waiting @ 1..) = self.shards.waiting_writes() {
             assert!(
                 waiting <= sessions.connected_writes(pending),

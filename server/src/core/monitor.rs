@@ -1,6 +1,10 @@
 //! Shows the state of the node's core to operators: readiness, status reports, warnings, and log
 //! lines about data loss and catching up. The monitor only reads the planes, and never changes
 //! them.
+//!
+//! A node is *ready* if no group lacks data or a primary, and the node itself has no problem such
+//! as a full disk (`NodeConditions`). Its `Health` is that readiness and its role in the metadata
+//! group. `CoreReport` is the status report, and is unrelated to the node report.
 
 mod blocked_retention;
 mod catch_up;
@@ -37,6 +41,7 @@ use crate::core::disk::DiskReport;
 pub(super) struct Monitor {
     started_micros: u64,
     health: health::ReadinessTracker,
+    /// Counts and logs the possible losses of acknowledged messages.
     losses: losses::Losses,
     warnings: warnings::Warnings,
     /// The progress of the replicas that lag behind their primaries.
@@ -47,12 +52,13 @@ pub(super) struct Monitor {
     /// could not be used. Logs and reports call this "fenced".
     fenced: u64,
     views: view_changes::ViewChangeCounter,
+    /// The counts and latencies of the sends and polls of each topic.
     pub(super) traffic: traffic::Traffic,
     /// The audit log, which records who changed what, and who was refused.
     pub(super) audit: Audit,
     /// How long each consumer group has had unread messages without advancing its offsets.
     consumer_stalls: consumer_stalls::ConsumerStalls,
-    /// Warnings about consumer offsets that block retention.
+    /// Warnings about consumer offsets that keep retention from deleting unread messages.
     retention_warnings: warnings::Warnings,
     /// The tick at which those offsets are checked next.
     retention_check_due: u64,
@@ -119,6 +125,7 @@ impl Monitor {
     /// Counts a view change if `view` is a new view of the partition.
     pub(super) fn on_view(&mut self, metadata: &MetadataPlane, group: GroupId, view: View) {
         if let Some((_, partition)) = metadata.state().streams().partition(group) {
+            // `created_view` is the view in which the partition started, without a view change.
             self.views.record(group, view, View(partition.created_view));
         }
     }
@@ -131,7 +138,7 @@ impl Monitor {
                 self.traffic
                     .on_partition_deleted(metadata.state().streams(), *group);
             }
-            // The whole topology may have changed, for example by a state transfer.
+            // Any stream, topic or partition may have changed, for example by a state transfer.
             TopologyChange::Replaced => {
                 let streams = metadata.state().streams();
                 (self.views.last)
@@ -142,6 +149,7 @@ impl Monitor {
         }
     }
 
+    /// Logs and counts a partition that was taken out of service.
     pub(super) fn on_fenced(&mut self, metadata: &MetadataPlane, group: GroupId, reason: &str) {
         self.fenced += 1;
         let name = planes::group_name(metadata, group);
@@ -173,6 +181,7 @@ impl Monitor {
         wall_micros: u64,
     ) -> CoreReport {
         let readiness = &*self.health.readiness;
+        // `corrupt_prepares` counts the prepares that had an invalid checksum.
         let (partitions, groups, corrupt_prepares) = planes.partition_reports();
         let stats = planes
             .partitions
@@ -183,10 +192,11 @@ impl Monitor {
             name: identity.own().name.clone(),
             cluster: identity.cluster_name.clone(),
             ready: readiness.is_ready(),
-            // For load balancers: one stuck partition or a full disk does not count.
+            // This is the readiness for load balancers, which ignores one stuck partition or a full
+            // disk.
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
-            // Only warnings that two checks in a row have found.
+            // A warning is *lasting* once two checks in a row have found it.
             warnings: [&self.warnings.lasting[..], &self.retention_warnings.lasting].concat(),
             view_changes: self.views.changes,
             drained: false,
@@ -225,8 +235,8 @@ impl Monitor {
         );
         self.audit.check_invariants(now);
         self.consumer_stalls.check_invariants(now);
-        // The metadata plane emits no deletions until its topology is settled, which it is once it
-        // knows whether each deletion in the log that it found at boot was committed.
+        // The metadata plane reports no deleted partitions until its topology is *settled*: it
+        // knows for each deletion in the log that it found at boot whether that was committed.
         if metadata.is_topology_settled() {
             let streams = metadata.state().streams();
             let exists =
@@ -257,7 +267,7 @@ impl super::Core {
     }
 
     /// Logs and counts an audit event for a request that the HTTP listener has executed or refused
-    /// itself.
+    /// itself. `actor` is the request's sender.
     pub(crate) fn audit(&mut self, actor: &Actor, event: &AuditEvent, outcome: AuditResult) {
         self.monitor.audit.record(actor, event, outcome, self.tick);
     }

@@ -1,6 +1,7 @@
-//! The types that represent a client's request while the node serves it. `Request` has the frame
-//! and the results that it has waited for. `RequestInfo` is the part that is still needed for the
-//! reply once the frame has been passed on.
+//! The types that represent a client's request while the node serves it. A request may have to wait
+//! for a job, a shard or a read index, and is then handled again. So `Request` has the frame and
+//! the results of those waits. `RequestInfo` is the part that is still needed for the reply once
+//! the frame has been passed on.
 
 use std::time::Duration;
 
@@ -13,8 +14,9 @@ use super::send_order::WAIT_TICKS;
 use crate::core::io::{ConnectionId, JobResult};
 use crate::core::shard::Answer;
 
-/// How long an HTTP write may wait for its turn, behind earlier writes or for capacity. The HTTP
-/// listener allows a write 10 s, and its client needs the refusal before that.
+/// How long an HTTP write may wait for its turn: behind earlier writes, or for space in its
+/// partition's queue. The HTTP listener allows a write 10 s, and its client needs the refusal
+/// before that.
 pub(crate) const HTTP_WAIT: Duration = Duration::from_secs(8);
 
 /// The client protocol of a connection.
@@ -22,6 +24,7 @@ pub(crate) const HTTP_WAIT: Duration = Duration::from_secs(8);
 pub(super) enum Protocol {
     /// Protocol 0.11, which a connection also speaks before its login.
     V11,
+    /// Protocol 0.12.
     V12,
     /// The HTTP listener has no version: it gets the replies of 0.11, and may use what 0.12 adds.
     Http,
@@ -40,8 +43,9 @@ pub(super) struct RequestInfo {
     /// The number of messages, if the request is a send.
     pub(super) message_count: u32,
     pub(super) protocol: Protocol,
-    /// This transmission of a write, with what became of its earlier ones (`history`). It is not
-    /// set in protocol 0.12, whose sessions have several connections.
+    /// An *attempt* is one transmission of a write, which the client may retry. This is the current
+    /// one, and its `history` says whether an earlier one may have been accepted. It is `None` in
+    /// protocol 0.12, whose sessions have several connections.
     pub(super) attempt: Option<Attempt>,
     /// The request is a send that its connection keeps in order with the others, across retries.
     pub(super) is_in_send_order: bool,
@@ -77,7 +81,7 @@ impl RequestInfo {
         }
     }
 
-    /// Whether it is a write of which no earlier attempt was accepted.
+    /// Whether the request is a write of which no earlier attempt was accepted.
     pub(super) fn was_never_accepted(&self) -> bool {
         self.attempt
             .is_some_and(|attempt| attempt.history == AttemptHistory::NeverAccepted)

@@ -1,10 +1,12 @@
-//! Resolves the stream, topic and consumer names in a request to a partition and an offset key. On
-//! the way it checks permissions, consumer group ownership and the partition's incarnation (spec
+//! Resolves the stream, topic and consumer names in a request to a partition and a `ConsumerKey`,
+//! the key of a consumer offset. The handlers of polls and offset requests share this code, so that
+//! they all check permissions, consumer group ownership and the partition's incarnation (spec
 //! chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
 //!
 //! The incarnation in a request context is one number, made of the partition's created revision and
 //! its purge generation. The status `HISTORY_UNAVAILABLE` tells a client that its incarnation is
 //! gone. A *claim* is an op or incarnation that a client names and this node does not know.
+//! *Member* and `topic.group` refer to consumer groups here, while a `GroupId` names a partition.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -42,7 +44,7 @@ pub(crate) fn partition_contexts(
         .collect()
 }
 
-/// A partition and on whose behalf it is read.
+/// A partition, and the consumer or consumer group that reads it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Target {
     /// The partition's group.
@@ -58,9 +60,10 @@ pub(super) struct Target {
 /// What a client may do with a partition on behalf of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ownership {
-    /// A plain consumer, or a member that may poll.
+    /// The client is a plain consumer, which belongs to no consumer group, or a member that may
+    /// poll.
     Full,
-    /// A member that must give the partition up: it may commit offsets, not poll.
+    /// The client is a member with a pending revocation: it may store offsets, but not poll.
     Revoking,
     /// The partition is not assigned to the client.
     None,
@@ -100,8 +103,8 @@ pub(super) fn preconditions(
     };
     let found = step.metadata.state().streams().partition(group);
     let (_, partition) = found.ok_or(ErrorCode::PartitionNotFound.as_u32())?;
-    // The rotation orders incarnations by revision, then by purge generation. A newer one than this
-    // node knows may mean that the node lags.
+    // The revision is in the low bits, so rotating them to the top orders incarnations by revision,
+    // then by purge generation. A newer one than this node knows may mean that the node lags.
     let age = |it: u64| it.rotate_right(Partition::REVISION_BITS);
     match age(context.incarnation).cmp(&age(partition.incarnation())) {
         Ordering::Less => return Err(status::HISTORY_UNAVAILABLE),
@@ -131,6 +134,7 @@ pub(super) fn polled_topic<'a>(
     named: &GetConsumerOffset<'_>,
     user_id: u32,
 ) -> Result<(u32, &'a Topic), ErrorCode> {
+    // This makes the client retry until the node knows which partitions exist.
     require_topology(metadata)?;
     let state = metadata.state();
     let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
@@ -176,8 +180,9 @@ pub(super) fn resolve(
 }
 
 /// Whether an op or incarnation that a client claims to have seen, and that this node's metadata
-/// lacks, is known to come from another cluster history. If not, the caller queues or refuses the
-/// request, and asks again when it comes back.
+/// lacks, is known to come from another cluster history. A read index decides that, and this
+/// function starts one if necessary. Until then the result is `false`: the request is queued or
+/// refused, and checked again when it comes back.
 pub(super) fn is_of_other_history(
     step: &mut Step<'_>,
     connection: ConnectionId,
@@ -198,7 +203,7 @@ pub(super) fn is_behind(step: &mut Step<'_>, connection: ConnectionId, op: u64) 
     step.metadata.commit_min().0 < op && !is_of_other_history(step, connection, Claim::Op(op))
 }
 
-/// Returns the number under which a consumer or group stores its offsets.
+/// Returns the number under which a consumer or consumer group stores its offsets.
 pub(super) fn consumer_id(topic: &Topic, consumer: &Consumer<'_>) -> Result<u32, ErrorCode> {
     if consumer.kind == ConsumerKind::Consumer {
         // A plain consumer needs no lookup: a numeric id is used as it is, and a name is hashed.
@@ -232,13 +237,13 @@ fn consumer_key(
     Ok((key.ok_or(ErrorCode::ConsumerGroupIdNotFound)?, ownership))
 }
 
-/// Returns the replica groups of a topic's partitions.
+/// Returns the group ids of a topic's partitions.
 pub(super) fn partitions_of_topic(stream: u32, topic: &Topic) -> impl Iterator<Item = GroupId> {
     let ids = topic.partitions.iter().map(|partition| partition.id);
     ids.filter_map(move |id| GroupId::partition(stream, topic.id, id))
 }
 
-/// Returns the replica groups of all partitions of a stream.
+/// Returns the group ids of all partitions of a stream.
 pub(super) fn partitions_of_stream(stream: &Stream) -> impl Iterator<Item = GroupId> {
     let topics = stream.topics().values();
     topics.flat_map(|topic| partitions_of_topic(stream.id, topic))

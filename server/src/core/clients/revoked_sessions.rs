@@ -1,7 +1,8 @@
-//! Ends the sessions of inactive users, and those that logged in with a deleted access token.
+//! Ends the sessions of inactive users, and those that logged in with a deleted (*revoked*) access
+//! token. Otherwise a client would keep its access for as long as its session lasts.
 //!
-//! It checks the metadata state and does not react to single ops. So it also works after a state
-//! transfer, and for a login that completes after the deletion.
+//! This module checks the metadata state and does not react to single ops. So it also works after a
+//! state transfer, and for a login that completes after the deletion.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::users::UserStatus;
@@ -31,6 +32,8 @@ fn reason_to_end(metadata: &MetadataPlane, session: &Session) -> Option<Eviction
     }
 }
 
+/// Evicts the clients of all such sessions. `reads` has the long polls that wait for messages,
+/// which end with their connection.
 pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut WaitingReads) {
     let metadata = step.metadata;
     // Metadata that is being recovered lacks tokens that still exist. Skipping the check is safe,

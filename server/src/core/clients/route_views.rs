@@ -3,18 +3,20 @@
 //!
 //! For as long as it runs, such a client ignores a route with a lower view than it has seen. But a
 //! restore or a forced change of primary lowers the views of a partition. So a route adds the time
-//! of the last metadata op, in seconds, to its view. That time is the same on all nodes, and soon
-//! grows by more than the view has dropped.
+//! of the last metadata op, in seconds, to its view. That time (`applied_micros`) is the same on
+//! all nodes, and soon grows by more than the view has dropped.
 
 use biplane_wire::View;
 
 const SECOND_MICROS: u64 = 1_000_000;
-/// A route lookup requests a new metadata op if the last one is this old.
+/// If the last metadata op is this old, a request for a route makes the node ask for a new op, so
+/// that the time advances.
 const RENEWAL_MICROS: u64 = 10 * SECOND_MICROS;
 /// The cap on the added time, in the year 2089. Even with a wrong clock, the `u32` must have space
 /// left for elections to raise the view.
 const SECONDS_MAX: u32 = 7 << 29;
 
+/// The time, in seconds since the Unix epoch, that this node adds to the view in every route.
 #[derive(Debug, Default)]
 pub(in crate::core) struct RouteViews {
     seconds: u32,
@@ -28,11 +30,13 @@ impl RouteViews {
         self.seconds = self.seconds.max(seconds.min(SECONDS_MAX));
     }
 
+    /// Returns the number that clients see for `view`.
     pub(super) fn advertised(&self, view: View) -> u32 {
         view.0.saturating_add(self.seconds)
     }
 
-    /// Whether the time has stood still for so long that the asking client may be ahead of it.
+    /// Whether the last metadata op is so old that a client may have seen a higher number than a
+    /// route would now give it.
     pub(super) fn is_stale(applied_micros: u64, now_micros: u64) -> bool {
         now_micros.saturating_sub(applied_micros) >= RENEWAL_MICROS
     }

@@ -3,6 +3,10 @@
 //! A client with many sends in flight retries a refused one, and sends newer ones meanwhile. Those
 //! for the same partition must be stored after the retry. A client may also give up a refused send,
 //! so the node waits for the retry only for a limited time.
+//!
+//! Each transmission of a send is an *attempt*, and a send's `number` is its request number. A
+//! connection is *congested* while the node may be too busy with it to read a retry; the wait is
+//! then extended.
 
 use std::collections::VecDeque;
 
@@ -12,11 +16,11 @@ use biplane_wire::{GroupId, xxh3};
 
 use super::attempts::{REFUSED_MAX, WriteOutcome};
 
-/// How long a write may wait for its turn.
+/// How long a write may wait behind earlier writes, or for space in its partition's queue.
 pub(super) const WAIT_TICKS: u64 = ticks_from_secs(20);
 /// How long the node waits for a retry. Clients retry after 50 ms.
 const RETRY_WAIT_TICKS: u64 = ticks_from_secs(1);
-/// How long after its first attempt the official clients retry a send that is not accepted.
+/// How long after its first attempt Apache Iggy's clients retry a send that is not accepted.
 const CLIENT_RETRY_TICKS: u64 = ticks_from_secs(2);
 /// A send that takes longer than this may keep the node from reading the connection, and so from
 /// reading the retry.
@@ -28,6 +32,7 @@ enum Stage {
     Arrived,
     /// The partition has the send under this token.
     Forwarded(u64),
+    /// The send was answered with a status that asks for a retry.
     Refused,
 }
 
@@ -37,7 +42,8 @@ struct SendEntry {
     number: u64,
     /// A hash of the send's destination and messages, which recognises a retry under a new number.
     content: Option<u64>,
-    /// A send that was refused before its partition was found precedes those of all partitions.
+    /// The send's partition. It is `None` until that is known, and the send then precedes the later
+    /// sends to all partitions.
     group: Option<GroupId>,
     stage: Stage,
     /// The tick at which it reached that stage.
@@ -62,6 +68,7 @@ impl SendEntry {
 /// The state of the previous send to the same partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Predecessor {
+    /// No earlier send is outstanding.
     Nothing,
     /// A send that the partition has under this token.
     Forwarded(u64),
@@ -159,7 +166,7 @@ impl SendOrder {
     }
 
     /// Whether a client with one send in flight retries its refused send under a new number, either
-    /// now or after the send of another task. The old number will then never come again.
+    /// now or after another send of the same program. The old number will then never come again.
     fn is_renumbered(&self, number: u64, content: Option<u64>, tick: u64) -> bool {
         let mut entries = self.entries.iter().rev();
         let is_replaced = |last: &SendEntry| {
@@ -186,8 +193,9 @@ impl SendOrder {
         next.map(|next| next.number)
     }
 
-    /// Records the answer to a send. A `Final` one is not retried, and `NotAccepted` is a refusal
-    /// without effect. Beyond `REFUSED_MAX` entries, the newest refused one is forgotten.
+    /// Records the answer to a send. The client does not retry after a `Final` outcome, and
+    /// `NotAccepted` is a refusal without effect. Beyond `REFUSED_MAX` entries, the newest refused
+    /// one is forgotten.
     pub(super) fn end(&mut self, number: u64, outcome: WriteOutcome, tick: u64) {
         let Ok(at) = self.find(number) else {
             return;
@@ -212,8 +220,9 @@ impl SendOrder {
         }
     }
 
-    /// `is_kept` says whether the send with a number waits in the node, and `number_of` which send
-    /// a partition has under a token. The assertion messages call an entry a place.
+    /// Asserts that each send is where its entry says. `is_kept` says whether the send with a
+    /// number waits in the node, and `number_of` which send a partition has under a token. The
+    /// assertion messages call an entry a place.
     pub(super) fn check_invariants(
         &self,
         is_kept: impl Fn(u64) -> bool,
@@ -233,7 +242,8 @@ impl SendOrder {
     }
 }
 
-/// A hash of the destination and the batch in the body of a send.
+/// Returns a hash of the destination and the batch in the body of a send. The `metadata` here is
+/// the part of the body that names the destination.
 pub(super) fn content_hash(body: &[u8]) -> Option<u64> {
     let (metadata_len, rest) = body.split_first_chunk()?;
     let (metadata, batch) = rest.split_at_checked(u32::from_le_bytes(*metadata_len) as usize)?;

@@ -1,11 +1,10 @@
-//! Handles `SendMessages` (spec chapter 06 section 4). It checks the permission, chooses the
-//! partition, keeps the connection's sends in order, reserves disk space, and forwards the frame
-//! without reading or copying its messages.
+//! Handles `SendMessages`, the request by which producers write (spec chapter 06 section 4). The
+//! handler checks the permission, chooses the partition, keeps the connection's sends in order,
+//! reserves disk space, and forwards the frame without reading or copying its messages.
 //!
 //! A connection's `send_order` remembers the partition of each send, also across retries. A send's
 //! `Predecessor` is the previous send to the same partition: it is `Forwarded` once the partition
-//! has it, and `Missing` while its retry is awaited. `TransientNotAccepted` tells the client that a
-//! send had no effect, and `TransientNotCommitted` that its outcome is unknown.
+//! has it, and `Missing` while its retry is awaited. Each transmission of a send is an *attempt*.
 
 use std::collections::BTreeMap;
 
@@ -53,10 +52,11 @@ fn take_producer(body: &mut [u8]) -> Result<Option<Producer>, u32> {
     }
 }
 
+/// The handler of sends.
 #[derive(Default)]
 pub(super) struct Sends {
-    /// The next turn in the round robin of balanced sends, which leave the choice of partition to
-    /// the server, by stream and topic.
+    /// The round-robin counter of each topic, by stream and topic id. It chooses the partition of a
+    /// *balanced* send, which leaves that choice to the server.
     balance: BTreeMap<(u32, u32), u32>,
     /// The metadata op at which `balance` was last cleared of deleted topics.
     cleaned_at: Op,
@@ -93,10 +93,11 @@ impl Sends {
             Some(Predecessor::Forwarded(token)) => Some(token),
             Some(Predecessor::Nothing) | None => None,
         };
+        // The node accepts no more unwritten messages than fit on its disk.
         if !step.disk_space.try_reserve(request.frame.body().len()) {
             return Err(ErrorCode::TransientNotAccepted.into());
         }
-        // The connection's reader gave the frame away, so this moves it without a copy.
+        // No other reference to the frame exists, so it becomes mutable without a copy.
         let mut frame = request.frame.into_message().into_unique();
         // This header has the connection's login in place of the ids that the client wrote.
         let mut header = header_for_plane(info, bound, group);
@@ -120,6 +121,7 @@ impl Sends {
         Ok(())
     }
 
+    /// Chooses the partition of a send, and checks the user's permission.
     fn destination(
         &mut self,
         step: &Step<'_>,
@@ -135,6 +137,7 @@ impl Sends {
                 ErrorCode::ResourceNotFound
             }
         };
+        // The *metadata* of a send is the part of its body that names the destination.
         let (wanted, _) = SendMessages::decode_metadata(request.frame.body())
             .map_err(|it| for_protocol(it.code()))?;
         request.info.message_count = wanted.messages_count;
@@ -220,8 +223,8 @@ fn let_connection_proceed(step: &mut Step<'_>, info: &mut RequestInfo) {
     }
 }
 
-/// Forwards a partition write, and lets its connection continue meanwhile. Returns the write's
-/// token, or `None` if it was refused.
+/// Forwards a write to its partition, and lets its connection continue meanwhile. `adjust` adds to
+/// the write's preconditions. Returns the write's token, or `None` if it was refused.
 pub(super) fn submit_partition(
     step: &mut Step<'_>,
     mut info: RequestInfo,

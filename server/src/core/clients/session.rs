@@ -5,6 +5,9 @@
 //! the connection continues at once. Pings skip the queue. A connection pauses while its client
 //! does not read its replies. `Output::Release` frees the memory that the driver has counted for a
 //! request.
+//!
+//! To *dispatch* a request is to pass it to its handler. A connection's *turn* lasts from then
+//! until it may serve its next request. Each transmission of a write is an *attempt*.
 
 mod invariants;
 
@@ -33,7 +36,8 @@ pub(super) const SESSION_CONNECTIONS_MAX: usize = 8;
 /// The most refused writes that a 0.12 connection remembers.
 const REFUSALS_MAX: usize = 256;
 
-/// The identity that a login gave a connection.
+/// The user and the session that a login gave a connection. An `Account` is a user's id with its
+/// creation time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bound {
     pub(super) user: Account,
@@ -62,7 +66,8 @@ pub(super) struct Session {
     pub(super) token: Option<TokenMark>,
     /// Reads wait until the node has applied this metadata op.
     pub(super) watermark: Op,
-    /// The consumer's session that this connection acts for, after `AttachConsumerSession`.
+    /// The session of another connection that this one acts for, after a consumer has asked for
+    /// that with `AttachConsumerSession`.
     pub(super) attached: Option<Bound>,
     /// Tick of the last request.
     pub(super) last_active: u64,
@@ -79,12 +84,14 @@ pub(super) struct Session {
     pub(super) attempts: Attempts,
     /// Keeps the sends in order across retries.
     pub(super) send_order: SendOrder,
-    /// The ops and incarnations that the client has named and this node does not know yet.
+    /// The metadata ops and incarnations that the client claims to have seen, and this node does
+    /// not know yet.
     pub(super) claims: Claims,
     /// Whether the client has asked for the cluster's nodes, with `GetClusterMetadata`.
     pub(super) has_read_roster: bool,
     /// The connection ends once all its requests are answered.
     pub(super) is_closing: bool,
+    /// The number of requests that have arrived and have not ended.
     unanswered: usize,
     /// The reads that have waited for messages and are ready to poll. They are served before
     /// `queue`.
@@ -100,6 +107,7 @@ impl Session {
     /// Whether the request is a ping that may skip the queue. A 0.11 client may drop a connection
     /// whose ping waits behind a slow request.
     fn may_skip_queue(&self, header: &RequestHeader) -> bool {
+        // `NonReplicated` marks a command that needs no op; its `code` says which.
         header.operation() == Operation::NonReplicated
             && header.code() == ClientCode::Ping.as_u32()
             && self.bound.is_some()
@@ -107,7 +115,7 @@ impl Session {
             && self.unread_reply_bytes < PAUSE_BYTES
     }
 
-    /// Whether a header names the connection's present login. The client id may differ, since a
+    /// Whether a header names the connection's current login. The client id may differ, since a
     /// second login keeps the first one's.
     pub(super) fn has_login_of(&self, header: &RequestHeader) -> bool {
         self.bound
@@ -119,6 +127,7 @@ impl Session {
         let info = &mut request.info;
         let number = info.header.request().0;
         if !self.queue.is_empty() {
+            // A retry may be stuck in the queue, so later sends wait longer for it.
             self.send_order.record_congestion(tick);
         }
         if info.attempt.is_none() {
@@ -157,7 +166,7 @@ impl Session {
     }
 
     /// Records a request that a freeze refuses. Returns whether it is a retry of the last such
-    /// request.
+    /// request, whose refusal may then be delayed so that the client keeps trying for longer.
     pub(super) fn repeats_frozen_request(&mut self, header: &RequestHeader) -> bool {
         let request = (header.request(), header.operation());
         // On an attached connection the client retries for 30 s anyway, and needs no delay.
@@ -169,7 +178,7 @@ impl Session {
         (request.0 > self.bind_number).then_some(self.opened_at)
     }
 
-    /// Sends a frame, and pauses the connection once it may have too much to write.
+    /// Sends a frame, and pauses the connection once its client may have too many unread replies.
     pub(super) fn send(&mut self, id: ConnectionId, frame: ClientFrame, out: &mut Vec<Output>) {
         let was_paused = self.unread_reply_bytes >= PAUSE_BYTES;
         self.unread_reply_bytes += frame.size();
@@ -192,12 +201,13 @@ impl Session {
 #[expect(clippy::large_enum_variant, reason = "it is matched at once")]
 pub(super) enum Turn {
     Request(Request),
-    /// The waiting read with this number.
+    /// The long poll with this number, which has stopped waiting for messages.
     Read(u64),
 }
 
-/// Returns the client id that stands for a connection itself. Apache Iggy combines a shard number
-/// with the connection number (spec chapter 07 section 2.1), and here the shard is always 0.
+/// Returns the client id that stands for a connection itself. Apache Iggy combines the number of
+/// the serving thread with the connection number (spec chapter 07 section 2.1), and here the former
+/// is always 0.
 pub(super) fn connection_as_client(id: ConnectionId) -> ClientId {
     ClientId(u128::from(id))
 }
@@ -207,8 +217,8 @@ pub(super) fn connection_as_client(id: ConnectionId) -> ClientId {
 pub(in crate::core) struct Sessions {
     sessions: BTreeMap<ConnectionId, Session>,
     by_client: BTreeSet<(ClientId, ConnectionId)>,
-    /// For each 0.12 session that is about to expire unless its client shows a sign of life, the
-    /// tick at which this primary last heard from it. These leases are unrelated to offsets.
+    /// On the metadata primary: the tick of the last sign of life from each 0.12 session that
+    /// expires without another one. A *lease* here is that timeout, and unrelated to offsets.
     leases: BTreeMap<ClientId, u64>,
     /// Connections that may have a request to serve.
     ready: VecDeque<ConnectionId>,
@@ -219,7 +229,8 @@ pub(in crate::core) struct Sessions {
     pub(super) v12_logins: V12Logins,
     /// The requests that are dispatched next, whatever their connection is doing.
     due: VecDeque<Request>,
-    /// The node is about to disconnect its clients, and accepts no further request.
+    /// The node is about to disconnect its clients, and accepts no further request. This is not the
+    /// operator command `drain`.
     is_draining: bool,
 }
 
@@ -401,6 +412,7 @@ impl Sessions {
         oldest.filter(|_| !v12::is_key(client))
     }
 
+    /// Returns whether a member of a consumer group has a connection to this node.
     pub(super) fn connected(&self, member: ClientId) -> Connected {
         match self.connections_of(member).next() {
             Some(_) => Connected::Here,
@@ -426,8 +438,8 @@ impl Sessions {
         }
     }
 
-    /// Queues a request after the connection's earlier ones. Returns it to the caller if the queue
-    /// is full or the node is draining.
+    /// Queues a request after the connection's earlier ones. Returns the request if the queue is
+    /// full or the node is draining.
     pub(super) fn enqueue(
         &mut self,
         id: ConnectionId,
@@ -451,7 +463,7 @@ impl Sessions {
         None
     }
 
-    /// Counts a request that the caller answers at once.
+    /// Counts a request that is answered at once, without being queued.
     pub(super) fn skip_queue(
         &mut self,
         id: ConnectionId,
@@ -468,7 +480,8 @@ impl Sessions {
         })
     }
 
-    /// Whether no request can be due, which lets the caller skip the search.
+    /// Whether no request can be due, so that the core need not call `next_turn`. `applied` is the
+    /// last applied metadata op.
     #[inline]
     pub(in crate::core) fn is_idle(&self, applied: Op) -> bool {
         self.ready.is_empty() && self.due.is_empty() && self.queued.1 == applied

@@ -1,11 +1,12 @@
 //! Binds connections to sessions of protocol 0.12, closes connections, and expires sessions (spec
-//! chapter 12 section 10). A 0.12 session has a connection, called a link, to every node. It
-//! outlives each link, and ends when its lease, a timeout at the metadata primary, expires.
+//! chapter 12 section 10). A 0.12 session has connections to several nodes, which this file calls
+//! *links*. The session outlives each link, and ends when its *lease* expires. That is a timeout at
+//! the metadata primary, and is unrelated to the lease of offsets.
 //!
 //! The session is registered under a key that is derived from a secret which the client chose at
-//! its login. To bind a further link, the client presents that secret. So every node can verify a
-//! bind with the unchanged client table of 0.11. Operators see keys, but a key alone grants
-//! nothing.
+//! its login. To add a link, the client presents that secret in a *bind* request (`BindSession`).
+//! So every node can verify a bind with the same client table that 0.11 uses. Operators see keys,
+//! but a key alone grants nothing.
 //!
 //! `WaitingReads` has the reads that wait for new messages. An `Account` is a user's id and
 //! creation time, and `v12::KEYS` is the range of client ids that are keys. Here a *member* belongs
@@ -30,6 +31,7 @@ const LEASE_TICKS: u64 = ticks_from_millis(200);
 /// The bits of a key that depend on the user.
 const USER_BITS: u128 = u32::MAX as u128;
 
+/// Returns a 128-bit hash of the secret and `subject`. `context` separates the uses of the hash.
 fn digest(context: &str, secret: Secret<'_>, subject: u128) -> u128 {
     let mut hasher = blake3::Hasher::new_derive_key(context);
     let mut bytes = [0; 16];
@@ -38,8 +40,8 @@ fn digest(context: &str, secret: Secret<'_>, subject: u128) -> u128 {
     u128::from_le_bytes(bytes)
 }
 
-/// Derives the key of a session. It consists of the tag that marks keys, a 72-bit hash of the
-/// secret and the client id, and a 32-bit hash of the secret and the user.
+/// Derives the key of a session. It consists of the fixed top bits of all keys, a 72-bit hash of
+/// the secret and the client id, and a 32-bit hash of the secret and the user.
 pub(super) fn session_key(client: ClientId, secret: Secret<'_>, user: Account) -> ClientId {
     let account = u128::from(user.id) << 64 | u128::from(user.created_at);
     let of_client = digest("biplane 2026 session key, client", secret, client.0) >> 24;
@@ -118,8 +120,9 @@ pub(super) fn force_reconnect(step: &mut Step<'_>, reads: &mut WaitingReads, id:
     }
 }
 
-/// On the metadata primary, ends the sessions that it has not heard from for 1.2 heartbeat
-/// intervals. An open link renews the lease, unless silent group members are to be evicted.
+/// On the metadata primary, ends the sessions that it has not heard from for 1.2 times the interval
+/// of client heartbeats. An open link renews the lease, unless the client is a member and the node
+/// is configured to evict silent members.
 pub(super) fn check_leases(step: &mut Step<'_>) {
     let (metadata, now) = (step.metadata, step.tick);
     if !metadata.replica().is_primary() || metadata.is_cut_off() || metadata.is_recovering() {

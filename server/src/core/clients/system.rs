@@ -30,10 +30,12 @@ use crate::core::setup::{SERVER_VERSION, SERVER_VERSION_NUMBER};
 /// Largest archive that is sent, in bytes.
 const ARCHIVE_SIZE_MAX: usize = 64 << 20;
 
+/// Checks the permission to see statistics, clients and diagnostic archives.
 pub(crate) fn may_read_servers(metadata: &MetadataPlane, user: u32) -> Result<(), ErrorCode> {
     metadata.state().authorize(user, Action::ReadServers)
 }
 
+/// Checks the global permission `manage_servers`.
 pub(super) fn may_manage_servers(metadata: &MetadataPlane, user: Account) -> Result<(), ErrorCode> {
     let permissions = user_of(metadata, user)?.permissions.as_ref();
     let granted = permissions.filter(|it| it.global.manage_servers);
@@ -63,7 +65,8 @@ pub(super) fn node_record<'a>(
 ) -> NodeRecord<'a> {
     let session = step.sessions.get(info.connection);
     let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
-    // Behind a load balancer, clients get its address for every node, if it has this transport.
+    // `shared_address` is a load balancer in front of all nodes. If it carries this client's
+    // transport, the client gets its address for every node.
     let (host, ports) = match (&step.policy.shared_address, session) {
         (Some(front), Some(session)) if front.carries(session.transport) => {
             (front.host.as_str(), front.ports)
@@ -99,6 +102,7 @@ pub(super) fn cluster_metadata(step: &Step<'_>, info: &RequestInfo) -> Vec<u8> {
     ClusterMetadata { name, nodes }.encode()
 }
 
+/// Returns the consumer groups that a connection's client has joined.
 fn memberships(metadata: &MetadataPlane, session: &Session) -> Vec<ConsumerGroupMembership> {
     let Some(bound) = session.bound else {
         return Vec::new();
@@ -150,7 +154,8 @@ pub(super) fn read_clients(step: &Step<'_>, user: u32) -> Result<Vec<u8>, ErrorC
     Ok(body)
 }
 
-/// Returns the job that the driver must run for `GetStats` or `GetSnapshot`.
+/// Returns the job that the driver must run for `GetStats` or `GetSnapshot`. `HostFacts` measures
+/// the machine and the process.
 pub(super) fn host_job(
     metadata: &MetadataPlane,
     code: ClientCode,
@@ -179,6 +184,7 @@ pub(super) fn stats(
         return Err(ErrorCode::TransientNotAccepted);
     };
     let connections = step.sessions.with_sockets().count() as u64;
+    // These are the counts of streams, topics, messages and so on, as this node sees them.
     let totals = Totals::of(step.metadata, partitions, connections);
     let stats = Stats {
         process_id: host.process_id,

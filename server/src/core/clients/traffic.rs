@@ -1,4 +1,5 @@
-//! Counts the sends and polls that a partition has answered, for the metrics of its topic.
+//! Counts the sends and polls that a partition has answered, so that operators can see the
+//! throughput and latency of each topic in the metrics (`step.traffic`).
 //!
 //! `Partition` here is an output of the partition plane. A `Wait` is the request that a token
 //! stands for, and `Wait::Partition` is one that was passed to a partition.
@@ -22,6 +23,7 @@ pub(super) fn count_traffic(
     };
     let streams = step.metadata.state().streams();
     let micros = step.wall_micros.saturating_sub(since);
+    // Status 0 is success. A write without messages stores or deletes a consumer offset.
     match (step.traffic.of_partition(streams, group), reply) {
         (Some(it), Partition::Reply { status: 0, .. }) if sent > 0 => it.send.record(sent, micros),
         (Some(it), Partition::PollReply { reply, .. }) if reply.status == 0 => {

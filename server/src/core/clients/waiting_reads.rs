@@ -9,10 +9,13 @@
 //! ```
 //!
 //! A waiting read neither blocks its connection nor reserves memory for a reply. When it wakes, it
-//! takes a turn on its connection like any request, and its permissions are checked again.
+//! waits for a *turn* like any request, because a connection serves one at a time, and its
+//! permissions are checked again.
 //!
-//! A *fetch* is a read of several partitions. A *handover* here is the move of a partition between
-//! consumer group members. The sessions are *draining* when the node is about to disconnect them.
+//! A *fetch* is a read of several partitions. A read's `demand` says how many messages and bytes it
+//! wants. `groups` and *member* refer to consumer groups. While a partition moves between two
+//! members, its target is *hidden*: it looks empty, so that no message goes to both. The sessions
+//! are *draining* when the node is about to disconnect them.
 
 mod invariants;
 
@@ -45,11 +48,11 @@ use crate::core::shard;
 const WAIT_TICKS_MAX: u64 = ticks_from_secs(30);
 /// The most reads that wait on one connection.
 const READS_MAX: usize = 128;
-/// What a waiting read counts against the budget, and each of its targets with its watch.
+/// The bytes that a waiting read counts against the memory budget.
 const READ_BYTES: usize = 1536;
+/// The bytes that each of its targets adds, with its watch.
 const TARGET_BYTES: usize = 512;
-/// The interval at which hidden targets are checked. A target is hidden while its partition is
-/// being handed over between consumer group members.
+/// The interval at which hidden targets are checked.
 const HIDDEN_CHECK_TICKS: u64 = ticks_from_millis(50);
 const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 
@@ -58,12 +61,14 @@ const TRY_AGAIN: u32 = ErrorCode::TransientNotAccepted.as_u32();
 pub(super) struct WaitingReads {
     all: BTreeMap<u64, Box<Read>>,
     by_connection: BTreeSet<(ConnectionId, u64)>,
-    /// Each read's `wake_at` and `deadline`, with its number.
+    /// The ticks at which each read stops waiting (`wake_at`) and times out (`deadline`), with its
+    /// number.
     timers: BTreeSet<(u64, u64)>,
     /// The waiting reads that have a hidden target.
     with_hidden_targets: BTreeSet<u64>,
+    /// The number of the newest read.
     last: u64,
-    /// The memory of the reads that may wait, by user.
+    /// The memory of the reads that may wait, shared so that no user can take all of it.
     memory: FairShare<u32>,
     reply_bytes_max: usize,
 }
@@ -81,7 +86,8 @@ impl WaitingReads {
         (self.by_connection.range((id, 0)..=(id, u64::MAX))).map(|it| it.1)
     }
 
-    /// Handles `PollMessages`, `PollMessagesDeferred` and `FetchMessages`.
+    /// Handles `PollMessages`, `FetchMessages` and `PollMessagesDeferred`, which is a poll that may
+    /// wait.
     pub(super) fn begin(
         &mut self,
         step: &mut Step<'_>,
@@ -113,6 +119,8 @@ impl WaitingReads {
             return Ok(());
         }
         let cost = READ_BYTES + targets.len() * TARGET_BYTES;
+        // A read needs a *slot* to wait: memory, and fewer than `READS_MAX` others on its
+        // connection.
         let slot = if !is_watched {
             WaitSlot::Unneeded
         } else if self.of(id).count() < READS_MAX && self.memory.take(bound.user.id, cost) {
@@ -154,8 +162,8 @@ impl WaitingReads {
             match check_target(step, groups, &read, index) {
                 Err(status) => read.targets.record_report(index, Err(status)),
                 Ok((resolve::Target { group, key, .. }, preconditions, context)) => {
-                    // Pins the incarnation, because the ids may belong to another topic by the time
-                    // that the read wakes.
+                    // The read keeps this incarnation, because the ids may belong to another topic
+                    // by the time that the read wakes.
                     read.targets.all[index].context = Some(context);
                     read.targets.watched.insert(group, index);
                     let query = demand.query(key, read.targets.all[index].strategy, 0);
@@ -169,7 +177,7 @@ impl WaitingReads {
     }
 
     /// Checks whether a read's hidden targets can be polled again. This needs a timer, since no
-    /// watch reports a handover that ends by a timeout or because the member has left.
+    /// watch reports a move that ends by a timeout or because the member has left.
     fn recheck_hidden(&mut self, step: &mut Step<'_>, groups: &mut ConsumerGroups, number: u64) {
         let Some(mut read) = self.all.remove(&number) else {
             return;
@@ -238,7 +246,7 @@ impl WaitingReads {
     }
 
     /// Polls for a woken read, which now has its connection's turn. If its session has ended,
-    /// returns the request, and the caller evicts the client.
+    /// returns the request, whose client must then be evicted.
     #[must_use]
     pub(super) fn on_turn(
         &mut self,
@@ -284,7 +292,8 @@ impl WaitingReads {
         mut read: Box<Read>,
     ) {
         let (demand, id) = (read.demand, read.info.connection);
-        // A poll might store an offset for messages that no client receives.
+        // The connection is closed, so a poll might store an offset for messages that no client
+        // receives.
         if step.sessions.get(id).is_none() {
             return self.forget(step, &read);
         }
@@ -300,8 +309,8 @@ impl WaitingReads {
             let asked = &read.targets.all[index];
             let checked =
                 check_target(step, groups, &read, index).and_then(|it| match asked.found {
-                    // A poll gets its status from the partition itself, and that is never
-                    // `NOT_PRIMARY`.
+                    // Unlike a fetch, a poll gets its status from the partition and not from the
+                    // watch. It never gets `NOT_PRIMARY`, which sends a client to another node.
                     _ if !demand.is_fetch => Ok(it),
                     // The deliberate bug makes the client retry at this backup forever.
                     Some(Err(status::NOT_PRIMARY)) if mutated!(FetchTargetKeepsRoute) => {
@@ -468,7 +477,8 @@ fn check_target(
     if !is_assigned || !target.has_valid_owner_generation(asked.context, bound) {
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
     }
-    // A member that names its assignment (the owner generation) knows its next offset from it.
+    // A member that names its assignment, by an owner generation, already has a *position*: the
+    // offset that it reads next.
     let has_position = asked
         .context
         .is_some_and(|context| context.owner_generation != 0);
@@ -479,8 +489,9 @@ fn check_target(
         asked.context,
         PARTITION_OPEN_TICKS,
     ) {
-        // The partition has another incarnation. After that status a member would stop reading the
-        // partition but still own it. The status below makes it forget its offset instead.
+        // This status says that the partition has another incarnation. After it, a member would
+        // stop reading the partition but still own it. The status below makes it forget its offset
+        // instead.
         Err(status::HISTORY_UNAVAILABLE) if has_position => {
             return Err(ErrorCode::ConsumerGroupPartitionNotOwned.as_u32());
         }
@@ -496,8 +507,8 @@ fn check_target(
     Ok((target, preconditions, context))
 }
 
-/// Whether a target that has passed its checks must look empty, because its partition is being
-/// handed over.
+/// Whether a target that has passed its checks must look empty, because its partition is moving
+/// between members.
 fn is_hidden(groups: &ConsumerGroups, read: &Read, index: usize, target: resolve::Target) -> bool {
     let strategy = read.targets.all[index].strategy;
     let in_flight = groups.in_flight();

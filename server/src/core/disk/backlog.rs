@@ -14,8 +14,8 @@ use serde::Serialize;
 
 use super::sync_rate::{SyncRate, SyncTotals};
 
-/// The syncs that a stop needs for a partition with deferred ops: its segment, an offset file and
-/// its folder, its checkpoints, and `segments.end`.
+/// The syncs that a stopping node needs for a partition with deferred ops: its segment, the file of
+/// a consumer offset and that file's folder, the file of its checkpoints, and `segments.end`.
 const SYNCS_PER_DEFERRAL: u64 = 5;
 /// This many partitions may defer their flushes, however slow the disk is.
 const DEFERRALS_MIN: usize = 16;
@@ -36,6 +36,7 @@ pub(crate) struct DiskReport {
 #[derive(Debug)]
 pub(in crate::core) struct Backlog {
     rule: DiskRule,
+    /// The estimate of how many files the disk can sync in a second.
     sync_rate: SyncRate,
     unsynced: Arrears,
     pace: DiskPace,
@@ -65,12 +66,14 @@ impl Backlog {
         self.rule.grant()
     }
 
+    /// Takes the driver's running totals of its syncs, from which the sync rate is estimated.
     pub(in crate::core) fn set_sync_totals(&mut self, totals: SyncTotals) {
         self.sync_rate.set_totals(totals);
     }
 
-    /// Returns how many partitions may defer their flushes: as many as a stop can sync in half of
-    /// `stop_ticks`. The handover of the primaries may take the other half.
+    /// Returns how many partitions may defer their flushes: as many as the node can sync in half of
+    /// `stop_ticks`, the time that a graceful stop may take. The handover of the primaries may take
+    /// the other half.
     pub(in crate::core) fn deferrals_max(&self, stop_ticks: u64) -> usize {
         let micros = stop_ticks.saturating_mul(TICK_MICROS) / 2;
         let syncs = self.sync_rate.per_second().saturating_mul(micros) / 1_000_000;

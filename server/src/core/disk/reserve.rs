@@ -8,7 +8,7 @@
 
 use biplane_journal::DiskPath;
 
-/// Whether a file contains messages or belongs to them: a segment, an index, a prepare log, the
+/// Whether a file contains messages or belongs to them: a segment, its index, a prepare log, the
 /// tail log, or a file staged by a state transfer. A driver lets these use only a part of the space
 /// that it has reserved for a full disk.
 #[must_use]
@@ -42,9 +42,9 @@ pub fn reserve_floor(path: &DiskPath, is_replaced: bool, reserve: u64) -> u64 {
     }
 }
 
-/// Returns the bytes of a `reserve` that prepare logs can use and segments cannot. The writes that
-/// only the redo files have, and that must still be copied to the prepare logs, may not exceed
-/// this.
+/// Returns the bytes of a `reserve` that prepare logs can use and segments cannot. This also limits
+/// the writes that only the redo files have, so that they can still be copied to the prepare logs
+/// when the disk is full.
 pub(in crate::core) fn redo_share(reserve: u64) -> u64 {
     reserve / 4
 }

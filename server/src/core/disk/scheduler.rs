@@ -7,7 +7,9 @@
 //! uncached reads and state transfers run one at a time.
 //!
 //! Those two classes are *bulk* work, which `BulkThrottle` limits. A request is *late* after
-//! `LATE_TICKS`. `QueueClass` tells a queue's purpose from its number.
+//! `LATE_TICKS`, and a queue is *ready* while its first request waits for a thread. `QueueClass`
+//! tells a queue's purpose from its number: it writes the shared files (`Shared`), or no client
+//! waits for it (`Background`).
 
 mod bulk_throttle;
 #[cfg(test)]
@@ -28,7 +30,7 @@ const SMALL_WRITE_MAX: u64 = 64 << 10;
 /// Syncing one file costs a disk about as much as writing this many bytes.
 const SYNC_COST_BYTES: u64 = 256 << 10;
 
-/// Work for one thread.
+/// Work for one disk thread. This is not a job of the core.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Job {
@@ -53,7 +55,7 @@ enum Class {
     Sync,
     /// Requests of class `Sync` while they run as one shared sync.
     Shared,
-    /// Reads of polls, peers and the scrub that may need the disk.
+    /// Reads for polls, peers and the scrub that the page cache may be unable to answer.
     UncachedRead,
     /// Background reads and unsynced background writes, such as the staging of a state transfer.
     Background,
@@ -77,8 +79,9 @@ impl Class {
 
     fn of(request: &DiskRequest) -> Self {
         let queue = request.queue;
-        // The group commit is the writer of the redo files. On its other queues it copies their
-        // writes to the prepare logs, which no client waits for.
+        // `GroupCommit` writes the redo files on its urgent queue. On its other queue it copies
+        // their writes to the prepare logs, which no client waits for. A queue `is_of_plane` if a
+        // partition plane uses it.
         let is_redo_write_back = GroupCommit::owns(queue) && !GroupCommit::is_urgent(queue);
         let purpose = QueueClass::of(queue);
         if !is_redo_write_back && (purpose == QueueClass::Shared || !QueueClass::is_of_plane(queue))
@@ -112,7 +115,7 @@ impl Class {
 struct QueueState {
     waiting: VecDeque<DiskRequest>,
     class: Class,
-    /// The queue's position among the ready queues of its class.
+    /// A number that orders the ready queues of a class, oldest first.
     ticket: u64,
     /// The tick at which it became ready.
     since: u64,
@@ -122,6 +125,7 @@ struct QueueState {
 /// The queues of one class.
 #[derive(Debug, Default)]
 struct ClassState {
+    /// The ready queues, by ticket.
     ready: BTreeMap<u64, QueueId>,
     /// Requests in the ready queues.
     waiting: usize,
@@ -133,14 +137,15 @@ struct ClassState {
 #[derive(Debug)]
 pub struct Scheduler {
     syncs_max: usize,
-    /// The number of waiting syncs from which on they are shared, or `None` if the file system
-    /// cannot do that.
+    /// The least number of waiting syncs that are replaced by one shared sync, or `None` if the
+    /// file system cannot do that.
     shared_sync_min: Option<usize>,
     /// The number of syncs that must wait in addition, because a shared sync also writes out all
     /// dirty pages.
     shared_sync_extra: usize,
     queues: BTreeMap<QueueId, QueueState>,
     classes: [ClassState; Class::ALL.len()],
+    /// The last ticket that was given out.
     tickets: u64,
     now: u64,
     throttle: BulkThrottle,
@@ -181,8 +186,8 @@ impl Scheduler {
         self.throttle.is_on(self.now)
     }
 
-    /// Updates the cost of a shared sync from the dirty pages of all programs. Calls `dirty_bytes`
-    /// only if enough syncs wait to be shared.
+    /// Updates the cost of a shared sync from the dirty pages of all programs on the machine. Calls
+    /// `dirty_bytes` only if enough syncs wait to be shared.
     pub(crate) fn update_shared_sync_cost(&mut self, dirty_bytes: impl FnOnce() -> u64) {
         if self.should_share(0) {
             self.shared_sync_extra = (dirty_bytes() / SYNC_COST_BYTES) as usize;

@@ -3,8 +3,10 @@
 //!
 //! Any measurement is only a lower bound, because the node may have asked for less than the disk
 //! can do. So the estimate is the best of the recent measurements under load, like the bottleneck
-//! bandwidth of BBR. A node whose partitions defer their flushes seldom puts its disk under load,
-//! so it detects a slower disk from the duration of single syncs.
+//! bandwidth in TCP's BBR congestion control. A node whose partitions defer their flushes seldom
+//! puts its disk under load, so it detects a slower disk from the duration of single syncs.
+//!
+//! A *single* sync covers one file or folder, and a *shared* sync the whole file system.
 
 use std::collections::VecDeque;
 
@@ -18,8 +20,8 @@ const ASSUMED_RATE: u64 = 50;
 const LOADED_SYNCS: u64 = 4;
 /// Measurements under load are discarded once single syncs have become this many times slower.
 const SLOWDOWN_MAX: u64 = 4;
-/// The fewest files for which a measurement of shared syncs (syncs of the whole file system)
-/// counts. With fewer, their fixed cost hides the rate.
+/// The fewest files for which a measurement of shared syncs counts. With fewer, their fixed cost
+/// hides the rate.
 const SHARED_FILES_MIN: u64 = 256;
 /// The factor by which shared syncs are assumed to be faster during a stop, when each covers many
 /// more files than on a running node.
@@ -77,7 +79,7 @@ pub(super) struct SyncRate {
     /// The latest totals from the driver.
     totals: SyncTotals,
     ticks: u64,
-    /// The rates of single syncs under light load.
+    /// The rates of single syncs while the disk was not under load (*light* load).
     light: Samples,
     /// The rates of single syncs under load.
     loaded: Samples,
@@ -156,7 +158,8 @@ impl SyncRate {
             let measured = self.loaded.best().max(self.light.median());
             return measured.unwrap_or(ASSUMED_RATE);
         }
-        // A shared sync also waits for the pages of other programs, so one slow one proves nothing.
+        // A shared sync also waits for the pages of other programs, so a single slow one proves
+        // nothing.
         match self.shared.best() {
             Some(best) if self.shared.0.len() == SAMPLES => SHARED_STOP_GAIN * best,
             _ => u64::MAX,

@@ -14,6 +14,6 @@ pub struct Export {
     pub(crate) query: Query,
 }
 
-/// Answers an [`Export`].
+/// The answer to an [`Export`], or the error that refuses it.
 #[derive(Debug)]
 pub struct Exported(pub(crate) Result<Reply, ErrorCode>);

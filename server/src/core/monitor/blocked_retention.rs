@@ -1,6 +1,7 @@
 //! Warns about consumers whose stored offsets block retention. An offset *pins* the segments that
-//! its consumer has not read, and they are not deleted, so an abandoned consumer can fill the disk.
-//! Each warning names the consumer, and the command that removes its offset.
+//! its consumer has not read, which means that retention does not delete them. So an abandoned
+//! consumer can fill the disk. Each warning names the consumer, and the command that removes its
+//! offset.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,9 +16,11 @@ use super::planes::Planes;
 const CONSUMERS_NAMED_MAX: usize = 10;
 /// The least interval between two checks.
 const CHECK_TICKS: u64 = ticks_from_secs(1);
-/// A check visits every group, so this many of them delay the next one by a tick.
+/// A check visits every partition's group, so the interval grows by one tick for each this many
+/// groups.
 const GROUPS_PER_TICK: u64 = 20;
 
+/// What the operator can do about the consumer that a warning names.
 const ADVICE: &str = "let it read on, or run that command if it is no longer needed";
 
 impl Planes<'_> {
@@ -45,6 +48,7 @@ impl Planes<'_> {
         let warning = |((stream, topic, key), bytes)| {
             let stream = self.metadata.state().streams().by_id().get(&stream)?;
             let topic = stream.topics().get(&topic)?;
+            // In a `ConsumerKey`, `Group` is a consumer group.
             let (who, flag, id) = match key {
                 ConsumerKey::Consumer(id) => (format!("consumer {id}"), "consumer", id),
                 ConsumerKey::Group(id) => match topic.groups().get(&id.into()) {

@@ -1,6 +1,6 @@
 //! Checks the invariants of the client connections, which the simulator does between two steps of
-//! the core. The main one is that exactly one part keeps each unanswered request, so that none is
-//! lost or answered twice.
+//! the core. The main one is that exactly one part of the core keeps each unanswered request, so
+//! that none is lost or answered twice.
 //!
 //! A request waits in its connection's `queue`, in `Sessions::queued` for the metadata to catch up
 //! (a *held* request), or in `Pending` for a plane or a job. An *ordered* request
@@ -18,14 +18,14 @@ use crate::core::clients::pending::{Pending, Wait};
 use crate::core::invariants::{Leak, first_leak};
 use crate::core::io::ConnectionId;
 
-/// Whether `info` belongs to a request that a client has sent. A login that the HTTP listener has
-/// checked does not.
+/// Whether `info` belongs to a request that a client has sent. A login that the HTTP listener
+/// performs for its client does not.
 fn is_request(info: &RequestInfo) -> bool {
     info.protocol != Protocol::Http || info.header.operation() != Operation::Register
 }
 
 impl Session {
-    /// Whether the read with this number has stopped waiting for messages, and is served next.
+    /// Whether the long poll with this number has stopped waiting for messages, and is served next.
     pub(in crate::core::clients) fn has_turn_for(&self, read: u64) -> bool {
         self.woken_reads.contains(&read)
     }
@@ -56,7 +56,8 @@ impl Session {
 }
 
 impl Sessions {
-    /// `elsewhere` are the requests that neither this part nor `pending` keeps.
+    /// Checks all connections. `elsewhere` are the requests that neither `Sessions` nor `pending`
+    /// keeps.
     pub(in crate::core::clients) fn check_invariants<'a>(
         &'a self,
         elsewhere: impl Iterator<Item = &'a RequestInfo>,
@@ -104,6 +105,7 @@ impl Sessions {
                 |info: &&RequestInfo| info.blocks_connection && info.header.request().0 == number;
             self.early_sends.contains(id, number) || served.iter().any(has_turn)
         };
+        // A `Wait` is the request behind a token, here one that a partition has yet to answer.
         let number_of = |token| match pending.get(token) {
             Some(Wait::Partition(info, _)) if info.connection == id => {
                 Some(info.header.request().0)
@@ -113,6 +115,7 @@ impl Sessions {
         session.send_order.check_invariants(is_kept, number_of);
     }
 
+    /// Checks `by_client`, the index from client ids to their connections.
     fn check_index(&self) {
         let mut previous = None;
         let mut count = 0;
