@@ -1,11 +1,12 @@
 //! The state of a consumer group: its members, the partitions that each owns, and those that it
-//! must give up.
+//! must give up. This state is replicated, so that all nodes agree on which client may poll which
+//! partition.
 //!
 //! A group belongs to a topic, which never reuses a group id. A member is a client session, and its
 //! key is the lowest number that was free in the group when it joined (protocol specification,
 //! chapter 05, sections 6.1 to 6.3).
 //!
-//! In this file "group" and "member" always mean a consumer group and its member.
+//! In this file "group", `Group` and "member" always mean a consumer group and its member.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +17,11 @@ use super::ids::lowest_free;
 /// A pending revocation: a partition that a member still owns, but must give up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revocation {
-    /// Partition to hand over.
+    /// The id of the partition that moves.
     pub partition: u32,
     /// Key of the member that gets it.
     pub target: u32,
-    /// Timestamp of the join that caused it, in microseconds since the Unix epoch.
+    /// When the member joined whose arrival caused the move, in microseconds since the Unix epoch.
     pub created_at: u64,
 }
 
@@ -29,7 +30,7 @@ pub struct Revocation {
 pub struct Member {
     /// The client id of the session that joined.
     pub client: ClientId,
-    /// Owned partitions; the order is replicated state.
+    /// The ids of the owned partitions. Their order is the same on all replicas.
     pub partitions: Vec<u32>,
     /// The owned partitions that will move to another member.
     pub pending: Vec<Revocation>,
@@ -45,8 +46,8 @@ impl Member {
         }
     }
 
-    /// Whether the member owns `partition`, even with a pending revocation. It may then commit
-    /// offsets.
+    /// Whether the member owns `partition`, even with a pending revocation. It may then store
+    /// consumer offsets.
     pub fn owns(&self, partition: u32) -> bool {
         self.partitions.contains(&partition)
     }
@@ -56,7 +57,7 @@ impl Member {
         self.owns(partition) && !self.is_pending(partition)
     }
 
-    /// Partitions the member may poll, in list order.
+    /// The partitions that the member may poll, in the order of `partitions`.
     pub fn pollable(&self) -> impl Iterator<Item = u32> + '_ {
         self.partitions
             .iter()
@@ -78,7 +79,7 @@ pub struct Group {
     pub id: u64,
     /// Name, unique within the topic.
     pub name: String,
-    /// A counter that every change of the assignment raises.
+    /// A counter that rises whenever partitions are assigned to members anew, as in Kafka.
     pub generation: u64,
     /// Members by key.
     pub(crate) members: BTreeMap<u32, Member>,

@@ -1,5 +1,6 @@
 //! Allocates the ids of streams, topics, users and consumer group members. Each gets the lowest
-//! free number, so ids are reused after a deletion.
+//! free number, so ids are reused after a deletion. Every replica allocates ids on its own as it
+//! applies an op, so the rule must give the same result on all of them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 ///
 /// The result depends only on the set of keys, and not on the order of deletions, so a replica
 /// restored from a snapshot allocates the same id (protocol specification, chapter 05, section
-/// 4.1). A map without gaps needs no scan.
+/// 4.1). A map without *gaps*, which here are unused numbers below its highest key, needs no scan.
 pub(crate) fn lowest_free<T>(map: &BTreeMap<u32, T>) -> u32 {
     let Some(last) = map.keys().next_back() else {
         return 0;

@@ -1,10 +1,10 @@
-//! The rules that decide which permissions allow which action. They are used both when an op is
-//! applied and when a read is served.
+//! The rules that decide which permissions allow which action. Applying an op and serving a read
+//! both use these rules, so that the two cannot disagree.
 //!
-//! Every rule is an OR of stored flags at three levels: global, the stream's entry, and the topic's
-//! entry within it. A flag allows only the actions whose rules list it. Entries are keyed by
-//! numeric id, and remain after their stream or topic is deleted (protocol specification, chapter
-//! 05, sections 1.2 and 8.2).
+//! A user's `Permissions` are flags at three levels: global ones, an entry for each stream, and
+//! within that an entry for each topic. Every rule is an OR of such flags, and a flag allows only
+//! the actions whose rules list it. Entries are keyed by numeric id, and remain after their stream
+//! or topic is deleted (protocol specification, chapter 05, sections 1.2 and 8.2).
 
 use biplane_wire::{Permissions, StreamFlags, TopicFlags};
 
@@ -17,9 +17,11 @@ pub enum Action {
     ManageStream(u32),
     /// Create a topic in a stream.
     CreateTopic(u32),
-    /// Update, delete or purge a topic, change its partitions or truncate one.
+    /// Update, delete or purge a topic, add or delete partitions, or delete a partition's messages
+    /// below an offset.
     ManageTopic(u32, u32),
-    /// See a topic, or use any consumer group command except `SyncConsumerGroup`.
+    /// See a topic, or use any consumer group command except `SyncConsumerGroup`, by which a client
+    /// asks which partitions it owns.
     ReadTopic(u32, u32),
     /// List the topics of a stream.
     ListTopics(u32),
@@ -31,7 +33,7 @@ pub enum Action {
     ManageUsers,
     /// See users other than oneself.
     ReadUsers,
-    /// See statistics, clients and diagnostic archives.
+    /// See a node's statistics and clients, and download an archive of its diagnostic data.
     ReadServers,
     /// Poll messages; get, store and delete consumer offsets; ask which node leads a partition.
     Poll(u32, u32),
@@ -82,15 +84,16 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// Whether GetTopic is allowed. Official clients look a topic up before they send or poll, so
-    /// either permission is enough. A lookup is not an `Action`, because the rules of actions
-    /// decide the result of applying an op, and so must stay those of older replicas.
+    /// Whether the `GetTopic` request is allowed. Apache Iggy's client libraries look a topic up
+    /// before they send or poll, so either permission is enough. A lookup is not an `Action`,
+    /// because the rules of actions decide the result of applying an op, and so must equal those of
+    /// replicas that run an older release.
     pub(super) fn looks_up_topic(self, stream: u32, topic: u32) -> bool {
         self.allow(Action::Poll(stream, topic)) || self.allow(Action::Send(stream, topic))
     }
 
-    /// Whether GetStream is allowed for a stream that has these topics. As in Apache Iggy, the
-    /// permissions to manage or read all topics are not enough.
+    /// Whether the `GetStream` request is allowed for a stream that has these topics. As in Apache
+    /// Iggy, the permissions to manage or read all topics are not enough.
     pub(super) fn looks_up_stream(
         self,
         stream: u32,

@@ -1,12 +1,12 @@
 //! Encodes streams, topics, partitions, consumer groups and users for the payloads of replies.
 //!
 //! The reply to a replicated operation is built from the state alone, so it is the same on all
-//! replicas. Reads use the same records, and add the counters of the answering node (protocol
-//! specification, chapter 05, sections 4.5 and 11).
+//! replicas. Replies to reads use the same wire structs (*records*), and add the sizes and message
+//! counts that the answering node has (protocol specification, chapter 05, sections 4.5 and 11).
 //!
 //! Here `Group` is a consumer group, and `Partition` is a partition's metadata. A *block* is the
-//! wire encoding of options (a TLV block) or of permissions. `Options32` is a block with a 32-bit
-//! length.
+//! wire encoding of options (a TLV block) or of permissions. `Options32` is a block of options that
+//! is preceded by its length as a `u32`.
 
 use biplane_wire::request::CreateUser;
 use biplane_wire::response::{
@@ -23,11 +23,11 @@ use super::users::User;
 /// no part of the replicated state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Bytes of all messages.
+    /// The total size of the messages.
     pub size_bytes: u64,
-    /// Messages.
+    /// The number of messages.
     pub messages: u64,
-    /// Segments; only partitions report them.
+    /// The number of segments; only partitions report it.
     pub segments: u32,
     /// Offset of the last message; only partitions report it.
     pub current_offset: u64,
@@ -76,12 +76,13 @@ fn put_stream_record(
     .write(out);
 }
 
-/// Writes the payload for CreateStream: no topics, zero counters, and the options as sent.
+/// Writes the payload for CreateStream: no topics, zero counters, and the options as the client
+/// sent them.
 pub(super) fn put_new_stream(out: &mut Vec<u8>, stream: &Stream, sent: Options<'_>) {
     put_stream_record(out, stream, 0, Counters::default(), Options32(sent));
 }
 
-/// Writes a stream with its stored options.
+/// Writes a stream with all its stored options, which `block_all` encodes.
 pub(super) fn put_stream(out: &mut Vec<u8>, stream: &Stream, topics: usize, counters: Counters) {
     let block = stream.options.block_all();
     put_stream_record(out, stream, topics, counters, options(&block));
@@ -95,8 +96,8 @@ pub(super) fn put_new_topic(out: &mut Vec<u8>, topic: &Topic) {
     }
 }
 
-/// Writes a topic without its partitions. Its explicit options are those that a client set, and the
-/// derived ones are defaults.
+/// Writes a topic without its partitions. Its *explicit* options, `block(true)`, are those that a
+/// client set. The *derived* ones, `block(false)`, are defaults.
 pub(super) fn put_topic(out: &mut Vec<u8>, topic: &Topic, counters: Counters) {
     TopicRecord {
         id: topic.id,
@@ -127,7 +128,7 @@ pub(super) fn put_partition(out: &mut Vec<u8>, partition: &Partition, counters: 
     .write(out);
 }
 
-/// Writes a group without its members.
+/// Writes a consumer group without its members.
 pub(super) fn put_group(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     ConsumerGroupRecord {
         id: u32::try_from(group.id).unwrap_or(u32::MAX),
@@ -138,7 +139,8 @@ pub(super) fn put_group(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     .write(out);
 }
 
-/// Writes a group, followed by its members and the partitions that they own.
+/// Writes a consumer group, followed by its members and the partitions that they own. A member's
+/// `key` is its number within that group.
 pub(super) fn put_group_details(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     put_group(out, topic, group);
     for (key, member) in group.members() {
@@ -150,7 +152,8 @@ pub(super) fn put_group_details(out: &mut Vec<u8>, topic: &Topic, group: &Group)
     }
 }
 
-/// Writes the payload for CreateUser, with the status byte, options and permissions as sent.
+/// Writes the payload for CreateUser, with the status (active or inactive), options and permissions
+/// as the client sent them.
 pub(super) fn put_new_user(out: &mut Vec<u8>, user: &User, body: &CreateUser<'_>) {
     let user = UserRecord {
         id: user.id,

@@ -1,9 +1,12 @@
-//! Assembles the state from the parts of a snapshot, and checks the state's invariants.
+//! Assembles (*restores*) the replicated metadata from the parts of a snapshot, and checks the
+//! state's invariants.
 //!
 //! A snapshot does not contain the indexes by name and by client, so they are rebuilt here as the
 //! parts are inserted.
 //!
-//! Here `Group` is a consumer group. A member's `pending` list has its revocations.
+//! Here "group" and `Group` mean a consumer group, and a `GroupAddress` is its stream id, topic id
+//! and own id. A *member* is a client in such a group, its `key` is its number there, and its
+//! `pending` list has its revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +65,8 @@ impl Topic {
 }
 
 impl MetadataState {
-    /// Builds a state from these parts, and derives the index of memberships.
+    /// Builds a state from these parts, and derives `memberships`, the index of each client's
+    /// consumer groups.
     pub(crate) fn restore(streams: Streams, users: Users) -> Self {
         let mut state = Self {
             streams,

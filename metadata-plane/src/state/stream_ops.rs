@@ -3,7 +3,8 @@
 //! specification, chapter 05, section 4.3).
 //!
 //! The result, `Applied`, has the payload of the reply and the *topology* changes: the partitions
-//! that the operation has created or deleted.
+//! that the operation has created or deleted. `now` is the prepare's timestamp, and *options* are
+//! the keys and values of a TLV block.
 
 use biplane_wire::request::{CreateStream, StreamRequest, UpdateStream};
 use biplane_wire::{ErrorCode, GroupId, Identifier};
@@ -26,6 +27,7 @@ impl MetadataState {
         // An option value of a fixed-width kind, such as an integer, must have that width.
         check_value_widths(&body.options)?;
         let id = lowest_free(&self.streams.by_id);
+        // A partition's `GroupId` packs its stream, topic and partition ids, which limits each.
         if id >= GroupId::STREAM_COUNT_MAX {
             return Err(ErrorCode::TooManyStreams);
         }
@@ -71,10 +73,10 @@ impl MetadataState {
         let stream = self.streams.by_id.remove(&id).expect("it was found");
         self.streams.names.remove(&stream.name);
         for topic in stream.topics.values() {
-            // The members of the topic's consumer groups leave the index that lists each client's
-            // consumer groups.
+            // Remove the topic's consumer groups from the index that lists those of each client.
             self.forget_memberships(id, topic);
         }
+        // Raise the topology revision, and report each partition of the stream as deleted.
         self.streams.raise_revision();
         let topology = stream
             .topics

@@ -1,8 +1,10 @@
-//! The streams, topics and partitions of the replicated state, and their lookup. Requests identify
-//! a stream, topic or consumer group by id or by name, so each has both indexes.
+//! The streams, topics and partitions of the replicated state, and their lookup. An `Identifier` in
+//! a request is either the id or the name of a stream, topic or consumer group, so each has both
+//! indexes.
 //!
-//! Here `Group` is a consumer group, and `Partition` is a partition's metadata.
-//! The *topology* is the set of partitions.
+//! Here `Group` is a consumer group, and `Partition` is a partition's metadata. The *topology* is
+//! the set of partitions, and an `OptionsMap` has the keys and values that configure a stream or
+//! topic.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +16,10 @@ use crate::options::{Compression, OptionsMap, TopicSettings};
 /// One partition of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// Id within the topic; ids are dense.
+    /// Id within the topic. A topic's partitions have consecutive ids.
     pub id: u32,
-    /// A number that the primary allocated when it created the partition. It is never used for
-    /// routing.
+    /// A serial number that the metadata primary allocated for the partition, because the protocol
+    /// requires one. It is not the `GroupId`, by which frames are routed.
     pub consensus_group_id: u64,
     /// Timestamp of the creating prepare, microseconds.
     pub created_at: u64,
@@ -28,16 +30,18 @@ pub struct Partition {
     pub deleted_up_to_offset: u64,
     /// How often the partition was purged.
     pub purge_generation: u64,
-    /// First view of its group, as the primary that admitted its creation chose it.
+    /// The view in which the partition's replicas start. The metadata primary chose it at the
+    /// creation.
     pub created_view: u32,
 }
 
 impl Partition {
-    /// The number of low bits of an incarnation that contain the revision.
+    /// The number of low bits of `incarnation()` that contain `created_revision`.
     pub const REVISION_BITS: u32 = 40;
 
-    /// Returns a number that distinguishes partitions that reuse the same ids. A purge changes it
-    /// too, so that no reader applies an old offset to new messages.
+    /// Returns the incarnation as clients see it: a number that distinguishes partitions that reuse
+    /// the same ids. Unlike `created_revision`, it also changes with a purge, so that no reader
+    /// applies an old offset to new messages.
     pub fn incarnation(&self) -> u64 {
         (self.created_revision).wrapping_add(self.purge_generation << Self::REVISION_BITS)
     }
@@ -207,7 +211,8 @@ impl Streams {
         self.by_id.get_mut(&stream)?.topics.get_mut(&topic)
     }
 
-    /// Returns the partition that a consensus group id refers to, with its topic.
+    /// Returns a partition and its topic. A `GroupId` names a replicated log, and for a partition
+    /// it packs the stream, topic and partition ids.
     pub fn partition(&self, group: GroupId) -> Option<(&Topic, &Partition)> {
         let key = group.unpack()?;
         let topic = self.topic_by_id(key.stream, key.topic)?;
@@ -259,7 +264,7 @@ impl Streams {
         numbers.max().unwrap_or(0)
     }
 
-    /// The highest view in which a partition was created, or 0 if there is none.
+    /// The highest `created_view` of any partition, or 0 if there is none.
     pub fn created_view_max(&self) -> View {
         let views = self.partitions().map(|it| View(it.created_view));
         views.max().unwrap_or(View(0))

@@ -1,9 +1,11 @@
 //! Applies the operations that create, update and delete users, and that change their passwords and
-//! permissions. Preflight has already replaced each password by its hash (protocol specification,
-//! chapter 05, section 5.3).
+//! permissions. Preflight has already replaced each password by its hash, so that no password
+//! enters the log and all replicas store the same hash (protocol specification, chapter 05, section
+//! 5.3).
 //!
 //! `now` is the prepare's timestamp. `Applied` is the result of an op, with the payload of its
-//! reply. Options are the keys and values of a TLV block, and tokens are access tokens.
+//! reply. Options are the keys and values of a TLV block, and tokens are access tokens. A request's
+//! permissions are still encoded, as a `block` of bytes.
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{
@@ -36,11 +38,12 @@ impl MetadataState {
         if self.users.names.contains_key(body.username.as_str()) {
             return Err(ErrorCode::UserAlreadyExists);
         }
-        // Each option value of a fixed-size kind must have that size.
+        // An option value of a fixed-width kind, such as an integer, must have that width.
         check_value_widths(&body.options)?;
         let id = lowest_free(&self.users.by_id);
         let mut options = OptionsMap::default();
-        // `true` marks the options as set by the client, and not as defaults.
+        // `overlay` inserts or replaces options. `true` marks them as set by the client, and not as
+        // defaults.
         options.overlay(&body.options, true);
         let user = User {
             id,
@@ -103,7 +106,7 @@ impl MetadataState {
         body: &ChangePassword<'_>,
     ) -> Result<Applied, ErrorCode> {
         let user = self.users.user_mut(&body.user)?;
-        // The node that admitted the request marks a wrong current password with an empty hash.
+        // Preflight leaves the new hash empty if the client gave a wrong current password.
         if body.new.as_str().is_empty() {
             return Err(ErrorCode::InvalidCredentials);
         }

@@ -1,5 +1,8 @@
 //! The users and personal access tokens of the replicated state. Indexes find a user by name and a
 //! token by hash for logins, and list tokens by expiry for their deletion.
+//!
+//! Here "token" always means an access token, of which the state keeps only a hash. An `Identifier`
+//! is the id or the name by which a request refers to a user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +49,8 @@ pub struct User {
     pub id: u32,
     /// Name, unique.
     pub username: String,
-    /// Hash of the password as a PHC string.
+    /// The hash of the password, with its algorithm and salt, in the Password Hashing Competition
+    /// (PHC) string format.
     pub password_hash: String,
     /// Whether the user may log in.
     pub status: UserStatus,
@@ -54,7 +58,7 @@ pub struct User {
     pub created_at: u64,
     /// The user's permissions. `None` allows nothing.
     pub permissions: Option<Permissions>,
-    /// Options as stored.
+    /// The keys and values that were given as options for the user.
     pub options: OptionsMap,
 }
 
@@ -63,7 +67,7 @@ pub struct User {
 pub struct Token {
     /// Hash of the token, 64 hexadecimal digits.
     pub hash: String,
-    /// The time from which the token is invalid, in microseconds since the epoch. `None` means
+    /// The time from which the token is invalid, in microseconds since the Unix epoch. `None` means
     /// never.
     pub expiry: Option<u64>,
 }
@@ -73,7 +77,7 @@ pub struct Token {
 pub struct Users {
     pub(super) by_id: BTreeMap<u32, User>,
     pub(super) names: BTreeMap<String, u32>,
-    /// Tokens by owner and name. Owners need not exist: a session outlives its user.
+    /// Tokens by owner and name. An owner need not exist, because a session outlives its user.
     tokens: BTreeMap<u32, BTreeMap<String, Token>>,
     /// The hash, owner and name of every token. Two tokens should never have the same hash, but if
     /// they do, the index must not depend on their order of insertion.
@@ -177,8 +181,8 @@ impl Users {
         self.by_id.insert(user.id, user);
     }
 
-    /// Whether the user has a list of tokens, even an empty one. Apply distinguishes an empty list
-    /// from a missing one.
+    /// Whether the user has a list of tokens, even an empty one. The op that deletes a token can
+    /// have different results for an empty list and a missing one.
     pub(crate) fn has_token_list(&self, user_id: u32) -> bool {
         self.tokens.contains_key(&user_id)
     }

@@ -1,14 +1,17 @@
-//! Delays the replies to applied requests until the promised data is written.
+//! Delays the success replies (*confirmations*) to applied requests, so that a client hears of
+//! success only when its data is as safe as the durability policy promises.
 //!
-//! A single node has only its own files, so it replies once the op is written there, and under a
-//! `persisted` policy synced (chapter 06 section 7.3). On any node, a reply that precedes the sync
-//! also waits while the write backlog is over its limit. The reply to a retry makes the same
-//! promise as the first reply, so it waits for the same write.
+//! A node without peers has only its own files, so it replies once the op is written there, and for
+//! a `persisted` topic also synced (chapter 06 section 7.3). On any node, a reply to an unsynced op
+//! is also *withheld* while the write backlog is over its limit. The reply to a retry makes the
+//! same promise as the first reply, so it waits for the same write.
 //!
-//! Only an operator can free a full disk, so a send does not wait for that. It gets
-//! `NOT_COMMITTED`, which says that its outcome is unknown.
+//! Only an operator can free a full disk, so a send does not wait for that. It gets `NOT_COMMITTED`
+//! (`TransientNotCommitted`), which says that its outcome is unknown.
 //!
-//! Each consumer offset is stored in its own *offset file*, which a `ConsumerKey` identifies.
+//! Each consumer offset is stored in its own *offset file*, which a `ConsumerKey` identifies: the
+//! id of a consumer or consumer group. To *store* is to write that file. A `RoutedRequestHeader` is
+//! a request's header with its group filled in.
 
 use std::collections::VecDeque;
 
@@ -47,8 +50,9 @@ impl PendingReply {
     }
 
     fn must_wait(&self, cx: &Context) -> bool {
-        // A send waits while the disk is behind or producers are throttled. Other requests also
-        // wait while it is behind, unless it is full: they may be what frees space.
+        // A send waits while the disk does not keep up with the writes, or producers are throttled.
+        // Other requests wait only in the first case, and not for a full disk: they may be what
+        // frees space.
         match self.request.operation() {
             _ if self.is_durable => false,
             Operation::SendMessages => cx.disk.withholds_send_acks(),
@@ -82,8 +86,8 @@ impl PendingReplies {
         }
     }
 
-    /// Returns the write that the reply to a first attempt waits for, so that its retry can wait
-    /// too.
+    /// Returns the write that the reply to a request's first attempt waits for, so that the reply
+    /// to its retry can wait too.
     pub(super) fn wait_of(&self, is_first: impl Fn(&PendingReply) -> bool) -> Option<AwaitedWrite> {
         let first = self.waiting.iter().find(|(_, answer)| is_first(answer));
         first.map(|(wait, _)| *wait)
@@ -114,6 +118,8 @@ impl PendingReplies {
         !self.withheld.is_empty()
     }
 
+    /// Releases the replies whose messages are flushed, now that the segments end at offset
+    /// `on_disk`.
     pub(crate) fn on_flushed(&mut self, on_disk: u64, cx: &mut Context) {
         self.release(
             cx,

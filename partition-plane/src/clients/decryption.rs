@@ -1,6 +1,9 @@
 //! Decrypts the batches of a poll in pieces, so that a large poll does not block the host's thread.
 //!
 //! Each decrypted piece replaces its encrypted batches, so a reply is never in memory twice.
+//!
+//! A reply's body is a list of byte buffers (`BodyPart`): a fixed-size *prefix*, and then the
+//! batches. The `Cipher` is the host's encryption at rest.
 
 use std::collections::VecDeque;
 
@@ -16,6 +19,7 @@ const PIECE_BYTES: usize = 512 << 10;
 /// The encrypted and the decrypted batches of one reply.
 #[derive(Debug, Default)]
 pub(super) struct Decryption {
+    /// The batches that are still encrypted, as they are on disk.
     stored: VecDeque<BodyPart>,
     plain: Vec<BodyPart>,
     /// The offset of the first message that does not decrypt.
@@ -41,7 +45,8 @@ impl Decryption {
         while bytes < PIECE_BYTES
             && let Some(part) = self.stored.pop_front()
         {
-            // A partly returned batch has two parts, header and messages. Keep them in one piece.
+            // If the poll returns only some messages of a batch, the header and those messages are
+            // two parts. Keep them in one piece.
             let is_header = part.as_bytes().len() == BATCH_HEADER;
             let messages = is_header.then(|| self.stored.pop_front()).flatten();
             for part in std::iter::once(part).chain(messages) {
@@ -74,7 +79,8 @@ impl Decryption {
     }
 }
 
-/// Whether `count` messages in memory, from `start` on, may need more than one piece.
+/// Whether a poll of `count` messages may need more than one piece. `start` is the offset or
+/// timestamp at which it begins, and `state` has the partition's batches that are in memory.
 pub(crate) fn needs_several_pieces(state: &LogState, start: Start, count: u32) -> bool {
     let mut end = None;
     let mut bytes = 0;

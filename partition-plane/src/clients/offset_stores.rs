@@ -1,10 +1,13 @@
-//! Decides whether a request to store a consumer offset produces an op.
+//! Decides whether a *store*, a request to set a consumer offset, produces an op.
 //!
 //! The host chooses a [`StoreMode`]: `Overwrite` always stores, `Raise` never lowers the offset,
 //! `Confirm` only checks that it is already that high, and `Discard` ignores the request. The
 //! comparison happens here because only the primary knows the stores in flight.
 //!
-//! A store is *in flight*, or *pending*, from its admission until it commits.
+//! A store is *in flight*, or *pending*, from its admission until it commits. The *committed
+//! offset* is the one that the committed stores have set. A `ConsumerKey` names the consumer or
+//! consumer group that an offset belongs to. A `RoutedRequestHeader` is a request's header with its
+//! group filled in.
 
 use biplane_wire::{FrameBuffer, RoutedRequestHeader};
 
@@ -20,8 +23,8 @@ pub(crate) enum StoreDecision {
     Skip(ConsumerKey),
     /// The outcome depends on a store that has not committed yet.
     Wait,
-    /// The store would advance the offset, which only the partition's owner in the consumer group
-    /// may do.
+    /// The store would advance the offset, which only the consumer group's member that owns the
+    /// partition may do.
     NotOwned,
 }
 

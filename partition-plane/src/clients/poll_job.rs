@@ -1,11 +1,15 @@
-//! Executes one poll, as a *job* of the partition plane. It finds the first message by the index or
-//! by a *bookmark* (the position at which an earlier poll stopped), reads the segments piece by
-//! piece, and continues with the batches in memory. The `Selection` collects the reply's messages.
+//! Executes one poll. A poll may need several disk reads, so a `PollJob` (here: *job*) keeps its
+//! state between them. It finds (*seeks*) the first message by a segment's sparse index or by a
+//! *bookmark* (the position at which an earlier poll stopped), reads the segments piece by piece,
+//! and continues with the batches in memory. The `Selection` collects the reply's messages.
 //!
 //! A job reads only bytes that were flushed when it issued the read, and switches to memory as soon
 //! as memory has its next message. So it skips no messages if batches are flushed or dropped from
 //! memory between two reads. On damage, a disk error or its deadline, the job ends with the
 //! messages that it has. If it has none, the poll is refused.
+//!
+//! A `Start` is the offset or timestamp of the next wanted message. A `Location` is a byte position
+//! in the segment with the base offset `start`, and its `span` is the least length to read there.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
@@ -27,8 +31,8 @@ use crate::recovery::scan;
 
 /// Largest read of a poll, for a batch that exceeds the usual read size.
 const READ_BYTES_MAX: u64 = 1 << 30;
-/// Largest first read, whose length is the `span` between two index entries. An index with a wider
-/// span is incomplete.
+/// Largest first read, whose `span` is the distance between two index entries. An index with a
+/// wider span is incomplete.
 const SPAN_BYTES_MAX: u64 = 16 << 20;
 /// The file position of a [`Read::Pause`], which is beyond the end of any index file.
 const PAUSE_POSITION: u64 = 1 << 40;
@@ -43,7 +47,7 @@ pub(super) struct PollJob {
     pub(super) possible_duplicate: Option<Box<PossibleDuplicate>>,
     pub(super) selection: Selection,
     pub(super) decryption: Decryption,
-    /// Last committed offset when the poll was planned.
+    /// The offset of the last committed message when the job began.
     pub(super) committed: u64,
     /// Tick at which the poll is answered with what it has.
     pub(super) deadline: u64,
@@ -98,7 +102,8 @@ impl PollJob {
         let limits = &cx.limits;
         let mut selection = Selection::new(start, query.count, committed, limits.poll_bytes_max);
         if let Some(bytes) = terms.bytes_max {
-            // One message may exceed the limit, unless this poll adds to a reply that has some.
+            // One message may exceed the limit, unless the host adds the result to a reply that
+            // already has messages (`is_addition`).
             selection.strict_limit(bytes, (!terms.is_addition).into());
         }
         Self {
@@ -138,14 +143,14 @@ impl PollJob {
         JobStep::Waiting
     }
 
-    /// Returns the cipher that decrypts the reply. `biplane backup` gets the batches as they are
-    /// stored.
+    /// Returns the cipher that decrypts the reply. `biplane backup`, which polls under the consumer
+    /// id `BACKUP_COMMAND_KEY`, gets the batches as they are stored.
     pub(super) fn cipher<'a>(&self, cx: &'a Context) -> Option<&'a dyn Cipher> {
         let cipher = cx.options.cipher.as_ref()?;
         (self.query.key != gap::BACKUP_COMMAND_KEY).then(|| cipher.get())
     }
 
-    /// Decrypts one piece of a job that has all its messages.
+    /// Decrypts the next few batches of a job that has all its messages.
     pub(super) fn decrypt(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
         if let Some(cipher) = self.cipher(cx) {
             self.decryption.add(self.selection.take_parts());
@@ -280,9 +285,8 @@ impl PollJob {
         cx: &Context,
     ) -> JobStep {
         let length =
-            // `rest` has the bytes that this poll has read and not used, if they include a whole
-            // batch.
             BatchHeader::read(&bytes.as_bytes()[consumed..]).map_or(0, |header| header.length);
+        // `rest` has the bytes that this poll has read and not used, if they include a whole batch.
         let rest = bytes
             .slice(consumed..bytes.len())
             .filter(|rest| (1..=rest.len() as u64).contains(&length));
@@ -310,8 +314,8 @@ impl PollJob {
         }
     }
 
-    /// Issues a segment read. It skips damaged ranges before the wanted message, and stops at the
-    /// first one after it.
+    /// Issues a segment read. It skips the holes before the wanted message, and stops at the first
+    /// one after it. A hole's `neighbour_timestamps` are those of the intact batches around it.
     fn read_segment(
         &mut self,
         mut location: Location,
@@ -429,7 +433,8 @@ impl PollJob {
             Some((_, Read::Log(location, len, end))) => (location, len, end),
             Some((_, Read::Index(mut search))) => {
                 search.feed(bytes.map_or(&[], ReadBytes::as_bytes));
-                // Have the segment verified if its index is damaged or lacks entries.
+                // Have the segment verified if its index is damaged, or has lost entries
+                // (`sparse_indexes`).
                 if search.is_file_invalid || part.faults.sparse_indexes.contains(&search.segment) {
                     part.faults.to_verify.insert(search.segment);
                 }
@@ -461,6 +466,7 @@ impl PollJob {
             _ if part.segments.get(location.start).is_none() => self.on_segment_gone(part, cx),
             _ => {
                 let read = location.position..location.position + u64::from(len);
+                // The bytes are unreadable or invalid, so mark the segment as suspect.
                 part.faults.suspect_at(location.start, read);
                 self.is_blocked = true;
                 JobStep::Finished
@@ -520,7 +526,8 @@ impl PollJob {
     }
 
     /// Adds the whole batches of a read to the selection. The first `verified` bytes need no
-    /// checksum verification.
+    /// checksum verification. `Selection::offer` takes the wanted messages of one batch, given its
+    /// offsets and size (`meta`), and returns `Taken::Done` once it wants no more.
     fn select_from(&mut self, bytes: &ReadBytes, verified: u64, cx: &Context) -> BatchScan {
         let mut at = 0;
         let mut wanted = 0;

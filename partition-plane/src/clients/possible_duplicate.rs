@@ -4,7 +4,8 @@
 //! The primary then reads the stored batch as a poll does, and compares the messages.
 //!
 //! As in Kafka, such a producer numbers its batches within a *producer epoch*. That is the epoch
-//! meant here, and not a session's.
+//! meant here, and not a session's. The *stored batch* is the one that the partition already has
+//! under the send's numbers.
 
 use biplane_wire::v12::status::PRODUCER_OUT_OF_ORDER;
 use biplane_wire::{Batch, FrameBuffer, Verify};
@@ -37,7 +38,8 @@ impl PossibleDuplicate {
         })
     }
 
-    /// Returns the poll that reads the stored batch. The consumer key in it is not used.
+    /// Returns the poll that reads the stored batch. Its `key`, which names a consumer, is a
+    /// placeholder, and its `strategy` says where it starts.
     pub(super) fn query(&self) -> PollQuery {
         PollQuery {
             key: ConsumerKey::Consumer(0),
@@ -48,8 +50,10 @@ impl PossibleDuplicate {
         }
     }
 
-    /// Succeeds if the poll returned the same messages. An unreadable batch gives `NOT_ACCEPTED`:
-    /// if it were reported as different, the producer would send it again in a new epoch.
+    /// Succeeds if the poll returned the same messages. Other messages give
+    /// `PRODUCER_OUT_OF_ORDER`, the status for a wrong sequence number. An unreadable batch gives
+    /// `NOT_ACCEPTED` (`TransientNotAccepted`): if it were reported as different, the producer
+    /// would send it again in a new epoch.
     pub(super) fn compare(&self, stored: &PollReply) -> Result<(), u32> {
         match &stored.body[..] {
             _ if stored.status != 0 => Err(status::NOT_ACCEPTED),
@@ -62,7 +66,8 @@ impl PossibleDuplicate {
     }
 }
 
-/// Returns the payload and the user headers of each message.
+/// Returns the payload and the application's headers of each message in the first batch of these
+/// bytes. `Verify::Layout` checks lengths and counts, but no checksums.
 fn contents(batch: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     Batch::decode_prefix(batch, Verify::Layout)
         .into_iter()

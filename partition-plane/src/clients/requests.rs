@@ -1,13 +1,15 @@
 //! The path of a client's write through the primary, from admission to the reply.
 //!
-//! [`Clients::submit`] refuses the request, answers it as a duplicate, or encrypts it and proposes
-//! it to the replica. A proposed request stays in [`Clients`] until it is applied, denied or
-//! canceled by a view change, so that each request gets exactly one reply.
+//! [`Clients::submit`] refuses the request, answers it as a duplicate, or encrypts it and hands
+//! (*proposes*) it to the replica. The request then stays in [`Clients`] until it is applied,
+//! denied while queued, or canceled by a view change, so that each request gets exactly one reply.
 //!
-//! A *store* is a request to store a consumer offset, and a `WriteKind` is sends or offset writes.
-//! `dedup` is the table of used request numbers. `NOT_ACCEPTED` tells a client that its request had
+//! A *store* sets the consumer offset of a `ConsumerKey` (a consumer or consumer group), which has
+//! its own *offset file*. A `WriteKind` is sends or offset writes. `dedup` is the table of used
+//! request numbers, and a `Verdict` its answer. `NOT_ACCEPTED` tells a client that its request had
 //! no effect, and `NOT_COMMITTED` that the outcome is unknown. A `Producer` is the id and sequence
-//! number of an idempotent producer's batch.
+//! number of an idempotent producer's batch, packed into the `request_checksum` of a
+//! `RoutedRequestHeader`: a request's header with its group filled in.
 
 mod auto_commit;
 
@@ -75,7 +77,7 @@ struct Admitted {
     token: u64,
     /// The header as the client sent it. The reply echoes it.
     header: RoutedRequestHeader,
-    /// The digest of the request. `None` if an earlier login has used its number.
+    /// The hash of the request's body. `None` if an earlier login has used its number.
     first_content: Option<ContentDigest>,
 }
 
@@ -107,7 +109,8 @@ impl Clients {
         counts
     }
 
-    /// Runs admission on a client's write, and then answers or proposes it.
+    /// Runs admission on a client's write, and then answers or proposes it. First, `convert` strips
+    /// the stream, topic and partition ids off a send, which leaves its batch.
     pub(crate) fn submit(
         &mut self,
         (token, mut request): (u64, FrameBuffer),
@@ -123,8 +126,8 @@ impl Clients {
                 .is_some_and(|key| lacks_file(key, part, cx)),
         };
         let cipher = cx.cipher_for(header.operation());
-        // A key is not trusted while it may differ from that of the stored messages. `growth` is
-        // the number of bytes that encryption adds.
+        // The encryption key is not trusted while it may differ from that of the stored messages.
+        // `growth` is the number of bytes that encryption adds.
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
         let space = inputs.space.map(|space| space.less(growth));
@@ -167,7 +170,7 @@ impl Clients {
             }
             Some(RetryDecision::Refused(status)) => AdmissionCheck::Refuse(status),
         };
-        // A store that produces no op need not pass the checks of its offset and of the key limit.
+        // A store that produces no op need not have a valid offset, or fit the limit on offsets.
         let is_new = matches!(
             check,
             AdmissionCheck::Admit
@@ -195,8 +198,7 @@ impl Clients {
                 reject(token, &header, status::NOT_ACCEPTED, part, cx);
             }
             AdmissionCheck::Admit => {
-                // Hash the plaintext. A retry has the same plaintext, but would be encrypted with
-                // other nonces.
+                // Hash the plaintext, because a retry would be encrypted with other nonces.
                 let fingerprint = retries::add_fingerprint(&mut request, cx);
                 let stored = match cx.cipher_for(header.operation()) {
                     Some(cipher) => cipher::encrypt_request(cipher, request, growth),
@@ -231,7 +233,7 @@ impl Clients {
         Submitted::Answered
     }
 
-    /// Finds the stored copy of a batch from a session of client protocol 0.12 (`is_key`), if any.
+    /// Finds the batch that an earlier attempt of this send has stored, for a 0.12 session only.
     fn find_copy(
         &self,
         header: &RoutedRequestHeader,
@@ -257,7 +259,7 @@ impl Clients {
             return Ok(copy);
         };
         // Sequence numbers are checked against applied batches only. So refuse the send while the
-        // producer has another batch in flight. The mutation overlooks those of an earlier primary.
+        // producer has another batch in flight. The mutation ignores those of an earlier primary.
         let logged = unapplied(&part.replica).map(Message::header::<PrepareHeader>);
         let logged = logged.filter(|_| !vsr::mutated!(InheritedProducerForgotten));
         let admitted = self
@@ -355,7 +357,8 @@ impl Clients {
         Submitted::Proposed
     }
 
-    /// Answers the op that was just applied, if this node admitted it.
+    /// Answers the op that was just applied, if this node admitted it. A node without peers (not
+    /// `is_replicated`) first waits for the write of the segment or the offset file.
     pub(crate) fn on_applied(
         &mut self,
         prepare: &PrepareHeader,
@@ -372,7 +375,7 @@ impl Clients {
         let Some(token) = applied.token.filter(|token| *token != SERVER_REQUEST_TOKEN) else {
             return;
         };
-        // These are reusable buffers for replies.
+        // `confirmations` is a pool of reusable buffers for the replies to sends.
         let confirmations = &mut cx.scratch.confirmations;
         let request = self.take_admitted(token).map(|admitted| admitted.header);
         let mut reply_header = *prepare;
@@ -398,8 +401,8 @@ impl Clients {
         }
     }
 
-    /// Returns the write that brings the offset file of `key` up to date. An op that changes
-    /// nothing, such as a second delete, depends on the write for the op before it.
+    /// Returns the write that updates the offset file of `key`, if that `is_behind` the state. An
+    /// op that changes nothing, such as a second delete, depends on the write for the op before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<AwaitedWrite> {
         // A consumer group has two keys, "last read" and "nothing read". The file of the other one
         // (`mutually_exclusive_key`) is removed last, so wait for that.
@@ -483,8 +486,7 @@ impl Clients {
     }
 
     /// Sends the replies that no longer wait for the write backlog. If the node is cut off or its
-    /// disk is full, the others get `NOT_COMMITTED`, so that their clients retry or find the next
-    /// primary.
+    /// disk is full, the rest get `NOT_COMMITTED`, so their clients retry or find the next primary.
     pub(crate) fn release_withheld_replies(&mut self, part: &Partition, cx: &mut Context) {
         self.pending_replies.release_withheld(cx);
         if cx.is_cut_off || cx.disk.is_full {
@@ -579,8 +581,7 @@ fn reject_as_uncertain(
     }
 }
 
-/// Sends an error reply. It records a `NOT_ACCEPTED`, so that the writes which must follow this one
-/// are refused too.
+/// Sends an error reply. After a `NOT_ACCEPTED`, writes that must follow this one are refused too.
 pub(crate) fn reject(
     token: u64,
     header: &RoutedRequestHeader,

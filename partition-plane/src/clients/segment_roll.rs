@@ -3,6 +3,9 @@
 //! Retention deletes whole segments, so on a slow topic old messages would outlive their expiry or
 //! size limit. The primary logs a roll marker before a batch, which makes all replicas start a new
 //! segment at the same offset.
+//!
+//! To *propose* a request is to hand it to the replica, which makes it an op. The module `rule`
+//! computes what retention may delete.
 
 use biplane_vsr::constants::TICK_MICROS;
 
@@ -30,6 +33,7 @@ impl ActiveSegment {
     fn of(part: &Partition, now_micros: u64) -> Self {
         let active = part.segments.active();
         let first = active.index.first().filter(|entry| entry.position == 0);
+        // These batches are committed, and not flushed yet.
         let unwritten = part.unwritten_batches().map(|batch| batch.meta().len);
         Self {
             // Gap batches do not count towards the size limit.
@@ -53,7 +57,7 @@ impl ActiveSegment {
         if bytes_max.is_some_and(|most| most < options.segment_size && self.bytes >= most) {
             return true;
         }
-        // The interval between two retention runs.
+        // The interval between two runs (*passes*) of retention.
         let pass_micros = cx.limits.retention_ticks.saturating_mul(TICK_MICROS);
         let span = rule::expiry(options).map(|expiry| expiry.max(pass_micros) / 2);
         // `stamp_micros` is the timestamp that a prepare would get now.
@@ -87,15 +91,15 @@ impl RollState {
         part: &mut Partition,
         cx: &mut Context,
     ) -> Result<(), u32> {
-        // Only some topics roll segments before they are full.
+        // The host decides for each partition whether its segments roll before they are full.
         if !cx.rolls_early(part.id()) {
             self.active_segment = None;
             return Ok(());
         }
         let next = part.state.next_offset;
-        // `drop_markers.highest()` is the offset below which retention has ordered deletion.
-        // Retention is dropping all messages. A replica that has yet to delete its last segment
-        // must not append to it.
+        // `drop_markers.highest()` is the offset below which retention has ordered deletion. If
+        // that covers all messages, a roll is needed too: a replica that has yet to delete its last
+        // segment must not append to it.
         let is_emptied = next != self.rolled_at
             && part.state.drop_markers.highest().max(part.segments.start()) == next;
         let active_segment = self

@@ -1,8 +1,11 @@
 //! Queues the client writes that a primary cannot admit yet, so that overload delays them instead
 //! of refusing them.
 //!
-//! Sends and consumer offset writes have separate queues and separate admission limits, so neither
-//! kind starves the other. The group's own ops, such as markers and auto-commits, bypass both.
+//! Sends, and requests that store or delete a consumer offset, have separate queues and separate
+//! admission limits, so neither kind starves the other. The primary's own requests, such as markers
+//! and auto-commits, bypass both.
+//!
+//! A `RoutedRequestHeader` is a request's header with its group filled in.
 
 use std::collections::VecDeque;
 
@@ -29,10 +32,12 @@ impl WriteKind {
 /// A client's write, unchanged since it arrived.
 #[derive(Debug)]
 pub(crate) struct QueuedWrite {
+    /// The number by which the host matches the reply to this write.
     pub(crate) token: u64,
     pub(crate) request: FrameBuffer,
+    /// The preconditions and limits that the host has attached to the write.
     pub(crate) terms: Terms,
-    /// The tick at which it stops waiting.
+    /// The tick at which the write stops waiting, and is refused.
     pub(crate) deadline: u64,
 }
 
@@ -65,7 +70,7 @@ impl WriteQueues {
         let client = header.client();
         let is_of_session =
             |write: &QueuedWrite| write.request.header::<RoutedRequestHeader>().client() == client;
-        // `is_key` holds for the client ids of 0.12 sessions.
+        // `is_key` is true for the client ids of 0.12 sessions.
         match &self.0 {
             Some(queues)
                 if v12::is_key(client) && queues[other as usize].iter().any(is_of_session) =>

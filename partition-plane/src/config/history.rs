@@ -6,20 +6,20 @@
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct History {
-    /// A hash of the data backup (made by `biplane backup`) that the cluster was restored from;
-    /// `None` if it began empty.
+    /// A hash of the saved data (a copy made by `biplane backup`) that the cluster was restored
+    /// from; `None` if it began empty.
     pub origin: Option<u64>,
     /// A random id. `None` until a majority has confirmed it, and in the data of older releases.
     pub id: Option<u64>,
 }
 
-/// The result of [`History::compare`]: whether two nodes or folders belong to the same history.
-/// "Kinship" means only that relation.
+/// The result of [`History::compare`]: two nodes or data folders have *kinship* if they belong to
+/// the same history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kinship {
-    /// The history is the same. The data may still differ, because copies of a folder can diverge
-    /// within one history.
+    /// The history is the same. The data may still differ, because two copies of a data folder can
+    /// each get different writes within one history.
     Same,
     /// The histories differ.
     Other,
@@ -34,7 +34,7 @@ impl History {
     }
 
     /// Compares by id if both ids are known. Otherwise different origins prove different histories,
-    /// but equal origins prove nothing, because a backup can be restored twice.
+    /// but equal origins prove nothing, because the same saved data can be restored twice.
     pub fn compare(self, other: Self) -> Kinship {
         match self.id.zip(other.id) {
             Some((own, theirs)) if own == theirs => Kinship::Same,

@@ -1,5 +1,7 @@
-//! The size and time limits of the plane, and the options of one topic. The defaults are those of
-//! the specification (chapter 06 section 20).
+//! The size and time limits of the partition plane, and the options of one topic. The limits bound
+//! the memory, disk work and waits of a node. They are values and not constants, so that a host can
+//! tune them and tests can shrink them. The defaults are those of the specification (chapter 06
+//! section 20).
 
 use biplane_journal::retry::Pause;
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
@@ -14,25 +16,28 @@ pub struct Limits {
     pub ring_entries: usize,
     /// The total size of the prepares that `ring_entries` counts.
     pub ring_bytes: usize,
-    /// The factor by which both limits of that cache grow while a peer is behind. After a state
-    /// transfer, that peer needs the prepares that committed during the transfer.
+    /// The factor by which `ring_entries` and `ring_bytes` grow (*stretch*) while a peer is behind.
+    /// After a state transfer, that peer needs the prepares that committed during the transfer.
     pub ring_stretch: usize,
     /// Ticks for which a peer counts as behind after it has asked for repair or a state transfer.
     pub peer_behind_ticks: u64,
     /// Ticks for which client requests are queued at most, while the primary flushes so that it can
     /// offer its state to a peer.
     pub offer_wait_ticks: u64,
-    /// Ticks for which no requests are queued for an offer, after such a wait has produced none.
+    /// Ticks for which the primary does not queue requests for an offer again (it *rests*), after
+    /// such a wait has produced no offer.
     pub offer_rest_ticks: u64,
-    /// Clients in the deduplication table of one group.
+    /// Clients in one group's deduplication table, which has the request numbers that each has
+    /// used.
     pub dedup_clients_max: usize,
-    /// Consumer offsets that a partition stores for each kind of consumer.
+    /// Consumer offsets that a partition stores of each kind: those of single consumers, those of
+    /// consumer groups, and external offsets.
     pub consumer_offsets_max: usize,
-    /// Bytes of one group's prepare log (persisted policies).
+    /// Bytes of one group's prepare log, the write-ahead log (WAL) of a `persisted` topic.
     pub wal_bytes_max: u64,
     /// Largest prepare of a group with a prepare log.
     pub wal_prepare_bytes_max: usize,
-    /// Largest frame of a peer.
+    /// Largest frame that a replica accepts from a peer.
     pub message_bytes_max: usize,
     /// Largest artifact of a state transfer.
     pub transfer_artifact_bytes_max: u64,
@@ -42,10 +47,10 @@ pub struct Limits {
     pub transfers_pulled_max: usize,
     /// Bytes that are hashed for one state transfer request before the peer has to ask again.
     pub transfer_hash_bytes: u64,
-    /// Has no effect.
+    /// This field has no effect, because the host divides the bandwidth of a link.
     #[deprecated(note = "the host's scheduler shares the link")]
     pub transfer_busy_tick_bytes: u64,
-    /// Bytes of one state transfer chunk.
+    /// Bytes of an artifact that one frame (a *chunk*) of a state transfer carries.
     pub transfer_chunk_bytes: u32,
     /// Bytes of a segment that a state transfer reads or writes in one disk request.
     pub transfer_block_bytes: u32,
@@ -54,15 +59,16 @@ pub struct Limits {
     /// Whether an idle node hashes its segments while a peer is down, before that peer asks for
     /// them.
     pub transfer_hash_ahead: bool,
-    /// `RepairPrepare` frames that are sent in answer to one request.
+    /// Prepares that a replica sends in answer to one repair request.
     pub repair_chunk_max: usize,
     /// Ticks between two requests of a repair or transfer that makes no progress.
     pub repair_retry_ticks: u32,
-    /// Ticks for which ops must be missing from the log before repair starts.
+    /// Ticks for which ops must be missing from the log before repair starts. "Gap" here means
+    /// those ops, not a range of offsets.
     pub repair_gap_debounce_ticks: u32,
     /// Whether batches read from disk are verified in full.
     pub validate_checksum: bool,
-    /// Bytes of one read of a poll.
+    /// Bytes of one disk read of a poll.
     pub read_chunk_bytes: usize,
     /// Bytes of one poll reply; at least one batch is returned whatever its size.
     pub poll_bytes_max: usize,
@@ -88,9 +94,11 @@ pub struct Limits {
     pub park_bytes: usize,
     /// Periods of `reconcile_ticks` after which a parked write is refused.
     pub park_passes: u32,
-    /// The length in ticks of the periods that `park_passes` counts.
+    /// The length in ticks of the periods that `park_passes` counts. Despite its name, it has no
+    /// other use.
     pub reconcile_ticks: u64,
-    /// Ticks between two retention passes of a group.
+    /// Ticks between two *passes* of retention, each of which looks for a group's segments to
+    /// delete.
     pub retention_ticks: u64,
     /// Whether retention runs at all.
     pub retention_enabled: bool,
@@ -152,7 +160,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the backoff before a failed disk request is retried.
+    /// Returns the backoff before a failed disk request is retried. It doubles up to the limit.
     pub(crate) fn disk_pause(&self) -> Pause {
         Pause::DoublingTo(self.disk_retry_ticks_max)
     }
@@ -218,7 +226,7 @@ pub struct TopicOptions {
     pub durability: DurabilityPolicy,
     /// The durability of consumer offsets.
     pub consumer_offset_durability: DurabilityPolicy,
-    /// Unflushed messages that force a flush.
+    /// Unflushed messages that force a flush. "Save" in this name and the next means flush.
     pub messages_required_to_save: u32,
     /// Unflushed bytes that force a flush.
     pub size_of_messages_required_to_save: u64,

@@ -3,6 +3,10 @@
 //! The poll is answered before that store commits, so the consumer's next poll must see the new
 //! offset at once. The primary keeps at most one such op in flight for each consumer, so a fast
 //! consumer cannot fill the pipeline.
+//!
+//! A `ConsumerKey` names a consumer or a consumer group. `Clients` has the open requests of one
+//! partition. Its `auto_commits` has the keys with such an op in flight, each with the offset to
+//! store next, if any.
 
 use biplane_vsr as vsr;
 use biplane_wire::PrepareHeader;
@@ -15,9 +19,10 @@ use crate::log::partition::Partition;
 use crate::node::context::Context;
 
 impl Clients {
-    /// Proposes an op that stores the offset which an auto-commit poll has reached. The error is
-    /// the status that refuses the poll. The consumer then gets no messages, so its offset must not
-    /// move.
+    /// Makes an own request that stores the offset which an auto-commit poll has reached.
+    /// `may_propose` is false while a pending purge forbids that. The error is the status that
+    /// refuses the poll, such as `NOT_ACCEPTED` (`TransientNotAccepted`). The consumer then gets no
+    /// messages, so its offset must not move.
     pub(crate) fn auto_commit(
         &mut self,
         (key, offset): (ConsumerKey, u64),
@@ -29,7 +34,7 @@ impl Clients {
         if offsets.committed(key) >= Some(offset) {
             return Ok(());
         }
-        // A partition limits the number of consumer offsets that it stores.
+        // `has_room` checks the limit on the number of consumer offsets that a partition stores.
         if !offsets.has_room(key) {
             return Err(status::TOO_MANY_OFFSETS);
         }
@@ -51,7 +56,8 @@ impl Clients {
             if let Some(next) = self.auto_commits.get_mut(&key) {
                 *next = Some(offset).max(*next);
             } else {
-                // An own request, with `SERVER_REQUEST_TOKEN`, has no client and gets no reply.
+                // `SERVER_REQUEST_TOKEN` marks an own request, which has no client and gets no
+                // reply. `propose` hands it to the replica, which makes it an op.
                 let request = own_request::frame(part.id(), 1, key, Some(offset));
                 part.propose(SERVER_REQUEST_TOKEN, request, cx)?;
                 self.auto_commits.insert(key, None);
@@ -65,8 +71,8 @@ impl Clients {
         !self.auto_commits.is_empty()
     }
 
-    /// Ends the auto-commit that was just applied. Returns the next offset to store for its key, if
-    /// any.
+    /// Ends the auto-commit that was just applied, whose key `applied_key` decodes. Returns the
+    /// next offset to store for that key, if any.
     pub(crate) fn next_auto_commit(
         &mut self,
         prepare: &PrepareHeader,
