@@ -1,15 +1,17 @@
 //! Advances a [freeze](crate::core::freeze) through its phases, based on the nodes' reports.
 //!
-//! A freeze makes the cluster refuse applications, so that a last run of `biplane backup` copies
-//! every write that was confirmed to a client. In `Closing`, nodes answer the requests that they
-//! have admitted. In `Sealed`, they confirm no more writes and sync their files. The freeze is
-//! `Complete` when a majority has synced the same ops. Any node may find that a phase is over, and
-//! the others adopt its record. So a freeze continues without the command-line tool, and without
-//! the primary that began it.
+//! A freeze makes the cluster refuse writes and polls, so that a last run of `biplane backup`
+//! copies every *confirmed* write: each one whose client got a success reply. In `Closing`, nodes
+//! answer the requests that they have admitted. In `Sealed`, they confirm no more writes and sync
+//! their files. The freeze is `Complete` when a majority has synced the same ops. Any node may find
+//! that a phase is over, and the others take over (*adopt*) its record. So a freeze continues
+//! without the command-line tool, and without the primary that began it.
 //!
-//! A *thaw* undoes a freeze. The *record* has the last freeze or thaw command and its phase. A
-//! node's *progress* goes from `Answering` its admitted requests over `Applying` its log to
-//! `Syncing` and `Synced`. The last two carry a hash of every group's last op.
+//! A *thaw* undoes a freeze: `Thawing` lasts until a majority has stored it, and then the cluster
+//! is `Open`. The *record* has the last freeze or thaw command (the operator's *order*) and its
+//! phase. A node's *progress* goes from `Answering` its admitted requests over `Applying` its log
+//! to `Syncing` and `Synced`. The last two carry a hash of every group's last op. A node reports
+//! its record and its progress in a `FreezeStatus`, which calls the progress `rest`.
 
 mod progress;
 
@@ -37,7 +39,8 @@ const PARTITIONS_PER_TICK: u64 = 500;
 pub(in crate::core) struct Freezing {
     /// The latest freeze record that this node knows.
     record: FreezeRecord,
-    /// The stored record, or `None` while the file is damaged.
+    /// The record on disk, or `None` while the file is damaged. A `SmallFile` stores one value
+    /// durably, through the disk queue that its `FileQueue` names.
     file: SmallFile<Option<FreezeRecord>>,
     /// The tick at which the record last changed.
     changed_at: u64,
@@ -48,7 +51,7 @@ pub(in crate::core) struct Freezing {
     /// Whether the node has heard enough peers since its start to know of any complete freeze.
     is_informed: bool,
     /// Which client requests the node accepts. Until it is informed, it serves no messages or
-    /// offsets.
+    /// offsets (`MayHaveMissedFreeze`). While it is `Closed` it refuses new requests.
     admission: Admission,
     /// While this node is sealed: the peers that have not reported the same, and may confirm
     /// writes.
@@ -59,7 +62,8 @@ fn majority(config: &Config) -> usize {
     Quorums::new(config.replica_count).view_change.into()
 }
 
-/// Returns the freeze status of each peer that has a current report and the same number of nodes.
+/// Returns the freeze status of each peer whose roster has the same size, and whose report is
+/// *current*: recent, and received on the present link.
 fn peer_statuses(peers: &Peers) -> impl Iterator<Item = (ReplicaId, FreezeStatus)> {
     peers.iter().filter_map(|peer| {
         let report = peer.current_report()?;
@@ -152,7 +156,7 @@ impl Freezing {
         }
     }
 
-    /// Returns this node's status. `rest` is the report's name for the progress.
+    /// Returns this node's freeze status.
     fn status(&self) -> FreezeStatus {
         FreezeStatus {
             record: self.record,
@@ -173,7 +177,7 @@ impl Freezing {
     }
 
     /// Merges the peers' records, moves to the next phase if this one is over, and stores and
-    /// reports the result.
+    /// reports the result. `has_feature` says whether the feature level allows freezes.
     pub(super) fn update(
         &mut self,
         peers: &mut Peers,
@@ -198,9 +202,11 @@ impl Freezing {
                 .freeze
                 .is_some_and(|status| status.record.is_sealed())
         };
+        // `Support::Present` means that a report on the present link shows the peer as sealed.
         self.unsealed = peers.matching(|peer| {
             self.record.is_sealed() && peer.support(is_sealed) != Support::Present
         });
+        // `checked_json` is JSON with a checksum.
         let encode =
             |record: &Option<FreezeRecord>| Some(checked_json::encode(record).into_bytes());
         let write = self.file.store(&Some(self.record), encode, now);
@@ -279,7 +285,8 @@ impl Freezing {
         }
     }
 
-    /// Describes what the last command still waits for, or returns `None` if it has taken effect.
+    /// Describes what the last command still waits for, or returns `None` if it has taken effect. A
+    /// node is *ready* if its replicas have their data and a primary.
     fn waits_for(&self, peers: &Peers, config: &Config) -> Option<String> {
         let mut all = self.all_statuses(peers, config);
         all.sort_by_key(|(node, _)| *node);

@@ -1,10 +1,10 @@
 //! Determines which [`History`] this node's data belongs to, and which peers belong to another one.
 //!
-//! A cluster that starts again, empty or from a backup, begins a new history. Nodes of two
-//! histories may have the same cluster name, roster and addresses, while their logs have different
-//! content under the same op numbers. Replicating between them would corrupt both. So only peer
-//! queries and reports pass to and from such a *foreign* peer, and no other subject reads its
-//! reports. An empty node adopts the history of its peers.
+//! A cluster that starts again, empty or from the data that `biplane backup` has saved, begins a
+//! new history. Nodes of two histories may have the same cluster name, roster and addresses, while
+//! their logs have different content under the same op numbers. Replicating between them would
+//! corrupt both. So only peer queries and reports pass to and from such a *foreign* peer, and no
+//! other part of the agreement reads its reports. An empty node adopts the history of its peers.
 //!
 //! A history is named by its *origin*, the restore that it began with if any, and by an *id* that
 //! the nodes choose in `proposal.rs`. A node's *claim* is what it knows about its own history.
@@ -12,9 +12,11 @@
 //! history, and `partition_folders.rs` informs the shards.
 //!
 //! To *adopt* a history is to take over its id and origin. `HISTORY_LEVEL` is the first feature
-//! level whose builds store those. `Features` keeps this node's level record. A `SmallFile` stores
-//! one value durably, and `checked_json` is JSON with a checksum. A `Moment` is a time both in
-//! ticks and by the wall clock.
+//! level whose *builds* (server binaries) store those. `Features` keeps this node's level record,
+//! and *identity* here means the cluster identity in it. A `SmallFile` stores one value durably
+//! through the disk queue that its `FileQueue` names, and `checked_json` is JSON with a checksum. A
+//! `Moment` is a time both in ticks and by the wall clock. A peer's `any_report` is its last node
+//! report, even if that is old or the peer is foreign.
 
 mod claim;
 mod partition_folders;
@@ -67,8 +69,8 @@ pub(super) struct ClusterHistory {
     /// The creation time of the oldest stream, which estimates the age of a history without an id.
     oldest_stream_at: Option<u64>,
     /// Whether foreign peers, if there are any, are the reason that this node cannot serve. That is
-    /// so if the other nodes are no quorum, or if this node is no member yet: a restored node waits
-    /// for all its peers.
+    /// so if this node and its other peers are no quorum, or if this node is no member yet: a
+    /// restored node waits for all its peers.
     is_kept_from_serving: bool,
     join_state: JoinState,
     partition_folders: PartitionFolders,
@@ -80,7 +82,7 @@ pub(super) struct ClusterHistory {
 enum JoinState {
     /// The metadata replica has not reached status Normal since the start.
     Joining,
-    /// A quorum of foreign peers has shared one history since this tick.
+    /// Since this tick, foreign peers that share one history have formed a quorum.
     OutnumberedSince(u64),
     /// The node has worked in its cluster, so it keeps running if its peers' folders are swapped.
     Joined,
@@ -167,8 +169,9 @@ impl ClusterHistory {
                 .all(|peer| peer.relation() != Relation::Joinable)
     }
 
-    /// Adopts the peers' history if this node may, and sets each peer's [`Relation`]. That hides
-    /// the reports of foreign peers, so it must run before anything else reads reports.
+    /// Adopts the peers' history if this node may, and sets each peer's [`Relation`], which says
+    /// whether the peer has this history, another, or none yet. This call hides the reports of
+    /// foreign peers, so it must run before anything else reads reports.
     pub(super) fn classify_peers(
         &mut self,
         peers: &mut Peers,
@@ -200,8 +203,8 @@ impl ClusterHistory {
     }
 
     /// Classifies this node's folder. It is `Used` if the node has worked with its data in a
-    /// cluster, and `EmptyAmidConflict` if it is empty and the peers' histories differ from each
-    /// other.
+    /// cluster, `Unused` if it has yet to, as after a restore, and `EmptyAmidConflict` if it is
+    /// empty and the peers' histories differ from each other.
     fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
         let is_contested = |report| claim::incompatible_peers(report, peers) > 0;
@@ -220,6 +223,7 @@ impl ClusterHistory {
         }
     }
 
+    /// Returns this node's claim. A node that has lost its id accepts any id that its peers report.
     fn claim(&self, record: &LevelRecord) -> HistoryClaim {
         let mut claim = HistoryClaim::new(self.history(), record);
         claim.accepts_any_id |= self.is_id_lost;
@@ -252,8 +256,8 @@ impl ClusterHistory {
         }
     }
 
-    /// Lets a node with data learn a missing id or origin from compatible peers. Such a node never
-    /// changes its history.
+    /// Lets a node with data learn a missing id or origin from *compatible* peers: those for which
+    /// nothing shows another history. Such a node never changes its history.
     fn fill_in_from_peers(&mut self, peers: &Peers, record: &LevelRecord) {
         for report in reports_with_data(peers) {
             let mut own = self.claim(record);
@@ -290,7 +294,8 @@ impl ClusterHistory {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
             self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
             status.oldest_stream_at = self.oldest_stream_at;
-            // The ballot is this node's vote in the choice of the id.
+            // The Paxos ballot has this node's metadata view, and the proposed id that it has
+            // stored.
             status.ballot = proposal::own_ballot(replica, features);
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
@@ -320,8 +325,8 @@ impl ClusterHistory {
         peers.set_history(&self.origin, status);
     }
 
-    /// Checks whether the folder is an old copy, reports the result, and returns what the core must
-    /// do.
+    /// Checks whether the folder is an old copy, reports the result as the folder's `age`, and
+    /// returns what the core must do.
     pub(super) fn check_folder_age(
         &mut self,
         peers: &mut Peers,
@@ -374,7 +379,7 @@ impl ClusterHistory {
         is_due.then(|| Some(warning::foreign_peers(peers)?.message))?
     }
 
-    /// Returns why this node is not ready, if foreign peers keep it from serving.
+    /// Returns why this node fails its readiness check, if foreign peers keep it from serving.
     pub(super) fn reason(&self, peers: &Peers) -> Option<OperatorWarning> {
         self.is_kept_from_serving
             .then(|| warning::foreign_peers(peers))?
@@ -400,7 +405,9 @@ pub(crate) fn stored_history_id(disk: &dyn DiskView) -> Option<u64> {
     Some(stored.id)
 }
 
-/// Returns the history id that most of the node's partition folders name as their owner.
+/// Returns the history id that most of the node's partition folders name as their owner. A
+/// `FolderOwner` is the file in which such a folder records its history and its partition's
+/// creation time.
 fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<ConfirmedId> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for spec in metadata.state().topology() {

@@ -1,9 +1,10 @@
 //! Keeps the frames of a deleted partition away from a new partition with the same id.
 //!
 //! Partition ids are reused, and a frame does not name its incarnation. Two mechanisms separate
-//! them. `barriers` lets a partition use a link only once both ends know of its creation.
-//! `view_floor` lets a new partition start at a view far above those of its predecessors, which
-//! also works with older peers that send no barriers.
+//! them. `barriers` lets a partition use a link only once both ends have announced, in a barrier,
+//! that they know of its creation. `view_floor` lets a new partition start at a view far above
+//! those of its predecessors, which also works with peers on an older release, which send no
+//! barriers.
 
 mod barriers;
 mod view_floor;
@@ -33,7 +34,8 @@ impl Incarnations {
         }
     }
 
-    /// Records deleted partitions, whose queued frames must be dropped before the next barrier.
+    /// Handles a change of the set of partitions (the *topology*). The queued frames of a deleted
+    /// partition must be dropped before the next barrier.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         self.barriers.on_topology_change(change);
     }
@@ -48,7 +50,8 @@ impl Incarnations {
         self.view_floor.on_completion(done, now);
     }
 
-    /// Sends the barriers that are due, and returns the inputs that tell the shards of changes.
+    /// Sends the barriers that are due, and returns the messages that tell the shards which
+    /// partitions may now use each link.
     pub(super) fn exchange_barriers(
         &mut self,
         peers: &mut Peers,
@@ -59,8 +62,8 @@ impl Incarnations {
         self.barriers.advance(peers, config, now, out)
     }
 
-    /// Stores and reports `known`, the highest view that this node knows of any partition. Returns
-    /// a higher view if a peer has reported one.
+    /// Stores and reports `known`, the highest view that this node knows of any partition. `own` is
+    /// the condition for this node's next report. Returns a higher view if a peer has reported one.
     pub(super) fn share_view_floor(
         &mut self,
         known: View,

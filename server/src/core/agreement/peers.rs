@@ -8,8 +8,9 @@
 //! A peer's `PeerKind` says whether it exchanges reports. Its `PeerState` says which other frames
 //! pass: all if it is `Connected`, none from it if it is `Ignored`, and none in either direction if
 //! it is `Blocked`. Its `clock_and_links` records its clock, links and barriers, and `due` is the
-//! tick of the next report to it. A report is *fresh* for `FRESH_INTERVALS`. A `Moment` is a time
-//! both in ticks and by the wall clock.
+//! tick of the next report to it. A report is *fresh* for `FRESH_INTERVALS`, and *current* if it
+//! also arrived on the present link. A *build* is the server binary that a node runs. A `Moment` is
+//! a time both in ticks and by the wall clock.
 
 mod peer;
 
@@ -35,7 +36,8 @@ pub(super) const FRESH_INTERVALS: u64 = 3;
 pub(super) struct StateChanges {
     /// The peers that have become connected, or have ceased to be.
     pub(super) toggled: ReplicaSet,
-    /// The peers that a new link would not make usable, so that no election should wait for them.
+    /// The peers that this node has *given up* on: a new link would not make them usable, so no
+    /// election should wait for them.
     pub(super) given_up: ReplicaSet,
 }
 
@@ -142,7 +144,8 @@ impl Peers {
         self.iter().filter_map(depth).min().unwrap_or(u16::MAX)
     }
 
-    /// Sets the counters that detect old copies. Only a change of the own one is reported at once.
+    /// Sets the counters that detect old copies: each node raises one as it works, and its peers
+    /// remember it. Only a change of this node's counter is reported at once.
     pub(super) fn set_counters(&mut self, counters: ProgressCounters) {
         if self.own.counters.own != counters.own {
             self.expedite_reports();
@@ -150,8 +153,9 @@ impl Peers {
         self.own.counters = counters;
     }
 
-    /// Sets the level record. Only a new level or identity is reported at once, because two nodes
-    /// may briefly disagree about a third's build, and would keep answering each other.
+    /// Sets the level record. Only a new feature level or cluster identity is reported at once,
+    /// because two nodes may briefly disagree about a third's build, and would keep answering each
+    /// other.
     pub(super) fn set_level_record(&mut self, record: &LevelRecord) {
         if self.own.levels.as_ref() == Some(record) {
             return;
@@ -181,9 +185,9 @@ impl Peers {
         }
     }
 
-    /// Sets the history, whose status the report calls `lineage`. The id and the ballot, this
-    /// node's vote on the id, are reported at once. The figures for operators wait for the next
-    /// regular report.
+    /// Sets the history, whose status the report calls `lineage`. The origin, the id and the Paxos
+    /// ballot, by which the nodes choose the id, are reported at once. The figures that only
+    /// operators read wait for the next regular report.
     pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
         let before = self.own.lineage.replace(status).unwrap_or_default();
         if self.own.origin != *origin
@@ -226,8 +230,9 @@ impl Peers {
         own: &mut Condition,
         other_node_count: ReplicaSet,
     ) -> StateChanges {
-        // An old copy ignores all its peers. A silent node does not: without their heartbeats it
-        // would start a view change of its own when its disk recovers.
+        // `FolderAge::Old` says that a node's folder is an old copy. Such a node ignores all its
+        // peers. A silent node does not: without their heartbeats it would start a view change of
+        // its own when its disk recovers.
         let given_up = self
             .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
             .union(self.matching(|_| own.age == FolderAge::Old))
@@ -263,8 +268,8 @@ impl Peers {
         }
     }
 
-    /// Sets the session epochs of the consumer group members that are connected to this node, where
-    /// the metadata log does not show that.
+    /// Lists, by their session epochs, the consumer group members that are connected to this node
+    /// although the metadata log does not show it.
     pub(super) fn set_consumer_members(&mut self, epochs: &[u64]) {
         epochs.clone_into(&mut self.own.members);
     }
@@ -292,8 +297,9 @@ impl Peers {
         }
     }
 
-    /// Consumes a barrier, a report, or the answer to the query of a new link. Returns `false` for
-    /// any other frame.
+    /// Consumes a barrier, a report, or the answer to the query of a new link. The first two travel
+    /// as `StateChunk` frames with a nonce mark, and the answer as a `StateTransferTarget`. Returns
+    /// `false` for any other frame.
     pub(super) fn on_frame(
         &mut self,
         from: ReplicaId,
@@ -325,13 +331,15 @@ impl Peers {
                 };
                 let asked = |it: &Report| (it.boot, it.condition.round);
                 // Reply at once to the first report on a link: the peer uses the link only once it
-                // has a report, and may have dropped an earlier one. A leaving peer raises its
-                // `round` to find a live successor, and needs that number echoed at once too.
+                // has a report, and may have dropped an earlier one. A leaving peer raises a
+                // counter, its `round`, to find a live successor, and needs that number echoed at
+                // once too.
                 if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
                 // `heard` refers to this node's last report, and so gives a round-trip time.
                 peer.round_trips.on_report(report.serial, report.heard, now);
+                // `unlinked` has a bit for each node that the peer is not connected to.
                 let roster = ReplicaSet::all(config.replica_count).iter();
                 let is_unlinked = |node: &ReplicaId| report.condition.unlinked >> node.0 & 1 == 1;
                 let unlinked = roster.filter(is_unlinked).collect();
@@ -359,8 +367,9 @@ impl Peers {
         true
     }
 
-    /// Expires reports whose successors are two intervals late. `occupied` has the peers whose link
-    /// is busy with a long frame. They are exempt, because that frame delays the next report.
+    /// Ends the freshness of a report once the next one is two intervals late. `occupied` has the
+    /// peers whose link is busy with a long frame. They are exempt, because that frame delays the
+    /// next report.
     pub(super) fn tick(&mut self, occupied: ReplicaSet, now: u64) {
         for peer in &mut self.all {
             peer.is_fresh &= now - peer.clock_and_links.heard_at()
@@ -395,7 +404,8 @@ impl Peers {
                     self.own.echo = peer.report.as_ref().map_or(0, |it| it.condition.round);
                     self.own.heard = peer.round_trips.send(self.own.serial, now);
                     // A build that knows no histories would misread a report of another history, so
-                    // it gets a version that it drops.
+                    // a peer that may be foreign (`is_suspect`) gets a version that such a build
+                    // drops.
                     let is_suspect = peer.is_foreign() || peer.is_history_unknown();
                     let identity = self.own.levels.as_ref().and_then(|record| record.identity);
                     let version = if is_suspect && identity.is_some() {

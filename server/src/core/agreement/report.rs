@@ -4,6 +4,9 @@
 //! reports, so field names never change, unknown fields are skipped, and a missing field has its
 //! default. Fields that are rarely set are omitted, because every link carries a report in each
 //! report interval.
+//!
+//! A *build* is the server binary that a node runs. A *key* is one for encryption at rest. A node's
+//! *folder* is its data folder.
 
 mod freeze_status;
 mod history_status;
@@ -17,8 +20,8 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
-// `FreezeProgress` is how far a node has come in a freeze, and a `Ballot` is its vote on a proposed
-// history id.
+// `FreezeProgress` is how far a node has come in a freeze, and a `Ballot` is its part in the Paxos
+// round that chooses the history id. A `ConfirmedId` is the result.
 pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;
@@ -36,7 +39,7 @@ pub(super) enum Version {
     /// The version that every build with reports reads.
     Plain = 1,
     /// The version for a peer that may be foreign. Builds that know no histories drop it. The
-    /// counters in a plain report of another history would make them take their folder for an old
+    /// `counters` in a plain report of another history would make them take their folder for an old
     /// copy.
     ForPossiblyForeignPeer = 2,
 }
@@ -47,28 +50,29 @@ pub(super) enum Version {
 pub(in crate::core) struct Settings {
     /// The number of nodes in the roster.
     pub(in crate::core) nodes: u8,
-    /// The fingerprint of the key for encryption at rest: a hash that identifies the key.
+    /// The *key fingerprint*, a hash that identifies the key with which the node encrypts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) key: Option<String>,
-    /// The fingerprints of the keys that the node only decrypts with.
+    /// The key fingerprints of the earlier keys, which the node only decrypts with.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(in crate::core) previous_keys: BTreeSet<String>,
     /// The name of the root user with which the node's metadata state begins.
     pub(in crate::core) root_name: String,
     /// The hash of that user's first password.
     pub(in crate::core) root_hash: String,
-    /// Numeric limits, by their key in the configuration.
+    /// Numeric limits, by their name in the configuration.
     pub(in crate::core) limits: BTreeMap<String, u64>,
-    /// The setting `node.feature_level_max`.
+    /// The setting `node.feature_level_max`, which caps the feature level.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) level_max: Option<Level>,
 }
 
 impl Settings {
-    /// The key in `limits` that bounds the number of a partition's prepares in flight.
+    /// The name of the entry in `limits` that bounds the number of a partition's prepares in
+    /// flight.
     pub(in crate::core) const PIPELINE_DEPTH: &str = "partition.prepare_queue_depth";
 
-    /// Whether the node can decrypt with the key that has this fingerprint.
+    /// Whether the node can decrypt with the key that has this key fingerprint.
     pub(super) fn has_key(&self, key: &str) -> bool {
         self.key.as_deref() == Some(key) || self.previous_keys.contains(key)
     }
@@ -78,13 +82,14 @@ impl Settings {
 /// transitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum FolderAge {
-    /// Unknown: no peer has shown the folder to be old, and the node has not worked yet.
+    /// Unknown: no peer has shown the folder to be old, and the node has not been part of a working
+    /// majority yet.
     Unjudged,
     /// The folder is an old copy, and the node takes no part in the cluster.
     Old,
     /// The folder is an old copy, but the node takes part because no quorum exists without it.
     Excused,
-    /// The node has worked with a majority since its start, which ends the check.
+    /// The node has been part of a working majority since its start, which ends the check.
     #[default]
     Cleared,
 }
@@ -99,11 +104,13 @@ pub(super) struct Condition {
     pub(super) has_data: bool,
     /// Whether root's password is still the one in [`Settings`].
     pub(super) has_first_root: bool,
+    /// Whether the node's folder is an old copy.
     pub(super) age: FolderAge,
     /// Whether the node is giving up its primaries, and should get none.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_leaving: bool,
-    /// Whether the node has a reset of root's password, which only the metadata primary can run.
+    /// Whether the node asks to become the metadata primary, because only that can carry out a
+    /// reset of root's password that an operator has left in its folder.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) wants_lead: bool,
     /// Whether the node can take over any group.
@@ -111,12 +118,13 @@ pub(super) struct Condition {
     /// Whether this report counts as a heartbeat of every partition that the node leads.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) vouches: bool,
-    /// The metadata view, once the node has been in it long enough for partitions to follow.
+    /// The metadata view, once it is *settled*: the node has been in it long enough for partitions
+    /// to move their primaries to that view's primary.
     pub(super) settled_view: Option<u32>,
     /// Whether the node's disk hangs or fails.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) is_stalled: bool,
-    /// Whether the node's disk has completed a test write since a peer stalled.
+    /// Whether the node's disk has completed a test write since a peer's disk stalled.
     #[serde(skip_serializing_if = "Not::not")]
     pub(super) has_synced: bool,
     /// Whether the node has withdrawn from the cluster until its disk recovers.
@@ -134,7 +142,8 @@ pub(super) struct Condition {
     /// The longest times that frames wait in any of the node's outgoing link queues, for peers that
     /// do not read `Report::outlets`.
     pub(super) waits: Waits,
-    /// A number that a leaving node raises to find live successors. Peers echo it at once.
+    /// A number that a leaving node raises to find live peers that can take over its primaries.
+    /// Peers echo it at once.
     pub(super) round: u64,
 }
 
@@ -150,8 +159,8 @@ pub(super) struct Report {
     pub(super) echo: u64,
     /// Refers to the receiver's last report, so that the receiver can measure the round-trip time.
     pub(super) heard: Option<Echo>,
-    /// The state of the sender's queue for each link. A node that reports this also answers padding
-    /// frames, which measure a link.
+    /// The state of the sender's queue for each link. A node that reports this also answers the
+    /// frames of zeros (*padding*) by which a peer measures a link's bandwidth.
     pub(super) outlets: Option<OutboundLinks>,
     /// The sender's own wall clock, not corrected by those of its peers, in microseconds since the
     /// Unix epoch.
@@ -171,7 +180,8 @@ pub(super) struct Report {
     /// The restore that the sender's data descends from, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
-    /// The id and the age of the sender's history; `None` from a build that knows no histories.
+    /// The id of the sender's history, and when it began; `None` from a build that knows no
+    /// histories.
     pub(super) lineage: Option<HistoryStatus>,
     /// The sender's part in the last freeze; `None` if it knows of none.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -185,15 +195,16 @@ pub(super) struct Report {
     pub(super) counters: ProgressCounters,
     pub(super) settings: Settings,
     pub(super) condition: Condition,
-    /// The session epochs of consumer group members that are connected to the sender, where the
-    /// metadata log does not show that.
+    /// The consumer group members, by their session epochs, that are connected to the sender
+    /// although the metadata log does not show it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) members: Vec<u64>,
 }
 
 impl Report {
     /// Returns the highest feature level that the sender's build knows. Release 0.2.0 reports no
-    /// level, only flags for retention markers and offset jumps, which together are level 1.
+    /// level, only flags for retention markers and offset jumps, which together are level 1,
+    /// `Level::FIRST`.
     pub(super) fn build_level(&self) -> Level {
         if self.knows_retention_markers && self.knows_jumps {
             self.knows_level.max(Level::FIRST)
@@ -215,8 +226,8 @@ impl Report {
         history
     }
 
-    /// Encodes the report. It travels in a `StateChunk` frame, whose header has the version in
-    /// `artifact`, and the body's checksum in `offset`.
+    /// Encodes the report. It reuses the `StateChunk` frame of state transfers, whose header field
+    /// `artifact` then has the version, and `offset` the body's checksum.
     pub(super) fn to_frame(&self, version: Version, config: &biplane_vsr::Config) -> Message {
         let body = serde_json::to_vec(self).expect("a report has no map with other keys than text");
         let mut header = Mark::Report.header(config.cluster, config.replica, xxh3(&body));

@@ -4,11 +4,13 @@
 //! A node with another roster would count quorums differently, one with another key could not
 //! decrypt messages, and one with another root user would have different metadata. `comparison`
 //! finds such differences in the peers' reports. `keys` coordinates a change of the key,
-//! `root_user` compares and adopts root users, and `root_reset` resets root's password.
+//! `root_user` compares root users and lets an empty node take over (*adopt*) its cluster's root
+//! user, and `root_reset` resets root's password.
 //!
 //! `OtherKeys` are the configured keys beside the one that encrypts. The *used keys* are the record
-//! of every key with which the cluster has encrypted. `Audit` is the audit log, and a `Moment` is a
-//! time both in ticks and by the wall clock.
+//! of every key with which the cluster has encrypted. `Password` is root's configured password,
+//! `Features` says which features all nodes understand, `Audit` is the audit log, and a `Moment` is
+//! a time both in ticks and by the wall clock.
 
 mod comparison;
 mod keys;
@@ -38,9 +40,9 @@ use crate::core::{JobResult, Output};
 
 /// Tells an empty metadata replica which peers it may rely on, since their settings match.
 pub(super) struct Trust {
-    /// The peers whose answers an empty metadata replica may count.
+    /// The peers whose answers to its peer queries the replica may count.
     pub(super) peers: ReplicaSet,
-    /// Whether it may act on those answers yet, by a first boot or a refill.
+    /// Whether the replica may act on those answers (*conclude*) yet, by a first boot or a refill.
     pub(super) may_conclude: bool,
 }
 
@@ -85,7 +87,8 @@ impl SharedSettings {
 
     /// Whether this node must give up its primaries because of its encryption key.
     pub(super) fn has_key_mismatch(&self) -> bool {
-        // The second case is a wait to encrypt that may need an operator to end it.
+        // `must_leave`: the node may not encrypt with its key, because a peer lacks it or the
+        // feature level is too low, and that may last until an operator acts.
         self.cluster_uses_other_key() || self.keys.must_leave()
     }
 
@@ -103,7 +106,8 @@ impl SharedSettings {
         let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
         let state = OwnState {
             is_empty: metadata.is_empty(),
-            // The first root is the one from this node's configuration, before any password change.
+            // The *first root* is the root user from this node's configuration, before any password
+            // change.
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
         own.has_first_root = state.has_first_root;
@@ -132,7 +136,7 @@ impl SharedSettings {
             return;
         }
         let preconditions = KeyPreconditions {
-            // Such a node would know of any key that is in use.
+            // A node that has data and hears a majority would know of any key that is in use.
             is_informed: own.has_data && peers.hears_majority(config),
             may_change: features.has(Feature::KeyChanges),
         };
@@ -141,7 +145,8 @@ impl SharedSettings {
         peers.set_used_keys(self.keys.used());
     }
 
-    /// Finds the earlier keys that are no longer needed. Only a ready metadata primary may call it.
+    /// Finds the earlier keys that are no longer needed. Only a metadata primary that passes its
+    /// readiness check may call it.
     pub(super) fn scan_for_unneeded_keys(
         &mut self,
         peers: &Peers,
@@ -151,8 +156,8 @@ impl SharedSettings {
         self.keys.scan_for_unneeded_keys(peers, planes, now);
     }
 
-    /// Continues a reset of root's password for one tick. Returns the removal of its file, when
-    /// due.
+    /// Continues a reset of root's password for one tick. The operator requests one by a file in
+    /// the data folder, and this returns the disk request that removes the file, when that is due.
     pub(super) fn advance_root_reset(
         &mut self,
         own: &mut Condition,
@@ -197,7 +202,7 @@ impl SharedSettings {
         self.root.on_job_done(token, result);
     }
 
-    /// Returns why this node is not ready, if one of its settings is the cause.
+    /// Returns why this node fails its readiness check, if one of its settings is the cause.
     pub(super) fn reason(&self, peers: &Peers) -> Option<OperatorWarning> {
         self.comparison.reason(peers).or(self.keys.reason())
     }

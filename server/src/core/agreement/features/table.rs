@@ -1,7 +1,10 @@
-//! Lists the features: behavior that an older peer would misread, each with the requirement that
-//! the cluster must meet before a node uses it.
+//! Lists the features: behavior that a peer on an older release would misread, each with the
+//! requirement that the cluster must meet before a node uses it. That lets a cluster be upgraded
+//! node by node.
 //!
-//! docs/protocol/features.md has the same table, and says what happens without each feature.
+//! docs/protocol/features.md has the same table, and says what happens without each feature. Here a
+//! *level* is a feature level, and a *report* is a node report. A *build* is the binary that a node
+//! runs, and its level is the highest that it knows.
 
 use crate::core::agreement::report::Report;
 use crate::core::level::Level;
@@ -13,32 +16,33 @@ pub(in crate::core) enum Feature {
     RetentionMarkers,
     /// A partition skips offsets after a possible loss, so that none is used twice.
     Jumps,
-    /// A send carries a digest by which every replica recognizes its retry.
+    /// A send carries a hash of its content, by which every replica recognizes its retry.
     Fingerprints,
     /// State transfer compares segments by the sums of their batch checksums.
     SegmentSums,
-    /// Consumer offsets under reserved ids, such as those of groups that are managed elsewhere.
+    /// A consumer group can store an external offset, or "nothing read yet". Both are stored under
+    /// reserved ranges of consumer group ids.
     ReservedOffsets,
-    /// `biplane freeze`.
+    /// An operator can freeze the cluster, with `biplane freeze`.
     Freezes,
-    /// Topics whose number of partitions cannot change.
+    /// A topic can forbid changes of its number of partitions.
     FixedPartitions,
-    /// Changing the key for encryption at rest.
+    /// The key for encryption at rest can change.
     KeyChanges,
-    /// The log that the `replicated` partitions of a node share for their deferred ops.
+    /// The `replicated` partitions of a node share one log for their deferred ops.
     TailLog,
-    /// Records of which files should exist, so that a node notices a missing one after a crash.
+    /// A node records which files should exist, so that it notices a missing one after a crash.
     FileRecords,
-    /// More than 32 prepares of a partition in flight.
+    /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
-    /// A route tells clients a partition's primary and view. The view that it names includes a
-    /// time, so that this number never goes back.
+    /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
+    /// view that has fallen, as after a restore, so a node adds a timestamp to it.
     TimedRoutes,
-    /// Logins with version 0.12 of the client protocol.
+    /// Clients can log in with version 0.12 of the client protocol.
     ClientProtocol12,
     /// A purge is answered only after its partitions have committed it.
     PurgeMarkers,
-    /// Frames that separate the incarnations of a partition on a link.
+    /// Nodes send barriers, which separate the incarnations of a partition on a link.
     Barriers,
     /// State transfer starts as soon as a peer answers that its log lacks the ops (`RangeEvicted`),
     /// and moves several segments at once.
@@ -84,8 +88,8 @@ impl Feature {
         Self::EagerTransfers,
     ];
 
-    /// Whether a folder of this level implies the feature, so that no build without it opens the
-    /// folder.
+    /// Whether a data folder whose level record has reached `level` may use the feature, because no
+    /// build without the feature opens such a folder.
     pub(in crate::core) fn is_of_level(self, level: Level) -> bool {
         matches!(self.name_and_requirement().1, Requirement::Level(needed) if needed <= level)
     }

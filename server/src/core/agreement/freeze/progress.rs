@@ -1,9 +1,12 @@
 //! Measures how far this node's planes have come under a freeze.
 //!
-//! A freeze is complete when a majority has applied and synced the same ops in every group. A
-//! report has no space for the last op of each group, so the nodes compare one digest of them all.
+//! A freeze is complete when a majority has applied and synced the same ops in every group. A node
+//! report has no space for the last op of each group, so the nodes compare one hash of them all,
+//! which is the *digest* here.
 //!
-//! The steps are `Answering` (requests are in flight), `Applying`, `Syncing` and `Synced`.
+//! A node is `Answering` while requests are in flight, as when a group that it leads has unapplied
+//! ops. It is `Applying` while another replica has some or is not *ready*: it lacks data or a
+//! primary. Then the node is `Syncing` its files, and finally `Synced`.
 
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
@@ -22,10 +25,11 @@ fn has_applied_log(replica: &Replica) -> bool {
 /// `Synced` therefore needs the same digest in two measurements in a row.
 pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
     let metadata = planes.metadata;
+    // The topology lists the spec of every partition.
     let groups = metadata.state().topology().map(|spec| spec.group);
     let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));
-    // Damage does not delay a freeze. It changes no op, and the backup that the operator takes
-    // during the freeze may have a good copy of messages that this node can never repair.
+    // Damage does not delay a freeze. It changes no op, and the data that `biplane backup` has
+    // saved may include a good copy of messages that this node can never repair.
     let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
     // The topology is settled once no deletion of partitions from before the boot is undecided.
     let mut is_applied = metadata.unready().is_none()
@@ -35,6 +39,7 @@ pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezePro
     for (group, replica) in partitions.chain([(GroupId::METADATA, Some(metadata.replica()))]) {
         match replica {
             Some(replica) if has_applied_log(replica) => {
+                // This packs the group id and its last applied op into one number.
                 let position = u128::from(group.0) << 64 | u128::from(replica.commit_min().0);
                 // A sum does not depend on the order of the groups.
                 digest = digest.wrapping_add(xxh3(&position.to_le_bytes()));

@@ -1,8 +1,9 @@
-//! Tells the shards what they need to distinguish their own partition folders from foreign ones.
+//! Tells the shards what they need to distinguish this cluster's partition folders from those of
+//! another history, as on a disk that was reused.
 //!
 //! Each partition folder names the history that owns it, so the shards need this node's history id.
 //! Once after each start they also *sweep*: they remove or quarantine the folders for which the
-//! metadata has no partition.
+//! metadata has no partition. An `Input` is a message from the core to the shards.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::History;
@@ -23,12 +24,13 @@ impl PartitionFolders {
         is_new.then_some(Input::History(history))
     }
 
-    /// Returns the input for this process's one sweep, when it is due. It waits until a quorum has
-    /// brought the metadata past everything that this node applied before its start. Until then, a
-    /// folder may only seem to have no partition.
+    /// Returns the input that starts the sweep, when it is due. The input has the topology
+    /// revision. The sweep waits until a quorum has brought the metadata past everything that this
+    /// node applied before its start. Until then, a folder may only seem to have no partition.
     pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<Input> {
         // `past_revision` is known once the metadata has every partition created before this start.
-        // The topology is settled once no deletion from before the start is undecided.
+        // `is_topology_settled` means that every deletion which the log had at the start is applied
+        // or truncated. `unready` is `None` once the replica has its data and a quorum.
         let is_due = !self.is_swept
             && metadata.past_revision().is_some()
             && metadata.is_topology_settled()

@@ -1,12 +1,13 @@
 //! Chooses the id of a history by single-decree Paxos, with metadata views as its ballots and node
-//! reports as its messages.
+//! reports as its messages. Nodes compare that id before they exchange ops, so a history must never
+//! get two.
 //!
-//! A primary that hears a majority in its view proposes the latest identity among them, or a random
-//! one if there is none. Once a majority has stored that proposal in the same view, every later
-//! primary finds it, so it is confirmed as the id.
+//! A primary that hears a majority in its view proposes the latest cluster identity (here:
+//! *identity*) among them, or a random one if there is none. Once a majority has stored that
+//! proposal in the same view, every later primary finds it, so it is confirmed as the id.
 //!
 //! `Features` keeps this node's level record, which contains the identity. `HISTORY_LEVEL` is the
-//! first feature level whose builds store an identity.
+//! first feature level whose *builds* (server binaries) store an identity.
 
 use biplane_vsr::{Quorums, Replica};
 
@@ -16,8 +17,8 @@ use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::report::{Ballot, Report};
 use crate::core::cluster_identity::ClusterIdentity;
 
-/// Returns this node's ballot. Its view acts as a Paxos promise, so only a member in status Normal
-/// whose view is durable has one.
+/// Returns this node's `Ballot`: its view, and the identity that it has stored. The view acts as a
+/// Paxos promise, so only a member in status Normal whose view is durable has one.
 pub(super) fn own_ballot(replica: &Replica, features: &Features) -> Option<Ballot> {
     let is_durable = || replica.status().view_durable == replica.view();
     let works = replica.is_normal() && replica.is_member() && is_durable();
@@ -32,14 +33,15 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     let own = own_ballot(replica, features).filter(|_| replica.leads())?;
     let nodes = replica.config().replica_count;
     let is_majority = |predicate: &dyn Fn(&Report) -> bool| {
+        // Only recent reports count, and only those of peers that may have this history.
         let reports = peers.iter().filter_map(Peer::same_history_report);
         let agreeing = reports.filter(|report| report.settings.nodes == nodes && predicate(report));
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
     // `lineage` is the part of a report that describes the sender's history.
     let ballot = |report: &Report| report.lineage?.ballot;
-    // Older builds send no ballots. They count for proposing, because commands need an identity in
-    // a mixed cluster too, but not for confirming.
+    // Older builds send no ballots. They count for proposing, because the operator's commands need
+    // an identity beside such builds too. They do not count for confirming.
     let is_in_view = |report: &Report| {
         report.lineage.is_none() || ballot(report).is_some_and(|theirs| theirs.view == own.view)
     };
@@ -49,9 +51,10 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
     let record = features.record_mut();
     let proposal = ClusterIdentity::propose(replica, record.identity);
     record.identity = Some(proposal);
-    // A cluster that can still be downgraded to 0.2.0 would lose its identity there, and confirm
-    // another one later. So confirmation waits until that is ruled out: the cluster is at its first
-    // boot (`is_founding`), has never had such a build (`is_complete`), or has passed its level.
+    // A cluster that can still be downgraded to release 0.2.0 would lose its identity there, and
+    // confirm another one later. So confirmation waits until that is ruled out: the cluster is at
+    // its first boot (`is_founding`), has never had such a build (`is_complete`), or has a higher
+    // feature level than that release.
     let is_permanent =
         nodes == 1 || record.is_founding || record.is_complete() || record.level >= HISTORY_LEVEL;
     let is_stored =

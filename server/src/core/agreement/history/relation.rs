@@ -6,10 +6,11 @@
 //! A node's *claim* is what it knows about its own history. The decision is a pure function, so
 //! that the tests below can list its cases.
 //!
-//! `HISTORY_LEVEL` (2) is the first feature level whose builds store an origin and an identity, and
-//! an *older build* is one below it. A claim `accepts_older` if such a build can have data of its
-//! history. Two claims are *compatible* if nodes with data may work together under them. A claim
-//! `supersedes` that of an empty node if the node would have to adopt its history first.
+//! `HISTORY_LEVEL` (2) is the first feature level whose *builds* (server binaries) store an origin
+//! and a cluster identity, and an *older build* is one below it. A claim `accepts_older` if such a
+//! build can have data of its history. Two claims are *compatible* if nodes with data may work
+//! together under them. A claim `supersedes` that of an empty node if the node would have to adopt
+//! its history first.
 
 use biplane_wire::ReplicaId;
 
@@ -45,7 +46,8 @@ pub(super) struct LocalContext<'a> {
 /// The facts about a peer that the decision uses.
 #[derive(Clone, Copy)]
 pub(super) enum PeerData {
-    /// The peer shows neither data nor a claim: it is an empty older build, or was never heard.
+    /// "Blank" here means that the peer shows neither data nor a claim: it runs an older build and
+    /// is empty, or it was never heard.
     Blank,
     /// The peer has no data.
     Empty(HistoryClaim),
@@ -103,7 +105,8 @@ impl LocalContext<'_> {
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
         let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
-        // The record is incomplete once a build that does not keep it has taken part.
+        // A *mixed* cluster may still have nodes on older builds. The level record is not
+        // `complete` once a build that does not keep it has taken part.
         let is_mixed = self.folder != FolderState::Unused
             && record.level < HISTORY_LEVEL
             && (is_capped || !record.is_complete());
@@ -130,7 +133,7 @@ mod tests {
         HistoryClaim::new(history, record)
     }
 
-    /// Returns the record of a cluster in which no older build has taken part.
+    /// Returns the level record of a cluster in which no older build has taken part.
     fn record_without_older_builds(level: Level) -> LevelRecord {
         let mut record = LevelRecord::of_new_folder(3);
         record.level = level;
@@ -202,6 +205,8 @@ mod tests {
 
     #[test]
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
+        // `of_older_build(true)` stands in for the record of release 0.2.0, which keeps none. That
+        // release has the feature level `Level::FIRST`, 1.
         let mut upgraded = LevelRecord::of_older_build(true);
         upgraded.level = HISTORY_LEVEL;
         let records = [

@@ -3,9 +3,9 @@
 //! Such a node has forgotten ops that it acknowledged, and could help to elect a primary that lacks
 //! them. To detect that, a working node raises a counter at most once per report interval, and
 //! syncs it before it reports it. No crash can take the counter below the value that a peer
-//! remembers, so a lower value proves an old copy. The diagram shows the states of [`FolderAge`]:
-//! `Unjudged` is not checked yet, `Excused` is an old copy that takes part because no quorum exists
-//! without it, and `Cleared` has ended the check.
+//! remembers, so a lower value proves an old copy. `ProgressCounters` has those counters. The
+//! diagram shows the states of [`FolderAge`]: `Unjudged` is not checked yet, `Excused` is an old
+//! copy that takes part because no quorum exists without it, and `Cleared` has ended the check.
 //!
 //! ```text
 //!   Unjudged ───────────────── works with a majority ──────────────────► Cleared
@@ -13,9 +13,12 @@
 //!            └───► a quorum is up to date ─► the node restarts, amnesic
 //! ```
 //!
-//! A `SmallFile` keeps one value on disk, and `stored` returns the durable one. A peer's
-//! `current_report` is fresh and arrived on the current link. `timers.beat()` is the report
-//! interval, and `Level::FIRST` is the last feature level whose builds have no counters.
+//! A `SmallFile` keeps one value on disk, as JSON with a checksum (`checked_json`), and `stored`
+//! returns the durable one. A peer's `current_report` is recent and arrived on the current link;
+//! `same_history_report` also requires that the peer has this node's history. A `Moment` is a time
+//! both in ticks and by the wall clock. `Level::FIRST` is the last feature level whose *builds*
+//! (server binaries) have no counters. A node *works* while it is a member in status Normal, and
+//! hears a majority.
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskView};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
@@ -50,7 +53,7 @@ pub(in crate::core::agreement) struct OldCopyCheck {
     /// This folder's counter, and the highest one that each node is known to have reached.
     counters: ProgressCounters,
     file: SmallFile<ProgressCounters>,
-    /// Whether the folder has been written since the own counter last rose.
+    /// Whether the folder has been written since this node's counter last rose.
     has_changed: bool,
     /// The first tick at which the file may be written again.
     due: u64,
@@ -97,7 +100,7 @@ impl OldCopyCheck {
         }
     }
 
-    /// Returns the counters for the node report, with only the durable value of the own one.
+    /// Returns the counters for the node report, with only the durable value of this node's own.
     pub(super) fn reported(&self) -> ProgressCounters {
         ProgressCounters {
             own: self.file.stored().own,
@@ -130,7 +133,8 @@ impl OldCopyCheck {
         self.file.on_completion(done, now);
     }
 
-    /// Merges the peers' counters, updates the folder's age, and raises and stores the own counter.
+    /// Merges the peers' counters, updates the folder's age, and raises and stores this node's
+    /// counter.
     pub(super) fn update(
         &mut self,
         peers: &Peers,
@@ -219,11 +223,13 @@ impl OldCopyCheck {
         let up_to_date = peers.matching(|peer| self.is_up_to_date(peer));
         self.counters.must_rejoin |= up_to_date.len() >= quorum;
         if self.counters.must_rejoin {
-            // This flag makes the next start amnesic, so the restart waits until it is durable.
+            // `must_rejoin` makes the node amnesic at its next start, so the restart waits until it
+            // is durable.
             return (self.file.stored().must_rejoin).then_some(OldCopyAction::Restart);
         }
         (present == config.replica_count).then(|| {
             self.newer = up_to_date;
+            // `view_change_status` is the view change timeout.
             self.awaits_until = now + AWAIT_TIMEOUTS * u64::from(config.timers.view_change_status);
             self.age = FolderAge::Excused;
             OldCopyAction::ReportLoss
@@ -241,7 +247,7 @@ impl OldCopyCheck {
         peer.is_older() || peer.current_report().is_some_and(is_up_to_date)
     }
 
-    /// Returns why this node is not ready, if its folder is an old copy.
+    /// Returns why this node fails its readiness check, if its folder is an old copy.
     pub(in crate::core::agreement) fn reason(&self) -> Option<OperatorWarning> {
         let message = "the data folder is older than what the other nodes remember of this one";
         let advice = "start the nodes that are down, on empty folders if their disks are lost";

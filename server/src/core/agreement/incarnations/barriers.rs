@@ -1,10 +1,12 @@
 //! Exchanges barriers, so that no frame on a link reaches another incarnation of its partition.
 //!
 //! A barrier names a topology revision, and promises that no frame of a partition deleted by that
-//! revision follows. A partition uses a link only once both ends have reached its creation.
+//! revision follows. A partition uses a link only once both ends have reached the revision that
+//! created it.
 //!
-//! The server's [`Mark::Barrier`] has no body, and is sent like a frame of a partition. It
-//! overtakes the frames that wait for the link, so those of deleted partitions are dropped first.
+//! A barrier is a header with the nonce mark [`Mark::Barrier`] and no body, and is sent like a
+//! frame of a partition. It overtakes the frames that wait for the link, so those of deleted
+//! partitions are dropped first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +26,8 @@ pub(super) struct Barriers {
     /// The revision for this node's barriers. All shards have closed the partitions deleted up to
     /// it.
     own: u64,
-    /// The partitions that were deleted after the revision `own`: a set of groups, or `Any` if it
-    /// is not known which.
+    /// The partitions that were deleted (have `Ended`) after the revision `own`: a set of groups,
+    /// or `Any` if it is not known which.
     deleted: Option<Ended>,
     /// The *shared revision* of each peer, the one that both ends of its link have reached, as the
     /// shards last got it. `None` if the peer sends no barriers.
@@ -33,7 +35,8 @@ pub(super) struct Barriers {
 }
 
 impl Barriers {
-    /// Records a deleted partition. If the whole topology was replaced, any partition may be gone.
+    /// Records a deleted partition. If the whole *topology*, the set of partitions, was replaced,
+    /// any partition may be gone.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.deleted = Some(Ended::Any),
@@ -56,8 +59,8 @@ impl Barriers {
         std::mem::replace(&mut self.own, revision) != revision
     }
 
-    /// Sends the barriers that are due, and returns the inputs that tell the shards of changed
-    /// shared revisions.
+    /// Sends the barriers that are due, and returns the messages (`Input`) that tell the shards of
+    /// changed shared revisions.
     pub(super) fn advance(
         &mut self,
         peers: &mut Peers,
@@ -68,9 +71,10 @@ impl Barriers {
         let mut changes = Vec::new();
         let interval = config.timers.beat();
         for peer in peers.iter_mut() {
-            // `clock_and_links` also records the barriers that were exchanged with this peer. The
-            // mutation treats every peer as one without barriers, which leaves only views to tell
-            // incarnations apart.
+            // `Support` says whether the peer sends barriers, and is `Unknown` until it has
+            // reported on this link. `clock_and_links` also records the barriers exchanged with it.
+            // The mutation treats every peer as one without barriers, which leaves only views to
+            // tell incarnations apart.
             let support = match peer.clock_and_links.shared_revision() {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
                 None => Features::of_peer(peer, Feature::Barriers),

@@ -33,11 +33,12 @@ impl SpreadCandidates {
 
     /// Finds the peers that have been fit, and linked to all running nodes, for long enough.
     pub(super) fn update(&mut self, peers: &Peers, interval: u64, now: u64) {
-        // A node that some running peer cannot reach would lose its partitions again and again.
-        // The running nodes are those with a recent report.
+        // A node that some running peer cannot reach would lose its partitions again and again. The
+        // *running* nodes are those with a recent node report, which is when a peer has a
+        // `condition`.
         let running = peers.with_condition(|_| true);
-        // `PeerRecord::reached` returns those of the running nodes to which this peer may have a
-        // link, according to the links that it has reported.
+        // A `PeerRecord` has the clock and the links that a peer has reported. `reached` returns
+        // those of the running nodes to which the peer may have a link.
         let is_heard =
             |peer: &Peer| PeerRecord::reached(running, [peer.known_clock_and_links()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);
@@ -48,9 +49,9 @@ impl SpreadCandidates {
     }
 }
 
-/// Returns a warning if a spread topic exists although `cluster.front`, a single address in front
-/// of the cluster, is set. Clients that use it reach only the metadata primary, so no partition is
-/// spread.
+/// Returns a warning if a spread topic exists although `cluster.front` is set. The *front* is a
+/// single address for the whole cluster, such as that of a load balancer. Clients that use it reach
+/// only the metadata primary, so no partition is spread.
 pub(in crate::core::agreement) fn front_warning(
     metadata: &MetadataPlane,
     front: Option<&Front>,

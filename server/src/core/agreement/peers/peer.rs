@@ -3,7 +3,9 @@
 //!
 //! A report stays useful for different times. The settings in it outlive the link, while the
 //! condition expires after a few report intervals. The accessors here differ in which reports they
-//! accept, so that each subject can choose how current its facts must be.
+//! accept, so that each subject of the agreement can choose how current its facts must be.
+//!
+//! A report is a node report. An empty node *adopts* a history by taking over its id and origin.
 
 use biplane_partition_plane::PeerRecord;
 use biplane_vsr::constants::ticks_from_secs;
@@ -81,9 +83,10 @@ pub(in crate::core::agreement) struct Peer {
     pub(super) relation: Relation,
     /// The last report while the peer is foreign. Only [`Peer::any_report`] shows it.
     pub(super) foreign_report: Option<Report>,
-    /// The peer's clock, links and barriers, in the form that the partition plane uses.
+    /// The wall clock and the links that the peer has reported, and the barriers exchanged with it,
+    /// in the form that the partition plane uses.
     pub(in crate::core::agreement) clock_and_links: PeerRecord,
-    /// Whether the last report is recent, and the link has not gone down since.
+    /// Whether the last report is *fresh*: it is recent, and the link has not gone down since.
     pub(super) is_fresh: bool,
     /// The round-trip times measured on the current link.
     pub(in crate::core::agreement) round_trips: RoundTrips,
@@ -129,8 +132,9 @@ impl Peer {
         self.is_linked && self.unreported_since.is_some_and(is_recent)
     }
 
-    /// Returns the peer's measurements and the round-trip times, once it has reported on this link.
-    /// `waits` says how long frames wait in its link queues, and `outlets` describes each queue.
+    /// Returns what the peer has measured on its links, and the round-trip times to it, once it has
+    /// reported on this link. `waits` says how long frames wait in its outgoing queues, and
+    /// `outlets` describes each queue.
     pub(in crate::core::agreement) fn link_report(&self) -> Option<PeerLinkReport<'_>> {
         let report = self
             .report
@@ -181,8 +185,8 @@ impl Peer {
         self.relation
     }
 
-    /// Returns the current report, if its level record and its counters for detecting old copies
-    /// belong to this node's history.
+    /// Returns the current report if the peer has this node's history. Only then may this node
+    /// merge the report's level record, and its counters for detecting old copies.
     pub(in crate::core::agreement) fn same_history_report(&self) -> Option<&Report> {
         self.current_report()
             .filter(|_| self.relation == Relation::Same)
@@ -206,7 +210,7 @@ impl Peer {
                 .is_some_and(|report| report.condition.has_data)
     }
 
-    /// Whether the current link has not shown yet which data is behind it.
+    /// Whether the process on the current link has yet to say which data it has.
     pub(in crate::core::agreement) fn is_history_unknown(&self) -> bool {
         !self.sends_no_reports() && (self.unreported_since.is_some() || self.any_report().is_none())
     }

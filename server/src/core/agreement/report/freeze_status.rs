@@ -1,8 +1,9 @@
 //! The part of a node report that describes a freeze.
 //!
 //! A `FreezeRecord` is the operator's last command to freeze the cluster or to *thaw* it (end the
-//! freeze). A freeze has phases: the nodes first refuse new writes, and later confirm none at all.
-//! Nodes merge each other's records, and compare their progress to find when a phase is over.
+//! freeze). A freeze has phases: the nodes first refuse new writes, and later report no success
+//! even for those that they had admitted. Nodes merge each other's records, and compare their
+//! progress to find when a phase is over.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +17,7 @@ pub(in crate::core::agreement) struct FreezeStatus {
     pub(in crate::core::agreement) record: FreezeRecord,
     /// Whether `record` is durable on the node.
     pub(in crate::core::agreement) is_stored: bool,
-    /// How far the node's planes have come to rest, which means become idle, since it took over
-    /// `record`.
+    /// How far the node has got in becoming idle ("coming to rest") since it learned of `record`.
     pub(in crate::core::agreement) rest: FreezeProgress,
 }
 
@@ -28,7 +28,7 @@ pub(in crate::core::agreement) enum FreezeProgress {
     /// Admitted requests are unanswered, or a group that the node leads has unapplied ops.
     #[default]
     Answering,
-    /// Some replica is not ready, or has not applied its whole log.
+    /// One of the node's replicas lacks data or a primary, or has not applied its whole log.
     Applying,
     /// All ops are applied, but may be unsynced. The value is a hash of every group's last op.
     Syncing(u64),

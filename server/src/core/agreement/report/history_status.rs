@@ -1,7 +1,9 @@
-//! The part of a node report that names the sender's history.
+//! The part of a node report that names the sender's history, so that a node can recognise foreign
+//! peers before it replicates with them.
 //!
 //! It carries the history id once that is confirmed, and until then the Paxos ballot by which the
-//! nodes choose the id. Its other figures help an operator to tell two histories apart.
+//! nodes choose the id. The age and the number of streams help an operator to tell two histories
+//! apart.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +21,7 @@ pub(in crate::core::agreement) struct ConfirmedId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::core::agreement) struct HistoryStatus {
+    /// The history id, once a majority has confirmed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core::agreement) confirmed: Option<ConfirmedId>,
     /// The sender's part in choosing the id, while it knows no confirmed one.
@@ -31,7 +34,8 @@ pub(in crate::core::agreement) struct HistoryStatus {
     pub(in crate::core::agreement) streams: usize,
 }
 
-/// The metadata view in which a member works, and the proposed id that it has stored.
+/// A member's state in that Paxos round: its metadata view, which is the ballot number that it has
+/// promised, and the proposed id that it has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::core::agreement) struct Ballot {
     pub(in crate::core::agreement) view: u32,

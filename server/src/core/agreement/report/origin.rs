@@ -12,9 +12,10 @@ use crate::core::checked_json;
 /// that began empty has none.
 #[derive(Clone, Debug, Eq, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// A hash of everything that was restored. Two origins are equal if their digests are.
+    /// A hash of everything that was restored. Only it decides whether two origins are equal.
     pub(crate) digest: u64,
-    /// A description of that copy for operators, such as "generation 20270131T020000Z-7".
+    /// A description of that copy for operators, such as "generation 20270131T020000Z-7". A
+    /// *generation* is the state that one run of `biplane backup` has saved.
     pub(crate) source: String,
 }
 
@@ -27,7 +28,7 @@ impl PartialEq for Origin {
 impl Origin {
     pub(crate) const FILE: &str = "restore.origin";
 
-    /// Returns the content of the origin's file.
+    /// Returns the content of the origin's file: JSON with a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         checked_json::encode(self).into_bytes()
     }
