@@ -26,7 +26,7 @@ pub struct Partition {
     /// The topology revision at the partition's creation. It distinguishes partitions that reuse
     /// the same ids.
     pub created_revision: u64,
-    /// Messages below this offset must be deleted; 0 means none.
+    /// Sealed segments that end at or before this offset must be deleted; 0 means none.
     pub deleted_up_to_offset: u64,
     /// How often the partition was purged.
     pub purge_generation: u64,

@@ -434,9 +434,9 @@ fn record_token(
         let key = session_links::session_key(info.header.client(), secret, user.account);
         step.sessions.v12_logins.begin(key, user.token, step.tick);
     } else if let Some(session) = step.sessions.get_mut(info.connection)
-// Another user's login leaves the session as it is, and must not clear its token.
-&& session.bound.is_none_or(|bound| bound.user == user.account)
+        && session.bound.is_none_or(|bound| bound.user == user.account)
     {
+        // Another user's login leaves the session as it is, and must not clear its token.
         session.token = user.token;
     }
 }
