@@ -51,6 +51,7 @@ use biplane_wire::{
     Checksum, FramePrefix, GroupId, Op, PrepareHeader, ReplicaFrame, ReplicaId, View,
 };
 
+// `Resume` is the state that a replica whose log is in memory needs again after a restart.
 pub use self::in_memory_log::Resume;
 use crate::config::Config;
 use crate::constants::{VIEW_MAX, ticks_from_millis};
@@ -102,7 +103,7 @@ struct Controls {
     /// An operator's pending command to lead without a quorum.
     forced_lead: Option<Box<forced_lead::ForcedLead>>,
     /// Whether a forced lead was refused here, and the group has had no primary since. The replica
-    /// then accepts a new view that lacks committed ops which it cannot use itself.
+    /// then accepts a new view that lacks committed ops, if it cannot supply those ops itself.
     accepts_loss: bool,
     /// The planned transfer of the primary's role to a peer. It continues during the view change.
     handover: Option<handover::Handover>,

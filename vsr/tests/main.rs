@@ -21,3 +21,4 @@ mod scenarios;
 mod soup;
 mod support;
 mod transcripts;
+mod view_change_rules;

@@ -63,8 +63,8 @@ pub struct Conditions {
     /// The number of other planes of the node that are scrubbing. They all share the configured
     /// rate.
     pub others_scrubbing: u64,
-    /// A topology revision after which no log was created that ran here before this start. Damage
-    /// that the start found in the shared files cannot affect those logs.
+    /// Every log that ran on this node before this start was created at or before this topology
+    /// revision. Damage that the start found in the shared files cannot affect newer logs.
     pub past_revision: Option<u64>,
     /// Whether a confirmed round of the read index also proves that the plane has been given every
     /// committed purge. A group whose purge generation is higher than the plane was told then

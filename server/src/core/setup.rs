@@ -280,6 +280,7 @@ fn metadata_config(
             prepare_queue_depth: narrow(config.metadata.prepare_queue_depth, u16::MAX),
             clients_table_max: narrow(config.metadata.clients_table_max, u32::MAX),
             frame_bytes_max: message_size_max(config),
+            // The most prepares in one answer to a repair request.
             repair_chunk_max: narrow(cluster.repair_chunk_max, u32::MAX),
             view_probe_attempts_max: narrow(cluster.view_probe_attempts_max, u8::MAX),
         },
@@ -327,7 +328,8 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             message_bytes_max: config.message_bus.max_message_size.as_usize(),
             transfer_artifact_bytes_max: section.transfer_artifact_bytes_max.0,
             transfers_served_max: transfers_served(config),
-            // A parked write is refused after several periods of this length.
+            // Despite the name, nothing is reconciled: a parked write is refused after several
+            // periods of this length.
             reconcile_ticks: config.sharding.reconcile_periodic_interval.ticks().into(),
             repair_chunk_max: cluster.repair_chunk_max,
             repair_retry_ticks: cluster.repair_retry_interval.ticks(),

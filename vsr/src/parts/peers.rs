@@ -1,5 +1,5 @@
 //! Tracks which peers are connected, and routes prepares along the ring: each replica forwards to
-//! the next connected one, starting at the primary.
+//! the next connected one, starting at the primary. So the primary sends each prepare only once.
 //!
 //! Nothing here affects safety. A peer that is down makes an ordinary view change start early, and
 //! a slow one makes the primary send a prepare to more replicas than the ring needs.
