@@ -262,8 +262,8 @@ impl Trial<'_> {
             sent.push(message.ok_or(format!("a later send to topic {topic} fails"))?);
         }
         for node in 0..self.client.nodes {
-            // A backup node may take a moment to carry the purge out.
-            let has_purged = (0..20).any(|_| {
+            // A backup node carries the purge out later, and one simulated sync can take seconds.
+            let has_purged = (0..READY_TIMEOUT / 100).any(|_| {
                 self.client.play.run(100);
                 // A send that is repeated at a new primary, under a new login, is stored twice.
                 let served = self.client.read(node).messages;
