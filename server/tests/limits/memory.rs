@@ -170,9 +170,18 @@ fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
         let pid = nodes.all[node].pid;
         prlimit(Some(pid), Resource::Nofile, Rlimit { current, maximum }).unwrap();
     };
+    let wait_for_messages = |node: usize, sent: [u64; 4]| {
+        let stored = format!("\nmessages {}\n", sent.iter().sum::<u64>());
+        wait_until("all messages on the node", WAIT, || {
+            let has_all = nodes.all[node].metrics().contains(&stored);
+            has_all.then_some(()).ok_or(format!("not {stored:?}"))
+        });
+    };
     let mut sent = [1; 4];
     // A backup drops prepares, and the other two nodes go on. A primary refuses sends.
     for (node, is_refused) in [(2, false), (0, true)] {
+        // Without descriptors the node could not open its partitions, and would take no prepare.
+        wait_for_messages(node, sent);
         limit(node, Some(3));
         let refusal = (0..64).find_map(|at| {
             let frame = client.send_frame(TOPICS[at % 4], MEGABYTE);
@@ -183,14 +192,10 @@ fn nodes_whose_disks_stand_still_take_no_more_than_their_share() {
         });
         assert_eq!(refusal, is_refused.then_some(58));
         limit(node, maximum);
-        assert!(nodes.all[node].reached("memory_pending") > 0);
+        nodes.all[node].wait_for("memory_pending", "_reached_total", 1);
         client.send("a", MEGABYTE);
         sent[0] += 1;
-        let stored = format!("\nmessages {}\n", sent.iter().sum::<u64>());
-        wait_until("all messages on the node", WAIT, || {
-            let has_all = nodes.all[node].metrics().contains(&stored);
-            has_all.then_some(()).ok_or(format!("not {stored:?}"))
-        });
+        wait_for_messages(node, sent);
     }
 }
 
