@@ -73,7 +73,7 @@ fn the_table_has_every_reason_and_no_other() {
     let source = read(&root().join(INTERFACE));
     let reasons: Vec<_> = source
         .lines()
-        .skip_while(|line| !line.contains("enum Reason"))
+        .skip_while(|line| !line.contains("enum RemovalReason"))
         .take_while(|line| *line != "}")
         .filter_map(|line| code_of(line).trim().strip_suffix(','))
         .collect();
