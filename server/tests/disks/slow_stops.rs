@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use biplane_wire::Operation;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::backup::site::{STREAM, Site, program, succeeds};
@@ -15,8 +16,10 @@ use crate::support::wait_until;
 const TOPICS: [&str; 4] = ["a", "b", "c", "d"];
 const NOT_ACCEPTED: u32 = 58;
 
-/// Sends one message to each partition. Every topic has `count` of them.
-fn send_to_all(site: &mut Site, count: u32) {
+/// Sends one message to each partition. Every topic has `count` of them. Returns the topic and
+/// partition of each send that was repeated under a new login, and so may be stored twice.
+fn send_to_all(site: &mut Site, count: u32) -> Vec<(&'static str, u32)> {
+    let repeated = Mutex::new(Vec::new());
     let (primary, partitions) = (site.cluster.primary(), Vec::from_iter(0..count));
     let addresses = site.cluster.addresses();
     let login = |node: usize| {
@@ -24,15 +27,17 @@ fn send_to_all(site: &mut Site, count: u32) {
         client.set_patience(LIMIT);
         Ok::<_, RawError>(client)
     };
-    let send = |topic, partitions: &[u32]| {
+    let send = |topic: &'static str, partitions: &[u32]| {
         let (mut node, mut client) = (primary, login(primary).unwrap());
         for partition in partitions {
             let body = send_body(STREAM, topic, *partition, 0, b"quiet");
             client.next_request();
             wait_until("an acknowledgement", LIMIT, || {
                 let sent = client.write(Operation::SendMessages, &body);
-                // The send was not admitted, perhaps because another node leads now.
+                // This attempt was not admitted, perhaps because another node leads now. An earlier
+                // attempt may still commit there.
                 if matches!(sent, Err(RawError::Status(NOT_ACCEPTED))) {
+                    repeated.lock().push((topic, *partition));
                     node = (node + 1) % addresses.len();
                     client = login(node).map_err(|error| error.to_string())?;
                     client.next_request();
@@ -48,6 +53,7 @@ fn send_to_all(site: &mut Site, count: u32) {
             }
         }
     });
+    repeated.into_inner()
 }
 
 /// With the default timeouts: a stop that takes over 30 s exits with status 1.
@@ -67,13 +73,13 @@ fn stops_in_time(partitions: u32, syncs_per_second: u64) {
         create_topic(&mut site, topic, count, 0);
     }
     // The first message makes the folders, which would take minutes on the slow disk.
-    send_to_all(&mut site, count);
+    let mut repeated = send_to_all(&mut site, count);
     site.cluster.stop_all();
 
     shim.cap_syncs(syncs_per_second);
     site.start();
     let began = Instant::now();
-    send_to_all(&mut site, count);
+    repeated.extend(send_to_all(&mut site, count));
     println!("the sends took {:?}", began.elapsed());
     assert!((0..3).all(|node| !log_files(&site, node).is_empty()));
     // The first node hands its groups over, and the other two find no successor.
@@ -95,7 +101,13 @@ fn stops_in_time(partitions: u32, syncs_per_second: u64) {
         assert!(!site.cluster.log(node).contains("may have been lost"));
         for topic in TOPICS {
             let found = site.get(node, &format!("/streams/{STREAM}/topics/{topic}"));
-            assert_eq!(found["messages_count"], 2 * count);
+            for partition in 0..count {
+                let repeats = repeated.iter().filter(|it| **it == (topic, partition));
+                let allowed = 2..=2 + repeats.count() as u64;
+                let stored = &found["partitions"][partition as usize]["messages_count"];
+                let is_allowed = stored.as_u64().is_some_and(|it| allowed.contains(&it));
+                assert!(is_allowed, "{topic}/{partition} on node {node}: {stored}");
+            }
         }
     }
 }
