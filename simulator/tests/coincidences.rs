@@ -330,16 +330,23 @@ fn expect_reported_loss(stage: &mut Stage) {
     stage.settle();
     let is_reported = stage.play.counted("losses reported") > 0;
     stage.expect(is_reported, "a node reports a possible loss");
+    // The simulator fails the run if this message gets the offset of the lost one.
+    stage.write(1);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn wiped_replica_that_finds_all_others_empty_hides_no_loss() {
-    perform(3, &[], |stage| {
-        lose_first_message_on_one_holder(stage);
-        assert!(stage.play.wipe(0));
-        expect_reported_loss(stage);
-    });
+    for wiped in [0, 1] {
+        perform(3, &[], |stage| {
+            lose_first_message_on_one_holder(stage);
+            if wiped == 1 {
+                stage.play.crash(0, CrashMode::LoseAll);
+            }
+            assert!(stage.play.wipe(wiped));
+            expect_reported_loss(stage);
+        });
+    }
 }
 
 #[test]

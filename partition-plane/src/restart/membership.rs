@@ -76,8 +76,8 @@ impl Membership {
             Stage::Amnesic if is_refilled => {
                 // All replicas are empty, and too few are members to prove that nothing was
                 // committed. Report the possible loss now (`QuorumRestarted`: no quorum still has
-                // its log in memory). As a member, the replica would count as one that has lost
-                // nothing, and the next election would report no loss.
+                // its log in memory). If the node restarts before the next election, the replica
+                // may count as one that has lost nothing, and that election would report no loss.
                 if part.state.has_memory_log() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }

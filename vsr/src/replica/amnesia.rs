@@ -157,16 +157,29 @@ impl Replica {
         answers.filter_map(|it| it.extent).max().unwrap_or(0)
     }
 
-    /// Ends the recovery, after the caller has removed its marker. The replica may vote again.
+    /// Ends the recovery, after the caller has removed its marker. The replica may vote again. If
+    /// its log is in memory and it [may have lost all](Self::may_have_lost_all), it goes on like a
+    /// replica that has crashed.
     pub fn end_amnesia<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
+        let (may_have_lost_all, view) = (self.may_have_lost_all(), self.view());
         let Some(amnesia) = self.role.take_amnesia() else {
             return;
         };
+        let mut join_mode = amnesia.join_mode();
+        // As a member, this replica would help to elect a primary that assumes no loss. That view
+        // would begin without an offset jump, and give the offsets of lost messages to new ones.
+        if let Some(in_memory) = self.in_memory.as_mut().filter(|_| may_have_lost_all) {
+            in_memory.end_membership(view);
+            // To start in view 0 would make it a member again.
+            if join_mode == Some(JoinMode::FirstView) {
+                join_mode = Some(JoinMode::Probe);
+            }
+        }
         let mut cx = Context { plane, out };
         if let Role::Recovering { probe, .. } = &mut self.role {
             probe.forget_attempts();
         }
-        match amnesia.join_mode() {
+        match join_mode {
             Some(JoinMode::FirstView) => {
                 self.timers.stop(TimerName::Probe);
                 self.start_normal();
