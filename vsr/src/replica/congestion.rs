@@ -29,21 +29,26 @@ impl Replica {
         for (name, round_trips) in ROUND_TRIPS {
             if self.timers.is_due_next(name) {
                 let ticks = self
-                    .congested_round_trip(delays)
+                    .congested_round_trip(name, delays)
                     .saturating_mul(round_trips);
                 self.timers.delay(name, ticks);
             }
         }
     }
 
-    /// Returns the round trip time on the congested links that this replica depends on in its role.
-    fn congested_round_trip(&self, delays: &Delays) -> u16 {
+    /// Returns the round trip time on the congested links that a timer depends on in this role.
+    fn congested_round_trip(&self, timer: TimerName, delays: &Delays) -> u16 {
         // `quorum_of` returns the longest delay among the fastest of these peers that form a view
         // change quorum with this replica.
         let quorum_of = |peers| delays.congestion_delay_among(peers, self.quorums.view_change - 1);
         let reachable = self.peers.reachable();
         let all = self.config.replica_count;
         let views_tried = self.view().0.saturating_sub(self.views.log_view().0);
+        // On this timer the primary-elect falls back to an election by position. It must not wait
+        // for the slowest link, because peers without congestion would leave the view before that.
+        let is_fallback = timer == TimerName::Probe
+            && self.in_memory.is_some()
+            && self.is_primary_by_view_number();
         match &self.role {
             Role::Primary(_) | Role::Backup { .. } => delays.congestion_delay(self.primary()),
             Role::Recovering { .. } => delays
@@ -53,7 +58,7 @@ impl Replica {
             Role::ViewChange(_) if self.peers.is_down_for_quorum(self.primary()) => 0,
             // Every replica has failed as primary-elect, so the fastest quorum may lack an op that
             // a slower replica has.
-            Role::ViewChange(_) if views_tried > all.into() => {
+            Role::ViewChange(_) if views_tried > all.into() && !is_fallback => {
                 delays.congestion_delay_among(reachable, all)
             }
             Role::ViewChange(election) => quorum_of(election.peers()).max(quorum_of(reachable)),
