@@ -7,6 +7,7 @@ mod commands;
 mod copies;
 mod costs;
 mod crashes;
+mod credentials;
 mod downgrades;
 mod encryption;
 mod feeds;

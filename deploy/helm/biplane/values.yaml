@@ -145,7 +145,7 @@ backup:
   existingSecret: ""
   # Such as AWS_REGION and AWS_ENDPOINT_URL.
   env: {}
-  # An account that your platform gives a web identity, in place of keys.
+  # An account that your platform gives a web identity or an EKS Pod Identity, in place of keys.
   serviceAccountName: ""
   # A Secret with a personal access token under the key `token`. Without it the job logs in as root.
   tokenSecret: ""

@@ -15,14 +15,14 @@ use crate::support::deployment::LIMIT;
 use crate::support::{Credential, wait_until};
 
 /// Returns after the first generation.
-fn feed(mut backup: Command, flags: &[&str]) -> Background {
+pub(super) fn feed(mut backup: Command, flags: &[&str]) -> Background {
     let mut feed = Background::start(backup.args(["--every", "50ms"]).args(flags));
     feed.wait_for("It is generation", 1);
     feed
 }
 
 /// With a token, since a busy machine may take longer than this for the hash of a password.
-fn impatient(site: &mut Site, place: &Path) -> Command {
+pub(super) fn impatient(site: &mut Site, place: &Path) -> Command {
     site.cluster.issue_access_token(0);
     let Credential::Token(token) = &site.cluster.credential else {
         panic!("a token was issued");
@@ -40,7 +40,7 @@ fn count(s3: &MockS3, method: &str, ending: &str) -> usize {
 }
 
 /// Waits until a whole turn has found nothing new.
-fn wait_idle(s3: &MockS3) {
+pub(super) fn wait_idle(s3: &MockS3) {
     let before = count(s3, "PUT", "pulse.json");
     wait_until("pulses", LIMIT, || {
         let has_two = count(s3, "PUT", "pulse.json") >= before + 2;

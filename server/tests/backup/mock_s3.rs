@@ -1,4 +1,5 @@
-//! An S3 server and its STS on loopback, in memory, that fail on request.
+//! An S3 server, its STS and a container's credentials endpoint on loopback, in memory, that fail
+//! on request.
 //!
 //! It checks who asks, but no signature: `scripts/check-s3` runs a real server.
 
@@ -82,10 +83,12 @@ pub(crate) struct State {
     pub(crate) quota: Option<usize>,
     pub(crate) lacks_conditions: bool,
     pub(crate) checksums: Checksums,
-    /// What STS accepts.
+    /// What STS and the credentials endpoint accept.
     pub(crate) web_token: String,
-    /// The sessions that STS has granted; only the last one is valid.
+    /// The sessions that they have granted; only the last one is valid.
     pub(crate) sessions: usize,
+    /// The seconds after which they say that a session expires; by default, centuries.
+    pub(crate) session_seconds: Option<i64>,
     faults: Option<Faults>,
     held: usize,
     releases: usize,
@@ -168,6 +171,10 @@ impl MockS3 {
     pub(crate) fn serves(&self, mut command: Command) -> Command {
         self.configure(&mut command);
         command
+    }
+
+    pub(crate) fn credentials_url(&self) -> String {
+        format!("{}://{}/v1/credentials", self.scheme, self.address)
     }
 
     pub(crate) fn configure(&self, command: &mut Command) {
@@ -338,6 +345,11 @@ impl Request {
         self.method == method && self.key.ends_with(ending)
     }
 
+    /// Whether it is for STS or the credentials endpoint.
+    pub(crate) fn asks_for_keys(&self) -> bool {
+        self.method == "POST" || self.bucket == "v1" && self.key == "credentials"
+    }
+
     pub(crate) fn is_conditional(&self) -> bool {
         self.headers.contains_key("if-match") || self.headers.contains_key("if-none-match")
     }
@@ -355,6 +367,9 @@ impl State {
     fn answer(&mut self, request: &Request) -> (u16, Vec<u8>) {
         if request.method == "POST" {
             return self.assume_role(request);
+        }
+        if request.asks_for_keys() {
+            return self.container_keys(request);
         }
         let key = request.parameter("X-Amz-Credential").split('/').next();
         match (key, request.parameter("X-Amz-Security-Token")) {
@@ -460,10 +475,30 @@ impl State {
         let text = format!(
             "<Response><Credentials><AccessKeyId>session</AccessKeyId>\
              <SecretAccessKey>{SECRET}</SecretAccessKey><SessionToken>+{}</SessionToken>\
-             <Expiration>2999-01-01T00:00:00Z</Expiration></Credentials></Response>",
-            self.sessions
+             <Expiration>{}</Expiration></Credentials></Response>",
+            self.sessions,
+            self.expiry()
         );
         (200, text.into_bytes())
+    }
+
+    fn container_keys(&mut self, request: &Request) -> (u16, Vec<u8>) {
+        let token = request.headers.get("authorization");
+        let token = token.map_or("", String::as_str);
+        if token != self.web_token {
+            return (400, format!("InvalidToken: {token}\n").into_bytes());
+        }
+        self.sessions += 1;
+        let keys = serde_json::json!({
+            "AccessKeyId": "session", "SecretAccessKey": SECRET, "AccountId": "1",
+            "Token": format!("+{}", self.sessions), "Expiration": self.expiry().to_string(),
+        });
+        (200, keys.to_string().into_bytes())
+    }
+
+    fn expiry(&self) -> Timestamp {
+        let second = Timestamp::now().as_second() + self.session_seconds.unwrap_or(1 << 34);
+        Timestamp::from_second(second).expect("a time")
     }
 }
 

@@ -3,6 +3,7 @@
 //! It needs four operations: get, put, delete, and a listing that shows every finished write.
 
 mod identity;
+mod issuer;
 mod lease;
 mod objects;
 mod retry;

@@ -1,6 +1,7 @@
 //! Reads the answers of an AWS service, tells passing failures from lasting ones, and repeats
 //! requests.
 
+use std::fmt;
 use std::io::{self, ErrorKind, Read as _, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -20,10 +21,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 const BRIEF: Duration = Duration::from_secs(2);
 /// After this time a request that keeps failing is reported, once.
 const WARN_AFTER: Duration = Duration::from_secs(5);
+/// How long a [`Trouble::Doubtful`] request is repeated before the server has answered once.
+const DOUBT_MAX: Duration = Duration::from_secs(5);
 /// Bounds what a wrong server can make this process hold. A manifest for 50 TB stays below.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
 /// The most characters of a server's own message that an error repeats.
-const MESSAGE_LETTERS_MAX: usize = 300;
+pub(super) const MESSAGE_LETTERS_MAX: usize = 300;
 /// The header in which a store gets the checksum of an upload, and returns it if it has checked it.
 pub(super) const CHECKSUM: &str = "x-amz-checksum-sha256";
 
@@ -33,11 +36,27 @@ pub(super) enum Trouble {
     Passing(String),
     /// No connection came about. Until the server has answered once, the address is likely wrong.
     Unreachable(String),
+    /// A refusal that may pass, but that a wrong setting causes too. It ends a request after a few
+    /// seconds, unless the server has answered before, which shows that the settings are right.
+    Doubtful(String),
     Lasting(String),
     /// The store has no space for the object.
     Full(String),
     /// What the attempt depends on has failed.
     Other(StoreError),
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Passing(why)
+            | Self::Unreachable(why)
+            | Self::Doubtful(why)
+            | Self::Lasting(why)
+            | Self::Full(why) => formatter.write_str(why),
+            Self::Other(error) => write!(formatter, "{error}"),
+        }
+    }
 }
 
 impl From<StoreError> for Trouble {
@@ -110,7 +129,10 @@ impl Answer {
             "RequestTimeout",
             "IncompleteBody",
             "OperationAborted",
-            "Throttling",
+            "InternalFailure",
+            "PriorRequestNotComplete",
+            "RequestLimitExceeded",
+            "TooManyRequestsException",
             "InternalError",
             "ServiceUnavailable",
             "SlowDown",
@@ -120,7 +142,10 @@ impl Answer {
         ];
         match self.status {
             408 | 429 | 500 | 502..=504 => Trouble::Passing(text),
-            _ if passing.contains(&code.as_str()) => Trouble::Passing(text),
+            // Each service has its own spelling: Throttling, RequestThrottled, and others.
+            _ if passing.contains(&code.as_str()) || code.contains("Throttl") => {
+                Trouble::Passing(text)
+            }
             507 => Trouble::Full(text),
             _ if code.ends_with("QuotaExceeded") => Trouble::Full(text),
             _ => Trouble::Lasting(text),
@@ -176,7 +201,10 @@ impl Retries {
             attempts += 1;
             let has_tried = attempts >= ATTEMPTS_MIN;
             let is_known = self.has_answered.load(Ordering::Relaxed);
-            let why = match attempt() {
+            let outcome = attempt();
+            let waited = began.elapsed();
+            let is_doubt_over = has_tried && waited >= DOUBT_MAX.min(self.timeout);
+            let why = match outcome {
                 Ok(outcome) => return Ok(outcome),
                 Err(Trouble::Other(error)) => return Err(error),
                 Err(Trouble::Lasting(why)) => return Err(failure(why)),
@@ -184,9 +212,13 @@ impl Retries {
                 Err(Trouble::Unreachable(why)) if has_tried && !is_known => {
                     return Err(failure(why));
                 }
-                Err(Trouble::Passing(why) | Trouble::Unreachable(why)) => why,
+                Err(Trouble::Doubtful(why)) if is_doubt_over && !is_known => {
+                    return Err(failure(why));
+                }
+                Err(Trouble::Passing(why) | Trouble::Unreachable(why) | Trouble::Doubtful(why)) => {
+                    why
+                }
             };
-            let waited = began.elapsed();
             let is_over = match retry_policy {
                 RetryPolicy::Brief => waited >= BRIEF,
                 RetryPolicy::Full | RetryPolicy::While(_) => has_tried && waited >= self.timeout,
