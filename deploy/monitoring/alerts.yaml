@@ -77,7 +77,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: "The node refuses sends. Delete or purge topics, or grow the file system."
+          description: "The node refuses sends. Delete or purge topics, or grow the file system. `biplane status` says if log files take the space."
       - alert: BiplaneFallsBehind
         expr: deriv(biplane_partition_lag_operations[2m]) > 0 and biplane_partition_lag_operations > 0
         for: 5m

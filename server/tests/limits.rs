@@ -5,6 +5,7 @@ mod http;
 mod large_requests;
 mod link;
 mod load;
+mod log_files;
 mod login;
 mod memory;
 mod neighbours;

@@ -481,7 +481,7 @@ pub struct Logging {
     pub file_enabled: bool,
     /// Size at which a new file is begun; zero is no limit.
     pub max_file_size: ConfigSize,
-    /// Size of all files; zero is no limit.
+    /// Size of all files; zero is no limit. The default shrinks to 5 % of a small file system.
     pub max_total_size: ConfigSize,
     /// Interval of the check of ages and sizes.
     pub rotation_check_interval: ConfigDuration,

@@ -7,6 +7,7 @@ mod files;
 mod queue;
 mod telemetry;
 mod text;
+mod upkeep;
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -23,11 +24,13 @@ use crate::config::{Config, Export, Variables, log_filter};
 use crate::core::traces;
 use crate::driver::os::reload::Reloaded;
 pub use files::LogFiles;
+use files::LogSpace;
 use queue::LineQueue;
 pub(crate) use queue::QUEUE_BYTES_MAX;
 pub(crate) use telemetry::has_traces;
 use text::OneLine;
 pub(crate) use text::{is_unprintable, printable};
+use upkeep::Upkeep;
 
 /// How long [`flush`] waits for each output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(3);
@@ -36,6 +39,7 @@ const FLUSH_LIMIT: Duration = Duration::from_secs(3);
 struct Outputs {
     error: LineQueue,
     files: Option<LineQueue>,
+    upkeep: Option<Upkeep>,
     /// Standard output, for the reports of a supervised node.
     reports: LineQueue,
 }
@@ -48,6 +52,7 @@ impl Outputs {
     fn start(files: Option<files::Writer>) -> io::Result<Self> {
         Ok(Self {
             error: LineQueue::start("log", io::stderr())?,
+            upkeep: files.clone().map(Upkeep::start).transpose()?,
             files: files
                 .map(|it| LineQueue::start("log-files", it))
                 .transpose()?,
@@ -77,6 +82,12 @@ pub(crate) fn exit(status: i32) -> ! {
 /// Lines that an output did not get, since the start.
 pub(crate) fn dropped_lines() -> u64 {
     queues().map(LineQueue::dropped).sum()
+}
+
+/// What the log files took of the disk within the last second; nothing if they are turned off.
+pub(crate) fn log_space() -> LogSpace {
+    let upkeep = OUTPUTS.get().and_then(|it| it.upkeep.as_ref());
+    upkeep.map(Upkeep::space).unwrap_or_default()
 }
 
 /// Writes to standard error, behind the log lines that are queued.

@@ -7,7 +7,7 @@ use biplane_wire::{CommitHeader, Message};
 use rustix::process::{Signal, kill_process};
 
 use super::link::Door;
-use super::nodes::{Nodes, Start, WAIT};
+use super::nodes::{Node, Nodes, Start, WAIT};
 use crate::support::{server, wait_until};
 
 fn end_of(process: &mut Child) -> ExitStatus {
@@ -29,15 +29,20 @@ fn logging_node(lines: usize) -> (Nodes, std::io::PipeReader) {
         ..Start::default()
     }
     .ready();
+    log_lines(&nodes.all[0], lines);
+    (nodes, reader)
+}
+
+/// Makes a node log `lines` warnings, which must be a multiple of 200.
+pub(super) fn log_lines(node: &Node, lines: usize) {
     // Each frame that is no request is a warning.
     let frame = Message::sealed(CommitHeader::new(biplane_wire::Command::Commit), &[]);
-    let mut client = Door::tcp(&nodes.all[0]).login();
+    let mut client = Door::tcp(node).login();
     // In portions, so that the deadline of a ping does not cover the work on all frames.
     for _ in 0..lines / 200 {
         client.more(&frame.to_vec().repeat(200)).unwrap();
         client.ping();
     }
-    (nodes, reader)
 }
 
 #[test]

@@ -129,13 +129,15 @@ pub(super) const KEYS: &[Key] = &[
         "logging.max_file_size",
         Size,
         "\"500 MB\"",
-        "a file of this size or of an hour is closed; zero for no limit of either",
+        "a file of this size or of an hour is closed; zero for no limit of either. A file is also \
+         closed at a quarter of the total",
     ),
     key(
         "logging.max_total_size",
         Size,
         "\"4 GB\"",
-        "the oldest files beyond this are removed; zero for no limit",
+        "the oldest files beyond this are removed; zero for no limit. The default shrinks to 5 % \
+         of a file system below 80 GB",
     ),
     key(
         "logging.rotation_check_interval",

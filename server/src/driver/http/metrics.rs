@@ -165,6 +165,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "settings_differ",
         "clock_skew",
         "log_ahead",
+        "log_files_large",
         "older_peer",
         "below_feature_level",
         "feature_level_not_held",

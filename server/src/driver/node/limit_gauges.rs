@@ -40,6 +40,7 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
     let all_topics = streams.values().flat_map(|stream| stream.topics().values());
     let partitions = all_topics.map(|topic| topic.partitions.len()).max();
     let sessions = core.metadata().status().sessions;
+    let logs = observe::log_space();
     vec![
         Row::new("memory", shares.total).used(platform::resident_memory()),
         Row::new("memory_connections", shares.connections + shares.buffers)
@@ -92,6 +93,9 @@ pub(super) fn rows(state: &ListenerState, core: &Core, to_peers: PeerQueues) -> 
         Row::new("http_head_size", HEAD_MAX).counted(&counts.http_head_size),
         Row::new("http_body_size", limits.http_body_max).counted(&counts.http_body_size),
         Row::new("log_queue", observe::QUEUE_BYTES_MAX).reached(observe::dropped_lines()),
+        Row::new("log_files", logs.bytes_max.map(|max| max as usize))
+            .used(logs.bytes as usize)
+            .reached(logs.removed),
         Row::new("sessions", limits.sessions_max)
             .used(sessions)
             .reached(core.sessions_evicted()),

@@ -14,6 +14,7 @@ use crate::core::monitor::usage::UsageQuery;
 use crate::core::monitor::{OperatorWarning, Planes};
 use crate::core::{Identified, Input, Steering, may_read_servers, send_target, user_of};
 use crate::driver::net::tls;
+use crate::driver::observe;
 use crate::driver::os::reload;
 use crate::driver::os::runtime::Sender;
 use crate::driver::peer::Mesh;
@@ -245,6 +246,7 @@ impl Node {
             |(code, text)| OperatorWarning::new(code, text, "correct the file before a restart");
         core.warnings
             .extend(reload::failures().into_iter().map(failed));
+        core.warnings.extend(observe::log_space().warning());
         let peers = self.identity.roster.iter();
         let links: Vec<LinkReport> = peers
             .filter(|peer| peer.replica != self.identity.replica)

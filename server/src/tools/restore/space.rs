@@ -58,7 +58,7 @@ impl Budget {
 
     /// Whether `needed` bytes fit once `freed` bytes are deleted.
     pub(super) fn check(&self, needed: u64, freed: u64) -> Result<(), RestoreError> {
-        let Some(Headroom { free, for_node }) = Headroom::of(&self.root, self.min_free) else {
+        let Some(Headroom { free, for_node, .. }) = Headroom::of(&self.root, self.min_free) else {
             return Ok(());
         };
         let spared = match self.limit {

@@ -113,8 +113,12 @@ pub(crate) fn reserve_bytes(folder: &Path) -> u64 {
 }
 
 /// A file system as another writer than the node sees it, in bytes.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Headroom {
     pub(crate) free: u64,
+    pub(crate) total: u64,
+    /// The size of a node's reserve.
+    pub(crate) reserve: u64,
     /// What a node needs to take messages, and the default minimum once more for those messages.
     pub(crate) for_node: u64,
 }
@@ -125,6 +129,8 @@ impl Headroom {
         let usage = Usage::of(folder).filter(|usage| usage.total > 0)?;
         Some(Self {
             free: usage.free,
+            total: usage.total,
+            reserve: usage.reserve(),
             for_node: (usage.min_free(min_free)).saturating_add(usage.min_free(None)),
         })
     }

@@ -1,0 +1,58 @@
+//! The thread that looks after the log files between lines, and publishes the space that they take.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tracing::warn;
+
+use super::files::{LogSpace, Writer};
+use crate::core::monitor::OperatorWarning;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// Between two log lines about a shortage that lasts.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// The thread's last measurement. Reading it never waits for the disk.
+#[derive(Debug)]
+pub(super) struct Upkeep(Arc<Mutex<LogSpace>>);
+
+impl Upkeep {
+    pub(super) fn start(files: Writer) -> io::Result<Self> {
+        let latest = Arc::new(Mutex::new(files.maintain()));
+        let shared = Arc::clone(&latest);
+        let mut warned_at: Option<Instant> = None;
+        let run = move || {
+            loop {
+                thread::sleep(PERIOD);
+                let space = files.maintain();
+                if let Some(it) = space.warning()
+                    && warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+                {
+                    warned_at = Some(Instant::now());
+                    warn!(warning = it.code, advice = it.advice, "{}", it.message);
+                }
+                *shared.lock() = space;
+            }
+        };
+        thread::Builder::new()
+            .name("log-upkeep".to_owned())
+            .spawn(run)?;
+        Ok(Self(latest))
+    }
+
+    pub(super) fn space(&self) -> LogSpace {
+        self.0.lock().clone()
+    }
+}
+
+impl LogSpace {
+    pub(crate) fn warning(&self) -> Option<OperatorWarning> {
+        let advice = "delete the files in that folder, which is safe while the node runs; \
+                      logging.max_total_size limits them";
+        let message = self.shortage.clone()?;
+        Some(OperatorWarning::new("log_files_large", message, advice))
+    }
+}
