@@ -2,6 +2,8 @@
 
 import base64
 import os
+import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -10,6 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from string import Template
 
 from control_plane import (
     ControlPlane,
@@ -31,6 +34,7 @@ FIRST_RELEASE = "bd87ee8"
 LAST_RELEASE = "022334e"
 
 KEY = base64.b64encode(b"a" * 32).decode()
+FINGERPRINT = "ea65aedb823f11de8267af242a21f3b701329d57b49a56f455a5c06399ccb387"
 OTHER_KEY = base64.b64encode(b"b" * 32).decode()
 ENCRYPTED = f"encryption.enabled=true,encryption.key={KEY}"
 OTHERWISE_ENCRYPTED = f"encryption.enabled=true,encryption.key={OTHER_KEY}"
@@ -39,6 +43,7 @@ NO_AUTH = "auth.rootPassword=,auth.sharedSecret="
 AUTH = {"root-username": "iggy", "root-password": PASSWORD, "shared-secret": SHARED_SECRET}
 KEY_DIFFERS = "holds the encryption key"
 SECRET_DIFFERS = "the shared secret differs"
+KEY_DROPPED = "a previous encryption key that the values lack"
 
 
 def key_in(secret: str) -> str:
@@ -125,6 +130,98 @@ def rotation(release: Release) -> None:
             accepts = pod.variables.get("IGGY_CLUSTER_AUTH_PREVIOUS_SHARED_SECRET", "")
             expect((signs, accepts) == (current, previous), f"{pod.name} misses round {number}")
     release.expect_message()
+
+
+def key_rotation(release: Release) -> None:
+    """The manual's rounds change the key twice. Only its own fingerprint lets a key go."""
+    manual = (ROOT / "docs/kubernetes.md").read_text()
+    add, swap, retire, *rest = re.findall(r"(?m)^change (.*encryption\..*)", manual)
+    # Unlike the other two, this key has bytes of all kinds.
+    second = base64.b64encode(bytes(range(255, 0, -8))).decode()
+
+    def change(line: str, **variables: str) -> str:
+        flags = shlex.split(Template(line).substitute(variables))
+        chart = str(release.chart)
+        return release.helm("upgrade", "biplane", chart, "--reset-then-reuse-values", *flags)
+
+    def rotate(old: str, new: str) -> None:
+        for line, current in [(add, old), (swap, new)]:
+            change(line, OLD=old, NEW=new)
+            release.roll_out()
+            for pod in release.kubelet.pods.values():
+                expect(pod.variables["IGGY_ENCRYPTION_KEY"] == current, f"{pod.name} misses {line}")
+        release.expect_message()
+
+    def retire_as(fingerprint: str) -> str:
+        return change(retire, FINGERPRINT=fingerprint)
+
+    def as_root(command: str) -> str:
+        login = f"--address {release.pod(0).url('')} --username iggy --password {PASSWORD}"
+        return output_of(release.pod(0), f"biplane {command} {login}")
+
+    def fingerprints() -> set[str]:
+        return set(re.findall(r"\b[0-9a-f]{64}\b", as_root("status --json")))
+
+    release.install(ENCRYPTED)
+    release.roll_out()
+    release.send_message()
+    [of_first] = fingerprints()
+    rotate(KEY, second)
+    [of_second] = fingerprints() - {of_first}
+    release.refuses(KEY_DROPPED, change, "--set-json encryption.previousKeys=[]")
+    as_root("topic purge s t --yes")
+    retire_as(of_first)
+    release.roll_out()
+    expect("previous-encryption-keys" not in release.secret(), "the retired key is still there")
+    release.add_message()
+
+    # The first key's fingerprint is still set, and the message needs the second key.
+    rotate(second, OTHER_KEY)
+    release.refuses(KEY_DROPPED, change, "--set-json encryption.previousKeys=[]")
+    release.refuses(f"with the fingerprint {of_second}", retire_as, of_first)
+    release.refuses(KEY_DROPPED, retire_as, "0" * 64)
+    # A third rotation whose first round replaces the list.
+    release.refuses(KEY_DROPPED, change, Template(add).substitute(NEW=KEY))
+
+    for line in rest:
+        change(line)
+    release.roll_out()
+    is_set = "IGGY_ENCRYPTION_RETIRED_KEYS" in release.pod(0).variables
+    expect(not is_set, "the manual's rounds leave a key retired")
+    release.expect_message()
+
+
+def retired_keys(release: Release) -> None:
+    """A fingerprint releases one key of several, in an upgrade and in an install over volumes."""
+    third = base64.b64encode(b"c" * 32).decode()
+    retired = f"encryption.retiredKeys={{{FINGERPRINT}}}"
+    release.install(OTHERWISE_ENCRYPTED, f"encryption.previousKeys={{{KEY},{third}}}", retired)
+    release.refuses(KEY_DROPPED, release.upgrade, f"encryption.previousKeys={{{KEY}}}")
+    release.upgrade(f"encryption.previousKeys={{{third}}}")
+    release.uninstall()
+    release.refuses(KEY_DROPPED, release.install, OTHERWISE_ENCRYPTED, retired)
+
+
+def secret_forms(release: Release) -> None:
+    """The chart refuses a secret of a wrong form, or in a wrong place, and does not print it."""
+    for name, secret in [
+        ("auth.rootPassword", "zq"),
+        ("auth.rootPassword", "long" * 26),
+        ("auth.sharedSecret", "too-short"),
+        ("auth.previousSharedSecret", "too-short"),
+        ("auth.sharedSecret", "1234567890" * 4),
+        ("encryption.key", KEY[1:]),
+        ("encryption.previousKeys", OTHER_KEY[1:]),
+        ("encryption.retiredKeys", OTHER_KEY),
+    ]:
+        for value in [secret, f"{{{secret}}}"]:
+            try:
+                release.install(ENCRYPTED, f"{name}={value}")
+            except Failure as failure:
+                expect(name.partition(".")[2] in str(failure), f"{name} is not named: {failure}")
+                expect(secret not in str(failure), f"{name} is printed: {failure}")
+            else:
+                raise Failure(f"the chart accepts {name}={value}")
 
 
 def sick_pod(release: Release) -> None:
@@ -228,6 +325,18 @@ def ipv6(release: Release) -> None:
     release.upgrade("listenAddress=0.0.0.0")
     release.roll_out()
     expect(not release.pod(0).is_ready("[::1]"), "listenAddress has no effect")
+
+
+def shards(release: Release) -> None:
+    """The example in values.yaml limits the shards, and pins no thread."""
+    example = re.search(r"env: .*CPU_ALLOCATION.*", (release.chart / "values.yaml").read_text())
+    if not example:
+        raise Failure("values.yaml does not say how to limit the shards")
+    # Fewer than any host has CPUs.
+    variables = re.findall(r"(\w+): (\w+)", re.sub(r"\d+", "1", example[0]))
+    release.install("replicas=1", *(f"env.{name}={value}" for name, value in variables))
+    release.roll_out()
+    expect(has_said(release.pod(0), "shards=1 pinned=[]"), "the example has another effect")
 
 
 def make_token(release: Release) -> None:
@@ -403,11 +512,15 @@ CHECKS = [
     reinstall,
     upgrade_secrets,
     rotation,
+    key_rotation,
+    retired_keys,
+    secret_forms,
     sick_pod,
     http_changes,
     released_chart,
     last_chart,
     ipv6,
+    shards,
     service_monitor,
     backup,
     resize,

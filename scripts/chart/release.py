@@ -150,6 +150,9 @@ class Release:
         self.request("/streams", {"name": "s"})
         topic = {"name": "t", "partitions_count": 1, "compression_algorithm": "none"}
         self.request("/streams/s/topics", topic | {"message_expiry": 0, "max_topic_size": 0})
+        self.add_message()
+
+    def add_message(self) -> None:
         partitioning = {"kind": "balanced", "value": ""}
         self.request(MESSAGES, {"partitioning": partitioning, "messages": [{"payload": PAYLOAD}]})
 

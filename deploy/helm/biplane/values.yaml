@@ -30,7 +30,8 @@ encryption:
   key: ""
   # Keys that only decrypt. An existing Secret has them as previous-encryption-keys: [KEY,KEY]
   previousKeys: []
-  # Fingerprints of the keys that the nodes may start without.
+  # Fingerprints of the keys that the nodes may start without. A key may leave previousKeys only if
+  # its fingerprint is here. Clear the list once that change has reached all pods.
   retiredKeys: []
 
 tls:
@@ -96,6 +97,12 @@ env: {}
 envFrom: []
 
 # A node takes half of its memory limit as its budget.
+#
+# Without a CPU limit, it starts a shard for each CPU of its host, up to 64, and uses them as its
+# load grows. An idle shard costs a thread and about 0.3 MiB; 64 of them about double the CPU time
+# of an idle node. A CPU limit also limits the shards. To limit only the shards, set both of these,
+# since a number alone pins the threads to CPUs that other pods use too:
+#   env: { IGGY_SHARDING_CPU_ALLOCATION: 4, IGGY_SHARDING_PIN_CORES: false }
 resources:
   requests: { cpu: 500m, memory: 2Gi }
   limits: { memory: 2Gi }

@@ -46,12 +46,34 @@
 {{- range $rule, $isBroken := $rules }}
 {{- if $isBroken }}{{ fail $rule }}{{ end }}
 {{- end }}
+{{- include "biplane.checkSecretForms" . }}
 {{- range .maintenance.pods }}
 {{- if ge (int .) (int $.Values.replicas) }}{{ fail (printf "maintenance.pods: there is no pod %v" .) }}{{ end }}
 {{- end }}
 {{- range $key, $_ := .env }}
 {{- if regexMatch "^(POD_INDEX|IGGY_((CONFIG_)?PATH|ROOT_.*|ENCRYPTION_.*|CLUSTER_(ENABLED|NODES_.*|AUTH_SHARED_SECRET)|(TCP|HTTP|QUIC|WEBSOCKET)_(ENABLED|ADDRESS)))$" $key }}
 {{- fail (printf "env.%s contradicts what the chart sets from its other values" $key) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/* Takes the values. These rules are not in the schema, whose errors print the value. */}}
+{{- define "biplane.checkSecretForms" -}}
+{{- $shared := list "at least 32 characters, not all of them digits" "^.{32,}$" "[^0-9]" }}
+{{- $key := list "the base64 of 32 bytes, as `openssl rand -base64 32` prints it" "^[A-Za-z0-9+/]{43}=$" }}
+{{- $fingerprint := list "a key's fingerprint, as `biplane status` prints it" "^[0-9a-f]{64}$" }}
+{{- range $name, $rule := dict
+  "auth.rootPassword" (list (compact (list .auth.rootPassword)) (list "3 to 100 characters" "^.{3,100}$"))
+  "auth.sharedSecret" (list (compact (list .auth.sharedSecret)) $shared)
+  "auth.previousSharedSecret" (list (compact (list .auth.previousSharedSecret)) $shared)
+  "encryption.key" (list (compact (list .encryption.key)) $key)
+  "each of encryption.previousKeys" (list .encryption.previousKeys $key)
+  "each of encryption.retiredKeys" (list .encryption.retiredKeys $fingerprint)
+}}
+{{- range $value := first $rule }}
+{{- range $pattern := rest (last $rule) }}
+{{- if not (regexMatch $pattern $value) }}{{ fail (printf "%s must be %s" $name (first (last $rule))) }}{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}

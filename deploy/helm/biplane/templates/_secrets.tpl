@@ -78,8 +78,11 @@ A key is missing if there are no volumes or nothing tells. Plain volumes have an
 {{- fail (printf "the Secret %s holds the encryption key of this release, and the values give another or none. Give that key, or first add the new one to encryption.previousKeys and then swap the two. To start afresh, uninstall, save the key for your backups, and delete the volumes and that Secret" $secret) }}
 {{- end }}
 {{- range $heldPrevious }}
-{{- if not (or (has . $previous) (eq . (trim $wanted)) $values.retiredKeys) }}
-{{- fail (printf "the Secret %s holds a previous encryption key that the values lack. Give it, or save it for your backups and name its fingerprint in encryption.retiredKeys" $secret) }}
+{{- if not (or (has . $previous) (eq . (trim $wanted))) }}
+{{- $fingerprint := include "biplane.fingerprint" . }}
+{{- if not (has $fingerprint ($values.retiredKeys | default list)) }}
+{{- fail (printf "the Secret %s holds a previous encryption key that the values lack, with the fingerprint %s. Keep it in encryption.previousKeys. If `biplane status` shows that no message needs it, save it for your backups and name that fingerprint in encryption.retiredKeys" $secret $fingerprint) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
