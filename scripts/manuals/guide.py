@@ -4,13 +4,16 @@ Only the addresses change, to free loopback ports, and rustc stands in for cargo
 programs with the libraries that `cargo test --workspace` has built.
 """
 
+import json
 import re
 import shlex
 import signal
 import sys
 import tempfile
+import time
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from chapters import parse_arguments, run_chapter
 from first_pages import getting_started, readme
@@ -38,6 +41,12 @@ CERTIFICATES = """
     openssl req $key -subj /CN=node -keyout node.key -out node.csr
     echo subjectAltName=IP:127.0.0.1 > names
     openssl x509 -req -in node.csr -CA ca.pem -CAkey ca.key -set_serial 1 -extfile names > node.pem
+"""
+# A body for `bill` of dead_letters.py.
+FAILS_TWICE = """
+    bill.calls = getattr(bill, "calls", 0) + 1
+    if bill.calls % 3:
+        raise OSError("not yet")
 """
 
 
@@ -76,6 +85,14 @@ def fails(job: Job, words: str) -> None:
     if job.code() == 0:
         raise Broken(f"no failure of {job.report()}")
     job.says(words)
+
+
+def edit(box: Sandbox, project: Project, name: str, pattern: str, replacement: str) -> None:
+    """Installs a Python program of the guide with one change."""
+    program, changes = re.subn(pattern, replacement, project.files[name])
+    if changes != 1:
+        raise Broken(f"{name} has {pattern!r} {changes} times")
+    write_python(box, name, program)
 
 
 def first_steps(box: Sandbox, project: Project) -> None:
@@ -253,10 +270,7 @@ def backlog(box: Sandbox, project: Project) -> None:
     box.run("biplane topic create cafe orders --partitions 32")
     set_up(box, project)
     box.run("seq -f 'order %g' 2500 | biplane produce cafe orders --partition 31")
-    program, changes = re.subn("IDLE_PAUSE = .*", "IDLE_PAUSE = 86400", project.files["worker.py"])
-    if changes != 1:
-        raise Broken("worker.py does not name its pause")
-    write_python(box, "worker.py", program)
+    edit(box, project, "worker.py", "IDLE_PAUSE = .*", "IDLE_PAUSE = 86400")
     box.start(f"env {project.command(WORKERS['python'])}").says("order 2500")
 
 
@@ -275,6 +289,124 @@ def ctrl_c_without_nodes(box: Sandbox, project: Project) -> None:
         worker.stop(signal.SIGINT)
 
 
+def start_all(box: Sandbox, project: Project, word: str) -> list[Job]:
+    """Returns once each producer and worker has logged in, or one of them has ended."""
+    jobs = start_workers(box, project)
+    for language, producer in PRODUCERS.items():
+        produce = project.command(producer).partition("|")[2]
+        jobs.append(box.spawn(f"while echo {word} {language}; do sleep 0.2; done | {produce}"))
+
+    def have_logged_in() -> bool:
+        if any(job.has_ended() for job in jobs):
+            return True
+        group = box.run("biplane group describe cafe orders billing --json || echo {}")
+        stored = box.run("biplane consume cafe orders")
+        have_sent = all(f"{word} {language}" in stored for language in PRODUCERS)
+        return have_sent and json.loads(group).get("members") == len(WORKERS)
+
+    wait(lambda: "\n".join(job.report() for job in jobs), have_logged_in)
+    return jobs
+
+
+def expect_exits(jobs: list[Job]) -> None:
+    for job in jobs:
+        job.ends_with(1)
+        job.says("the token no longer works")
+
+
+def deleted_token(box: Sandbox, project: Project) -> None:
+    use_nodes(box, 1)
+    set_up(box, project)
+    # With such a pause, the client's heartbeat meets the refusal first, and reports it to nobody.
+    edit(box, project, "group_loop.py", "milliseconds=10", "seconds=15")
+    jobs = start_all(box, project, "first")
+    for user in ["checkout", "billing"]:
+        box.run(f"biplane token delete first --user {user} --yes")
+    expect_exits(jobs)
+
+
+def expired_token(box: Sandbox, project: Project) -> None:
+    """The programs notice the expiry when their node restarts."""
+    [node] = use_nodes(box, 1)
+    project.install(box)
+    # On a starved machine, a short token may expire before the programs have logged in.
+    for seconds in [4, 16, 64]:
+        expiring = f"--with-token --expiry {seconds}s"
+        box.run(f"set -e\n{project.command('user create').replace('--with-token', expiring)}")
+        expiry = time.monotonic() + seconds
+        jobs = start_all(box, project, f"within-{seconds}")
+        if not any(job.has_ended() for job in jobs):
+            break
+        for job in jobs:
+            job.kill()
+        box.run("biplane user delete checkout --yes && biplane user delete billing --yes")
+    time.sleep(max(0, expiry - time.monotonic()))
+    node.stop()
+    serve(box, 0)
+    expect_exits(jobs)
+
+
+def dead_letters(box: Sandbox, project: Project) -> None:
+    """Failing orders block no other, wait for their topic, and are replayed once and unchanged."""
+
+    def messages(topic: str) -> list[dict[str, Any]]:
+        return list(map(json.loads, box.run(f"biplane consume cafe {topic} --json").splitlines()))
+
+    def start_worker(work: str) -> Job:
+        edit(box, project, "dead_letters.py", r"(?s)    customer, order = .*?flush=True\)", work)
+        return box.start(f"env {project.command('python dead_letters.py')}")
+
+    def wait_for_worker() -> None:
+        lags = "biplane group describe cafe orders billing --json | jq -e '[.partitions[].lag]"
+        box.until(f"{lags} == [0,0,0]'")
+
+    use_nodes(box, 1)
+    set_up(box, project)
+    produce = "biplane produce cafe orders"
+    box.run(f"printf 'broken\\nada order-1\\n' | {produce} --partition 2 -H source=till")
+    box.run(f"printf '\\377%0300d\\n' 0 | {produce} --partition 1")
+    # These headers fill all but 10 of the 100,000 bytes that a message may have for them.
+    headers = [f"-H {number:03}={'x' * 87}" for number in range(999)] + [f"-H end={'x' * 77}"]
+    box.run(f"echo full | {produce} --partition 0 {' '.join(headers)}")
+    failing = [message for message in messages("orders") if message["offset"] == 0]
+
+    worker = box.start(f"env {project.command('python dead_letters.py')}")
+    worker.says("joining again after")
+    box.run(f"set -e\n{project.command('topic create cafe failed-orders')}")
+    wait_for_worker()
+    worker.says("ada order-1")
+    worker.stop()
+    listed = list(map(json.loads, box.run(project.command("jq -c")).splitlines()))
+    told = {letter["partition"]: letter["headers"] for letter in listed}
+    if len(listed) != 3 or told[2]["source"] != "till" or "ValueError" not in told[2]["error"]:
+        raise Broken(f"the dead letters are {listed}")
+
+    # They fail again after the first replay, and succeed at the last attempt after the second.
+    replay = project.command("--from-json")
+    worker = start_worker("    print('attempt', flush=True)\n    raise OSError('again')")
+    box.run(replay)
+    wait_for_worker()
+    worker.stop()
+    errors = [letter["headers"]["error"] for letter in messages("failed-orders")]
+    if worker.told().count("attempt") != 3 * 3 or errors.count("OSError('again')") != 3:
+        raise Broken(f"the errors are {errors} after {worker.report()}")
+    worker = start_worker(FAILS_TWICE)
+    box.run(replay.replace("produce cafe orders", "produce cafe absent"), code=1)
+    box.run(replay)
+    box.run(replay)
+    wait_for_worker()
+    worker.stop()
+    if len(messages("failed-orders")) != 6:
+        raise Broken(f"an order that succeeds at last is a dead letter: {worker.report()}")
+
+    def identity(message: dict[str, Any]) -> list[object]:
+        return [message.get(key) for key in ["partition", "id", "payload", "payload_base64"]]
+
+    stored = list(map(identity, messages("orders")))
+    if [stored.count(identity(message)) for message in failing] != [3, 3, 3]:
+        raise Broken(f"after two replays the topic holds {stored}")
+
+
 CHAPTERS = [
     first_steps,
     tls,
@@ -283,6 +415,9 @@ CHAPTERS = [
     recreated_topic,
     backlog,
     ctrl_c_without_nodes,
+    deleted_token,
+    expired_token,
+    dead_letters,
 ]
 
 

@@ -18,7 +18,7 @@ def blocks(page: str) -> list[tuple[str, str]]:
 
 def write_python(box: Sandbox, name: str, text: str) -> None:
     """Refuses a program that would fail in only some of its runs."""
-    if "apache_iggy" in text and "os._exit(0)" not in text:
+    if "apache_iggy" in text and "os._exit(0)" not in text and "worker.main(" not in text:
         raise Broken(f"{name} must end with os._exit(0): the client can abort Python's shutdown")
     (box.folder / name).write_text(box.localize(text))
 
