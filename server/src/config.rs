@@ -54,6 +54,7 @@ pub use problem::{Place, Problem};
 pub(crate) use resources::MEMORY_BUDGET_MIN;
 pub use resources::Resources;
 pub use safety::Safety;
+pub(crate) use secrets::{HIDDEN, without_credentials};
 pub use sections::{
     AdvertisedAddress, Cluster, ClusterAuth, ClusterTls, Config, Http, HttpCors, HttpJwt, HttpTls,
     ListenerTls, Logging, Ports, RosterNode, WebSocket,
@@ -218,6 +219,7 @@ impl Config {
         encryption::validate(&table, &mut problems);
         warnings.extend(encryption::unused_key(&table));
         forget(&mut table);
+        encryption::forget_misplaced_keys(&mut table);
         let config = match config {
             Ok(mut config) => {
                 config.effective = table;
@@ -253,7 +255,9 @@ impl Config {
 
     /// The values in effect as a file, without the secrets.
     pub fn effective_text(&self) -> String {
-        toml::to_string(&self.effective).unwrap_or_default()
+        let mut shown = self.effective.clone();
+        (shown.iter_mut()).for_each(|(_, value)| secrets::hide_credentials(value));
+        toml::to_string(&shown).unwrap_or_default()
     }
 
     /// Notes what a listener was bound to, in the values in effect.

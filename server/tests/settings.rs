@@ -1,6 +1,8 @@
 //! What `biplane config check` and a boot make of settings and files from elsewhere: those of a
 //! later Apache Iggy, variables of other programs, `.env` files and certificates.
 
+mod secrets;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -58,14 +58,21 @@ pub(super) fn validate(table: &Table, problems: &mut Problems) {
     problems.check(are_keys, PREVIOUS, format!("each entry must be {form}"));
     let rule = format!("must have at most {PREVIOUS_KEYS_MAX} entries");
     problems.check(previous.len() <= PREVIOUS_KEYS_MAX, PREVIOUS, rule);
-    // An operator may have put the key itself there.
-    problems.values.remove(RETIRED);
     let rule = "each entry must be a key's fingerprint, as `biplane status` prints it";
     problems.check(
         list_of(table, RETIRED).into_iter().all(is_fingerprint),
         RETIRED,
         rule,
     );
+}
+
+/// Removes what is no fingerprint from the retired keys, since it may be the key itself. While
+/// encryption is off, no rule refuses that, and the values in effect would show it.
+pub(super) fn forget_misplaced_keys(table: &mut Table) {
+    if let Some(Value::Array(mut entries)) = layers::remove(table, RETIRED) {
+        entries.retain(|entry| entry.as_str().is_some_and(is_fingerprint));
+        layers::put(table, RETIRED, Value::Array(entries));
+    }
 }
 
 /// The warning of a key that is set while encryption is off. The table still has its secrets.
@@ -79,6 +86,20 @@ impl Variables {
     /// The key for encryption at rest, if there is a valid one.
     pub(crate) fn encryption_key(&self) -> Option<Zeroizing<[u8; 32]>> {
         decode(self.get(VARIABLE)?)
+    }
+
+    /// Adds the keys of a configuration file's text, unless variables replace them.
+    fn add_encryption_keys(&mut self, text: &str) {
+        let mut table = layers::read(text, &mut Problems::default());
+        if let Some(key) = key_of(&table) {
+            self.set_default(VARIABLE, key);
+        }
+        let previous = Zeroizing::new(list_of(&table, PREVIOUS).join(","));
+        if !previous.is_empty() {
+            let list = Zeroizing::new(format!("[{}]", *previous));
+            self.set_default(PREVIOUS_VARIABLE, &list);
+        }
+        forget(&mut table);
     }
 
     /// The valid keys among `encryption.previous_keys`.
@@ -100,17 +121,23 @@ impl Config {
         };
         let text = read_file(&file)?;
         let config = Self::check(&text, variables).into_config(Some(&file))?;
-        let mut table = layers::read(&text, &mut Problems::default());
-        if let Some(key) = key_of(&table) {
-            variables.set_default(VARIABLE, key);
-        }
-        let previous = Zeroizing::new(list_of(&table, PREVIOUS).join(","));
-        if !previous.is_empty() {
-            let list = Zeroizing::new(format!("[{}]", *previous));
-            variables.set_default(PREVIOUS_VARIABLE, &list);
-        }
-        forget(&mut table);
+        variables.add_encryption_keys(&text);
         Ok(config)
+    }
+
+    /// The same for a tool that checks a node's encryption keys, and reads no other setting. `None`
+    /// if it sees no `encryption.key`, which may be in a variable that only the node has.
+    pub(crate) fn with_visible_keys(
+        file: Option<&Path>,
+        variables: &mut Variables,
+    ) -> Result<Option<Self>, ConfigError> {
+        // A missing key counts as a problem of `encryption.enabled`.
+        let is_read = |key: &str| [KEY, PREVIOUS, RETIRED].contains(&key);
+        let config = Self::for_keys(is_read, file, variables)?;
+        if let Some(file) = file.map(Path::to_owned).or(variables.config_file().1) {
+            variables.add_encryption_keys(&read_file(&file)?);
+        }
+        Ok(variables.get(VARIABLE).is_some().then_some(config))
     }
 
     /// The same for a tool that needs neither the key nor the shared secret.

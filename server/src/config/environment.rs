@@ -12,6 +12,7 @@ use super::foreign::{SettingClassifier, SettingEffect};
 use super::layers;
 use super::problem::{Place, Problems};
 use super::schema::{self, Kind};
+use super::secrets;
 use super::typing::typed;
 use super::variables::{Variables, is_exempt};
 
@@ -54,22 +55,16 @@ pub(super) fn overlay(
         if is_exempt(name) {
             continue;
         }
-        let Some((path, kind)) = key_of(name) else {
+        let Some((path, _)) = key_of(name) else {
             if !is_of_service(name, text) {
                 unknown.push((name, text));
             }
             continue;
         };
-        // Said here, so that no later text has to know whether it may quote.
         let value = typed(text);
         problems
             .places
             .insert(path.clone(), Place::Variable(name.to_owned()));
-        if !kind.is_secret() {
-            problems.values.insert(path.clone(), value.to_string());
-        } else {
-            problems.values.remove(&path);
-        }
         if path.contains('[') {
             entries.insert(path, value);
         } else {
@@ -80,7 +75,7 @@ pub(super) fn overlay(
     let classifier = SettingClassifier::of(table);
     for (name, text) in unknown {
         let effect = classifier.variable(&name["IGGY_".len()..], text);
-        let name = name.escape_debug().to_string();
+        let name = secrets::shown_name(name);
         match effect {
             SettingEffect::Harmless(reason) => {
                 warnings.push(format!("{name} has no effect: {reason}"))
@@ -106,10 +101,6 @@ fn replace_arrays(table: &mut Table, entries: BTreeMap<String, Value>, problems:
             problems
                 .places
                 .retain(|path, place| !(path.starts_with(&below) && from_file(place)));
-            let places = &problems.places;
-            problems
-                .values
-                .retain(|path, _| !path.starts_with(&below) || places.contains_key(path));
         }
     }
     for (path, value) in entries {
@@ -118,7 +109,7 @@ fn replace_arrays(table: &mut Table, entries: BTreeMap<String, Value>, problems:
 }
 
 /// The path a variable stands for, with indices, and its key's type.
-fn key_of(name: &str) -> Option<(String, Kind)> {
+pub(super) fn key_of(name: &str) -> Option<(String, Kind)> {
     let rest = name.strip_prefix("IGGY_")?;
     schema::keys().find_map(|key| {
         let template = key

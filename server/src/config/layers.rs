@@ -26,10 +26,9 @@ fn describe(text: &str, error: &toml::de::Error) -> Problem {
         .lines()
         .nth(line - 1)
         .and_then(|text| text.split_once('='));
-    let key = key.map(|(key, _)| key.trim()).filter(|key| {
-        key.bytes()
-            .all(|byte| byte.is_ascii_lowercase() || matches!(byte, b'_' | b'.'))
-    });
+    // A line with only a base64 secret has an `=` too.
+    let is_known = |name: &&str| schema::keys().any(|key| key.path.ends_with(*name));
+    let key = key.map(|(key, _)| key.trim()).filter(is_known);
     Problem {
         place: Place::Line(line),
         key: key.unwrap_or_default().to_owned(),
@@ -64,8 +63,8 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, path: &str, value: &Spanned<DeValue<'_>>) -> Value {
-        let read = match value.get_ref() {
-            DeValue::Table(table) => return Value::Table(self.table(path, table)),
+        match value.get_ref() {
+            DeValue::Table(table) => Value::Table(self.table(path, table)),
             DeValue::Array(array) => {
                 let entries = array.iter().enumerate().map(|(index, entry)| {
                     let below = format!("{path}[{index}]");
@@ -83,20 +82,8 @@ impl Reader<'_> {
             DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
                 .map_or(Value::Float(f64::MAX), Value::Integer),
             DeValue::Float(number) => Value::Float(number.as_str().parse().unwrap_or(f64::NAN)),
-        };
-        if !is_secret(path) {
-            self.problems
-                .values
-                .insert(path.to_owned(), read.to_string());
         }
-        read
     }
-}
-
-/// True for a secret and for whatever a wrong file has below one.
-pub(super) fn is_secret(path: &str) -> bool {
-    let path = pattern(path);
-    schema::keys().any(|key| key.kind.is_secret() && path.starts_with(key.path))
 }
 
 pub(super) fn join(path: &str, name: &str) -> String {

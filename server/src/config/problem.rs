@@ -33,7 +33,7 @@ pub struct Problem {
     pub place: Place,
     /// Dotted path of the key; empty for a text that is no TOML.
     pub key: String,
-    /// The value as the file would write it; none for a secret, or where there is none.
+    /// The value as the file would write it; none where it may be a secret, or there is none.
     pub value: Option<String>,
     /// What is wrong and what would be right.
     pub rule: String,
@@ -60,7 +60,7 @@ pub(super) struct Problems {
     pub(super) found: Vec<Problem>,
     /// Where each value of the file and the environment was said, by its path with indices.
     pub(super) places: BTreeMap<String, Place>,
-    /// The same values as text, without the secrets.
+    /// The values of known keys as text, without those that may be secrets.
     pub(super) values: BTreeMap<String, String>,
 }
 

@@ -4,9 +4,10 @@
 use toml::{Table, Value};
 
 use super::foreign::{EXTERNAL_AUTH_TABLE, SettingClassifier, SettingEffect};
-use super::layers::{get, is_secret, join, pattern};
+use super::layers::{get, join, pattern};
 use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
+use super::secrets;
 use super::values::{ConfigDuration, ConfigSize, parse_expiry};
 
 /// What was said of keys this server does not know, where that is allowed.
@@ -96,13 +97,25 @@ impl Checker<'_> {
         self.warnings.push(warning);
     }
 
+    /// Records the value for messages, too. Only a known key gets here: an unknown one may be a
+    /// misspelled or misplaced secret.
     fn leaf(&mut self, path: &str, key: &Key, value: &mut Value) -> bool {
-        if !is_secret(path) {
-            let text = value.to_string();
-            self.problems.values.entry(path.to_owned()).or_insert(text);
+        if !key.kind.is_secret() && secrets::replace_private_key(value) {
+            let warning = format!("{path} holds a private key; set it to the path of a file");
+            self.warnings.push(warning);
+        }
+        let is_hidden = secrets::may_hold_secret(key.path);
+        if !is_hidden {
+            let mut shown = value.clone();
+            secrets::hide_credentials(&mut shown);
+            (self.problems.values).insert(path.to_owned(), shown.to_string());
         }
         let from_variable = matches!(self.problems.places.get(path), Some(Place::Variable(_)));
-        if let Err(rule) = read(key, value, from_variable) {
+        if let Err(mut rule) = read(key, value, from_variable) {
+            // The rules of durations and sizes quote the text.
+            if let Some(text) = value.as_str().filter(|_| is_hidden) {
+                rule = rule.replace(&format!("\"{text}\""), "the value");
+            }
             self.problems.add(path, rule);
             return false;
         }

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::ConfigError;
+use super::{ConfigError, environment, secrets};
 
 /// Names that are accepted and are not keys.
 const EXEMPT: [&str; 14] = [
@@ -52,13 +52,34 @@ impl Variables {
     /// Those of this process, and below them those of the `.env` file.
     ///
     /// # Errors
-    /// [`ConfigError::DotEnv`] when that file exists and cannot be read.
+    /// [`ConfigError::DotEnv`] when that file exists and cannot be read, and [`ConfigError::Rule`]
+    /// when the line of a secret has become part of another variable.
     pub fn of_process() -> Result<Self, ConfigError> {
         let own = std::env::vars_os().filter_map(|(name, value)| {
             // A name or value that is no text can be none of ours.
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
-        Self::of(own).with_env_file()
+        let variables = Self::of(own).with_env_file()?;
+        variables.check_joined_lines()?;
+        Ok(variables)
+    }
+
+    /// Refuses a variable that messages show, if it contains the assignment of a secret.
+    fn check_joined_lines(&self) -> Result<(), ConfigError> {
+        let is_shown = |name: &str| match environment::key_of(name) {
+            Some((_, kind)) => !kind.is_secret(),
+            None => [CONFIG_PATH, "IGGY_ROOT_USERNAME", "RUST_LOG"].contains(&name),
+        };
+        for (name, value) in self.named.iter().filter(|(_, value)| value.contains('=')) {
+            if let Some(secret) = secrets::assigned_within(value).filter(|_| is_shown(name)) {
+                let reason = format!(
+                    "its value contains {secret}; put each variable on a line of its own, and \
+                     close all quotes"
+                );
+                return Err(ConfigError::rule(name, reason));
+            }
+        }
+        Ok(())
     }
 
     /// These, and below them those of the `.env` file that they name, or that lies here or above.

@@ -1,5 +1,7 @@
 //! The front page of `biplane --help`, and `biplane completions`.
 
+mod secrets;
+
 use std::fmt::Write as _;
 use std::process::ExitCode;
 
@@ -138,6 +140,7 @@ pub fn parse(command: clap::Command) -> clap::ArgMatches {
         .nth(1)
         .is_some_and(|word| word == super::backup::NAME);
     let matches = arrange(command).try_get_matches().unwrap_or_else(|error| {
+        let error = secrets::hide(error);
         let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
         let is_address = flag.is_some_and(|flag| flag.starts_with("--address"));
         if is_backup && is_address && error.kind() == ErrorKind::ValueValidation {

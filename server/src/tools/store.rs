@@ -144,7 +144,7 @@ impl Location {
     /// What looks like a URL is never taken for a folder.
     pub(super) fn parse(argument: &Path) -> Result<Self, StoreError> {
         let text = argument.to_string_lossy();
-        let refusal = |why| StoreError::Address(text.to_string(), why);
+        let refusal = |why| StoreError::Address(crate::config::without_credentials(&text), why);
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
             && (scheme.chars())

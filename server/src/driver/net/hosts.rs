@@ -314,7 +314,8 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
-    let parts = text.rsplit_once(':');
+    // A user and password must reach neither a name server nor an error.
+    let parts = text.rsplit_once(':').filter(|_| !text.contains('@'));
     let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.ok_or("is not HOST:PORT")?;
     first_address(host, port).map_err(|error| error.to_string())
