@@ -95,6 +95,14 @@ impl UsedKeys {
         (self.0.get(key)).is_some_and(|usage| usage.period.ended_at.is_none())
     }
 
+    /// Whether the cluster has gone back to `key` more often than to every other required key. That
+    /// ends when it changes to one of those again, or retires them.
+    pub(super) fn has_returned_to(&self, key: &str) -> bool {
+        let returns = |key: &str| self.0.get(key).map_or(0, |usage| usage.period.number);
+        let others = self.required().filter(|other| *other != key);
+        (others.map(|other| returns(other)).max()).is_some_and(|most| returns(key) > most)
+    }
+
     /// Returns one required key, preferably a current one, for formats that can name only one.
     pub(crate) fn latest(&self) -> Option<String> {
         self.required()

@@ -15,7 +15,7 @@ pub(crate) mod advice;
 mod boot;
 mod boot_error;
 mod diagnostics;
-mod encryption;
+pub(crate) mod encryption;
 mod event_loop;
 mod exports;
 mod limit_gauges;

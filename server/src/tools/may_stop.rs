@@ -1,5 +1,5 @@
 //! `biplane may-stop`: whether the cluster keeps its quorum without one node, and whether the
-//! certificates let that node come back.
+//! certificates and the encryption keys let that node come back.
 //!
 //! It asks `/health/ready` of the other nodes of the roster. That takes no login, so a stop hook
 //! works whatever has become of the passwords.
@@ -25,6 +25,8 @@ use crate::core::boot::formats::CURRENT_CONFIG;
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
 use crate::driver::net::tls::{self, Findings, TlsError};
+use crate::driver::node::BootError;
+use crate::driver::node::encryption::VisibleKeys;
 use crate::driver::os::runtime;
 
 /// Name of the subcommand.
@@ -58,7 +60,8 @@ struct MayStopArgs {
 pub fn command() -> clap::Command {
     MayStopArgs::augment_args(clap::Command::new(NAME)).about(
         "Check that a majority is ready without this node. Exit code 0: it may stop; 1: not \
-         checked; 3: the cluster needs it, or a certificate must be renewed first",
+         checked; 3: the cluster needs it, or a certificate or an encryption key would keep it \
+         from coming back",
     )
 }
 
@@ -72,6 +75,14 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         }
         Ok(StopDecision::BadCertificate) => {
             words::complain("the node must not stop: renew the certificates first");
+            ExitCode::from(NEEDED)
+        }
+        Ok(StopDecision::BadKeys) => {
+            words::complain(
+                "the node must not stop: its next start would refuse these encryption keys. \
+                 Correct them, or run this command with all of the node's IGGY_ENCRYPTION_ \
+                 variables",
+            );
             ExitCode::from(NEEDED)
         }
         Ok(StopDecision::Needed) => {
@@ -90,6 +101,16 @@ enum StopDecision {
     MayStop,
     Needed,
     BadCertificate,
+    BadKeys,
+}
+
+/// What the node's next start would make of its encryption keys.
+enum KeyCheck {
+    Accepted,
+    /// With the reason.
+    Unchecked(String),
+    /// With the start's error.
+    Refused(String),
 }
 
 /// How one configuration reaches the nodes.
@@ -114,14 +135,6 @@ impl Way {
         })
     }
 
-    /// That of the node on the data folder, unless it is of another cluster.
-    fn of_running(edited: &Config, args: &MayStopArgs) -> Option<Self> {
-        let data = args.data.clone().unwrap_or(edited.path.clone().into());
-        let file = data.join(&edited.runtime.path).join(CURRENT_CONFIG);
-        let running = Config::without_secrets(Some(&file), &Variables::default()).ok()?;
-        Self::of(&running, args).filter(|_| running.cluster.name == edited.cluster.name)
-    }
-
     /// A certificate may be renewed during a long wait, so each round reads it.
     fn open(&self) -> Result<(&[RosterNode], Peers), TlsError> {
         Ok((&self.nodes, Peers::believing(self.trusted.as_deref())?))
@@ -132,8 +145,19 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
     let config = Config::without_secrets(args.config.as_deref(), &Variables::of_process()?)?;
     let edited = Way::of(&config, args)
         .ok_or("the configuration names no cluster that serves HTTP: check --config")?;
-    let running = Way::of_running(&config, args);
+    let data = args.data.clone().unwrap_or(config.path.clone().into());
+    let in_effect = running_config(&config, &data);
+    let running = in_effect.as_ref().and_then(|it| Way::of(it, args));
     let own = Identity::new(&config, args.replica_id)?.replica;
+    // Waiting does not help here, so this comes first.
+    let unchecked_keys = match check_keys(args, &config, in_effect.as_ref(), &data) {
+        KeyCheck::Accepted => None,
+        KeyCheck::Unchecked(reason) => Some(reason),
+        KeyCheck::Refused(error) => {
+            words::complain(error);
+            return Ok(StopDecision::BadKeys);
+        }
+    };
     let mut verdict = StopDecision::Needed;
     let mut shown = Vec::new();
     let began = Instant::now();
@@ -164,6 +188,11 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
                     for file in unchecked {
                         words::complain(format_args!("warning: not checked: {file}"));
                     }
+                    if let Some(reason) = &unchecked_keys {
+                        words::complain(format_args!(
+                            "warning: not checked: the encryption keys, because {reason}"
+                        ));
+                    }
                     return Ok(StopDecision::MayStop);
                 }
                 verdict = StopDecision::BadCertificate;
@@ -181,6 +210,42 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
             Some(left) if !left.is_zero() => runtime::sleep(PAUSE.min(left)).await,
             _ => return Ok(verdict),
         }
+    }
+}
+
+/// Returns the configuration of the node on the data folder, unless that is of another cluster.
+fn running_config(edited: &Config, data: &Path) -> Option<Config> {
+    let file = data.join(&edited.runtime.path).join(CURRENT_CONFIG);
+    let running = Config::without_secrets(Some(&file), &Variables::default()).ok()?;
+    (running.cluster.name == edited.cluster.name).then_some(running)
+}
+
+/// The keys are often in variables that only the node's service has, so their absence is no error.
+fn check_keys(
+    args: &MayStopArgs,
+    edited: &Config,
+    running: Option<&Config>,
+    data: &Path,
+) -> KeyCheck {
+    let keys = match VisibleKeys::read(args.config.as_deref()) {
+        Ok(keys) => keys,
+        Err(error) => return KeyCheck::Refused(error.to_string()),
+    };
+    let Some(running) = running else {
+        let data = data.display();
+        return KeyCheck::Unchecked(format!(
+            "this command cannot read the node's data folder at {data}; if the node encrypts, \
+             pass --data"
+        ));
+    };
+    match keys.map(|keys| keys.check(data)) {
+        Some(Ok(())) => KeyCheck::Accepted,
+        Some(Err(BootError::Config(error))) => KeyCheck::Refused(error.to_string()),
+        Some(Err(error)) => KeyCheck::Unchecked(error.to_string()),
+        None if running.encryption.enabled || edited.encryption.enabled => KeyCheck::Unchecked(
+            "this command sees no encryption.key; run it with the node's variables".to_owned(),
+        ),
+        None => KeyCheck::Accepted,
     }
 }
 

@@ -13,6 +13,7 @@ mod follow;
 mod gauges;
 pub(super) mod held;
 mod history;
+mod keys;
 mod metadata;
 mod pursuit;
 mod record;
@@ -149,6 +150,8 @@ enum RestoreError {
 /// The node whose folder is filled.
 struct Node {
     config: Config,
+    /// `--config`.
+    config_file: Option<PathBuf>,
     identity: NodeIdentity,
     cluster_name: String,
     data: PathBuf,
@@ -207,6 +210,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         },
         cluster_name: identity.cluster_name.clone(),
         data: data.to_owned(),
+        config_file: args.config.clone(),
         config,
     };
     if args.follow {
@@ -411,6 +415,9 @@ fn complete(
         words::bytes(copied_bytes),
     ));
     forecast.tell();
+    if let Some(warning) = keys::warning(node, &source.used_keys()) {
+        words::complain(warning);
+    }
     tell_next_steps(node, source);
     Ok(Attempt::Finished)
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use biplane_wire::Operation;
 
@@ -14,7 +15,7 @@ use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
 use crate::support::dev_cluster::text;
 use crate::support::raw_client::{RawClient, RawError, send_body};
-use crate::support::wait_until;
+use crate::support::{server, wait_until};
 
 const OLD: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 const NEW: &str = "/wECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
@@ -23,15 +24,22 @@ const HELD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 const PLACE: (&str, u32) = (TOPICS[0], 0);
 
 /// The first key encrypts.
-fn start(site: &mut Site, node: usize, keys: &[&str]) {
+fn variables(keys: &[&str]) -> [(&'static str, String); 3] {
     let previous = match &keys[1..] {
         [] => String::new(),
         previous => format!("[{}]", previous.join(",")),
     };
-    site.cluster.set(node, "IGGY_ENCRYPTION_ENABLED", "true");
-    site.cluster.set(node, "IGGY_ENCRYPTION_KEY", keys[0]);
-    site.cluster
-        .set(node, "IGGY_ENCRYPTION_PREVIOUS_KEYS", &previous);
+    [
+        ("IGGY_ENCRYPTION_ENABLED", "true".to_owned()),
+        ("IGGY_ENCRYPTION_KEY", keys[0].to_owned()),
+        ("IGGY_ENCRYPTION_PREVIOUS_KEYS", previous),
+    ]
+}
+
+fn start(site: &mut Site, node: usize, keys: &[&str]) {
+    for (name, value) in variables(keys) {
+        site.cluster.set(node, name, &value);
+    }
     if site.cluster.running().contains(&node) {
         site.cluster.stop(&[node]);
     }
@@ -71,6 +79,28 @@ fn wait_status(site: &mut Site, words: &str) {
         let told = text(&cluster.status(0));
         told.contains(words).then_some(()).ok_or(told)
     });
+}
+
+/// Waits until `biplane status` exits 0, and has or lacks these words.
+fn wait_healthy(site: &mut Site, words: &str, is_wanted: bool) -> String {
+    site.cluster.wait(words, |cluster| {
+        let output = cluster.status(0);
+        let told = text(&output);
+        let holds = output.status.success() && told.contains(words) == is_wanted;
+        holds.then(|| told.clone()).ok_or(told)
+    })
+}
+
+/// `may-stop` for node 0 with the data folder `data`, and without any key.
+fn may_stop(site: &Site, data: &Path) -> Command {
+    let mut command = Command::new(server::program_under_test());
+    command.args("may-stop --replica-id 0 --timeout 2m --config".split(' '));
+    command
+        .arg(site.path("node-0.toml"))
+        .arg("--data")
+        .arg(data);
+    command.env("IGGY_ENV_PATH", site.path("none.env"));
+    command
 }
 
 /// Every running node decrypts so many messages.
@@ -225,6 +255,89 @@ fn a_key_waits_for_the_level_and_is_retired_once_retention_has_taken_its_message
     site.cluster.set_all(RETIRED, "");
     restart(site, 0, &[NEW]);
     assert!(!messages(&site.content(0), 0, 0).is_empty());
+    assert!(!site.cluster.log(0).contains("retired_key_needed"));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn may_stop_refuses_the_keys_that_a_start_would_refuse() {
+    const UNCHECKED: &str = "not checked: the encryption keys";
+    let site = &mut Site::new(3);
+    let old = found(site, &[OLD, NEW]);
+    restart(site, 0, &[NEW, OLD]);
+    let data = site.cluster.data(0);
+    let with = |keys: &[&str]| {
+        let mut command = may_stop(site, &data);
+        command.envs(variables(keys));
+        command
+    };
+    wait_until("the record of both keys", LIMIT, || {
+        fs::read(data.join("encryption.keys")).map_err(|error| error.to_string())
+    });
+    assert_says(&ends_with(3, &mut with(&[NEW])), &old);
+    assert_says(&ends_with(3, &mut with(&[OLD])), "previous_keys");
+    let told = ends_with(3, &mut with(&[&NEW[1..], OLD]));
+    assert!(
+        told.contains("base64") && !told.contains(&NEW[1..]),
+        "{told}"
+    );
+    ends_with(3, with(&[NEW, OLD]).env("IGGY_ENCRYPTION_ENABLED", "false"));
+    assert!(!succeeds(&mut with(&[NEW, OLD])).contains(UNCHECKED));
+    assert!(!succeeds(with(&[NEW]).env(RETIRED, format!("[{old}]"))).contains(UNCHECKED));
+
+    assert_says(&succeeds(&mut may_stop(site, &data)), UNCHECKED);
+    let mut elsewhere = may_stop(site, &site.path("none"));
+    assert_says(&succeeds(elsewhere.envs(variables(&[NEW]))), UNCHECKED);
+    let section = format!("[encryption]\nenabled = true\nkey = {NEW:?}\n");
+    site.cluster.configure_with(0, &section);
+    assert_says(&ends_with(3, &mut may_stop(site, &data)), &old);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn status_warns_of_the_old_key_and_a_standby_of_the_new_one() {
+    const CODE: &str = "old_key_in_use";
+    let site = &mut Site::new(3);
+    let old = found(site, &[OLD, NEW]);
+    let backup = site.path("backup");
+    let first = back_up(|| site.backup(&backup));
+    let standby = &mut Site::new(1);
+    let mut restore = standby.restore(0, &backup);
+    restore.envs(variables(&[OLD]));
+    let follower = Follower::start(standby, restore);
+    assert!(!follower.wait_to_have(&first).contains("encryption key"));
+
+    restart(site, 0, &[NEW, OLD]);
+    wait_healthy(site, "and replica 1, 2 with another", true);
+    (1..3).for_each(|node| restart(site, node, &[NEW, OLD]));
+    wait_healthy(site, CODE, false);
+    site.send(PLACE, 1, 10);
+    let last = back_up(|| site.backup(&backup));
+    let told = follower.wait_to_have(&last);
+    assert_says(&told, "lacks the encryption keys");
+    assert!(!told.contains(&old), "{told}");
+    drop(follower);
+    let told = succeeds(&mut finish(standby, 0, &backup, &last));
+    assert!(
+        told.contains("not checked") && told.contains(&old),
+        "{told}"
+    );
+    let told = succeeds(finish(standby, 0, &backup, &last).envs(variables(&[NEW, OLD])));
+    assert!(!told.contains("encryption keys"), "{told}");
+
+    // A node gets the settings of round 1 again, after the old key's period has ended.
+    site.cluster.wait("the end of the old key", |cluster| {
+        let record = fs::read_to_string(cluster.data(0).join("encryption.keys")).unwrap();
+        (record.matches("null").count() == 1)
+            .then_some(())
+            .ok_or(record)
+    });
+    restart(site, 0, &[OLD, NEW]);
+    wait_healthy(site, &format!("encrypts with the key {old} again"), true);
+    let series = format!("biplane_warnings{{warning={CODE:?}}}");
+    assert_eq!(site.cluster.metric(0, &series), Ok(1.0));
+    restart(site, 0, &[NEW, OLD]);
+    wait_healthy(site, CODE, false);
 }
 
 #[test]
@@ -244,12 +357,26 @@ fn a_lost_key_is_retired_and_its_messages_return_with_it() {
     site.cluster.wipe(2);
     restart(site, 2, &[NEW]);
 
+    // Without the setting, a new disk learns of the retirement only from its peers.
+    site.cluster.set_all(RETIRED, "");
+    site.cluster.stop(&[2]);
+    site.cluster.wipe(2);
+    restart(site, 2, &[NEW]);
+    site.cluster.wait("the key's acceptance", |cluster| {
+        let log = cluster.log(2);
+        assert!(!log.contains("does not decrypt the stored"), "{log}");
+        fs::read(cluster.data(2).join("encryption.fingerprint")).map_err(|it| it.to_string())
+    });
+    let told = wait_healthy(site, &format!("the retired encryption key {old}"), true);
+    assert_eq!(told.matches("(retired_key_needed)").count(), 1, "{told}");
+
     for node in 0..3 {
         let section = format!("[encryption]\nprevious_keys = [{OLD:?}]\n");
         site.cluster.configure_with(node, &section);
         restart(site, node, &[NEW]);
     }
     assert_count(site, 2);
+    wait_healthy(site, "retired_key_needed", false);
     let shown = fs::read_to_string(site.cluster.data(0).join("runtime/current_config.toml"));
     assert!(!shown.unwrap().contains(OLD));
 }

@@ -508,6 +508,11 @@ impl Core {
         self.agreement.freezing.admission().is_frozen()
     }
 
+    /// Whether the record of used keys has a retired one, whose messages this node cannot decrypt.
+    pub(crate) fn has_retired_key(&self) -> bool {
+        self.agreement.used_keys().has_retired()
+    }
+
     /// Returns the id of the freeze that this node knows to be complete.
     #[doc(hidden)]
     pub fn completed_freeze(&self) -> Option<String> {

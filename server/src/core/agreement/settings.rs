@@ -207,9 +207,12 @@ impl SharedSettings {
         self.comparison.reason(peers).or(self.keys.reason())
     }
 
-    /// Returns a warning for each setting that differs between this node and a linked peer.
+    /// Returns a warning for each setting that differs between this node and a linked peer, and
+    /// those about encryption keys.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
-        self.comparison.warnings(peers)
+        let mut found = self.comparison.warnings(peers);
+        found.extend(self.keys.warnings(peers));
+        found
     }
 
     pub(super) fn check_invariants(&self, own: &Settings) {

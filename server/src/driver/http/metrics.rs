@@ -166,6 +166,8 @@ fn node(page: &mut Page, report: &NodeReport) {
         "clock_skew",
         "log_ahead",
         "log_files_large",
+        "old_key_in_use",
+        "retired_key_needed",
         "older_peer",
         "below_feature_level",
         "feature_level_not_held",

@@ -19,15 +19,18 @@
 
 mod aes;
 mod samples;
+mod visible_keys;
 mod watch;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use biplane_partition_plane::cipher::SharedCipher;
 use biplane_wire::Recycler;
 
 use self::aes::Key;
+pub(crate) use self::visible_keys::VisibleKeys;
 pub(crate) use self::watch::Watch;
 use self::watch::{Evidence, Proof, Watched};
 use crate::config::{Config, ConfigError, Variables};
@@ -69,83 +72,19 @@ impl Encryption {
         folder: &DataFolder,
         memory: &Arc<dyn Recycler>,
     ) -> Result<Option<Self>, BootError> {
-        let refused = |key: &str, reason: &str| {
-            BootError::Config(ConfigError::Rule {
-                key: format!("{SECTION}{key}"),
-                reason: format!("{reason} (data folder {})", folder.path().display()),
-            })
+        let Some(accepted) = AcceptedKeys::of(config, variables, folder.path())? else {
+            return Ok(None);
         };
-        let stored = BootFolder::of(folder.path()).run(|it| boot::read(it, FINGERPRINT))?;
-        let stored = stored.map(|text| text.trim().to_owned());
-        let used = UsedKeys::read(&FileView::of(folder.path()));
-        let is_encrypted = stored.is_some() || !used.is_empty();
-        if !config.encryption.enabled {
-            return if is_encrypted {
-                Err(refused(
-                    "enabled",
-                    "is false, but the messages are encrypted",
-                ))
-            } else {
-                Ok(None)
-            };
+        let AcceptedKeys {
+            keys,
+            proof,
+            has_retired,
+            other_keys,
+            new_fingerprint,
+        } = accepted;
+        if let Some(fingerprint) = new_fingerprint {
+            aes::write_fingerprint(&fingerprint, folder.path())?;
         }
-        let key = variables
-            .encryption_key()
-            .ok_or_else(|| refused("key", "is missing"))?;
-        let all = [key]
-            .into_iter()
-            .chain(variables.previous_encryption_keys());
-        let keys: Vec<Key> = all.map(|bytes| Key::new(&bytes)).collect();
-        let held = fingerprints(&keys);
-        let retired = config.added().encryption.retired_keys;
-        let is_given = |key: &String| held.contains(key) || retired.contains(key);
-        if let Some(lacking) = used.required().find(|key| !is_given(key)) {
-            let reason = format!("lacks a key that has been used, with the fingerprint {lacking}");
-            return Err(refused("previous_keys", &reason));
-        }
-
-        // The messages of a retired key decrypt with none, and say nothing about the others.
-        let has_retired = used.has_retired() || !retired.is_empty();
-        let sampled = samples::decrypting(&keys, folder.path())
-            .filter(|found| !(found.is_empty() && has_retired && is_encrypted));
-        let is_known = !used.is_empty() || stored.as_ref().is_some_and(is_given);
-        let folders_key = (stored.iter())
-            .map(|key| {
-                format!(
-                    "; the folder's key has the fingerprint {}",
-                    key.escape_debug()
-                )
-            })
-            .collect::<String>();
-        let proven = match sampled.as_deref() {
-            Some([]) => return Err(refused("key", &format!("{DOES_NOT_DECRYPT}{folders_key}"))),
-            Some([key, ..]) => Some(*key),
-            None if is_encrypted && !is_known => {
-                return Err(refused(
-                    "key",
-                    &format!("is not the key of the last start{folders_key}"),
-                ));
-            }
-            // Nothing can arrive at a new single node.
-            None => (!config.cluster.enabled && !folder.path().join("streams").exists())
-                .then_some(&keys[0]),
-        };
-        let mut found = fingerprints(sampled.iter().flatten().copied());
-        found.extend(stored.filter(is_given));
-        if let Some(key) = proven.filter(|_| !is_known) {
-            aes::write_fingerprint(key.fingerprint(), folder.path())?;
-            found.insert(key.fingerprint().to_owned());
-        }
-        let proof = match sampled {
-            Some(_) => Proof::Message,
-            None if is_known || proven.is_some() => Proof::Fingerprint,
-            None => Proof::None,
-        };
-        let other_keys = OtherKeys {
-            previous: fingerprints(&keys[1..]),
-            retired,
-            found,
-        };
         let (cipher, evidence) = Watched::new(keys, proof, has_retired, Arc::clone(memory));
         Ok(Some(Self {
             cipher,
@@ -176,6 +115,113 @@ impl Encryption {
     ) -> std::io::Result<Watch> {
         self.evidence.watch(folder.path(), status, stop)
     }
+}
+
+/// The configured keys, and what the data folder shows of them.
+struct AcceptedKeys {
+    /// The first one encrypts.
+    keys: Vec<Key>,
+    proof: Proof,
+    has_retired: bool,
+    other_keys: OtherKeys,
+    /// The fingerprint that a start must write into the folder.
+    new_fingerprint: Option<String>,
+}
+
+impl AcceptedKeys {
+    /// Applies the rules of this module, and changes nothing in the folder. `None` with encryption
+    /// off.
+    fn of(
+        config: &Config,
+        variables: &Variables,
+        folder: &Path,
+    ) -> Result<Option<Self>, BootError> {
+        let refused = |key: &str, reason: &str| {
+            BootError::Config(ConfigError::Rule {
+                key: format!("{SECTION}{key}"),
+                reason: format!("{reason} (data folder {})", folder.display()),
+            })
+        };
+        let stored = BootFolder::of(folder).run(|it| boot::read(it, FINGERPRINT))?;
+        let stored = stored.map(|text| text.trim().to_owned());
+        let used = UsedKeys::read(&FileView::of(folder));
+        let is_encrypted = stored.is_some() || !used.is_empty();
+        if !config.encryption.enabled {
+            return if is_encrypted {
+                Err(refused(
+                    "enabled",
+                    "is false, but the messages are encrypted",
+                ))
+            } else {
+                Ok(None)
+            };
+        }
+        let keys = configured_keys(variables).ok_or_else(|| refused("key", "is missing"))?;
+        let held = fingerprints(&keys);
+        let retired = config.added().encryption.retired_keys;
+        let is_given = |key: &String| held.contains(key) || retired.contains(key);
+        if let Some(lacking) = used.required().find(|key| !is_given(key)) {
+            let reason = format!("lacks a key that has been used, with the fingerprint {lacking}");
+            return Err(refused("previous_keys", &reason));
+        }
+
+        // The messages of a retired key decrypt with none, and say nothing about the others.
+        let has_retired = used.has_retired() || !retired.is_empty();
+        let sampled = samples::decrypting(&keys, folder)
+            .filter(|found| !(found.is_empty() && has_retired && is_encrypted));
+        let is_known = !used.is_empty() || stored.as_ref().is_some_and(is_given);
+        let folders_key = (stored.iter())
+            .map(|key| {
+                format!(
+                    "; the folder's key has the fingerprint {}",
+                    key.escape_debug()
+                )
+            })
+            .collect::<String>();
+        let proven = match sampled.as_deref() {
+            Some([]) => return Err(refused("key", &format!("{DOES_NOT_DECRYPT}{folders_key}"))),
+            Some([key, ..]) => Some(*key),
+            None if is_encrypted && !is_known => {
+                return Err(refused(
+                    "key",
+                    &format!("is not the key of the last start{folders_key}"),
+                ));
+            }
+            // Nothing can arrive at a new single node.
+            None => {
+                (!config.cluster.enabled && !folder.join("streams").exists()).then_some(&keys[0])
+            }
+        };
+        let mut found = fingerprints(sampled.iter().flatten().copied());
+        found.extend(stored.filter(is_given));
+        let new_fingerprint =
+            (proven.filter(|_| !is_known)).map(|key| key.fingerprint().to_owned());
+        found.extend(new_fingerprint.clone());
+        let proof = match sampled {
+            Some(_) => Proof::Message,
+            None if is_known || proven.is_some() => Proof::Fingerprint,
+            None => Proof::None,
+        };
+        let other_keys = OtherKeys {
+            previous: fingerprints(&keys[1..]),
+            retired,
+            found,
+        };
+        Ok(Some(Self {
+            keys,
+            proof,
+            has_retired,
+            other_keys,
+            new_fingerprint,
+        }))
+    }
+}
+
+/// The key that encrypts, and then the previous keys.
+fn configured_keys(variables: &Variables) -> Option<Vec<Key>> {
+    let all = [variables.encryption_key()?].into_iter();
+    let all = all.chain(variables.previous_encryption_keys());
+    Some(all.map(|bytes| Key::new(&bytes)).collect())
 }
 
 fn fingerprints<'a>(keys: impl IntoIterator<Item = &'a Key>) -> BTreeSet<String> {

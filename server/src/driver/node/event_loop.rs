@@ -160,6 +160,9 @@ impl Node {
         *status.cluster.lock() = self.core.cluster_identity();
         status.set_frozen(self.core.is_frozen());
         status.update(self.core.metadata(), self.identity.replica);
+        if let Some(watch) = &self.key_watch {
+            watch.update(&self.core);
+        }
         if self.reads.end_turn() || !self.inbox.disk.is_empty() {
             self.inbox.bell.ring();
         }

@@ -10,7 +10,8 @@ use super::round::{Outcome, Run, Standby};
 use super::scrub::Scrub;
 use super::space::Budget;
 use super::target::{self, HANDOVER_PERIOD, State, Target};
-use super::{Node, RestoreError};
+use super::{Node, RestoreError, keys};
+use crate::core::used_keys::UsedKeys;
 use crate::driver::os::clock;
 use crate::driver::os::signals::Interruption;
 use crate::tools::archive::{Archive, ArchiveError};
@@ -60,6 +61,7 @@ pub(super) fn follow(
         generation: None,
         told_at: Instant::now(),
         trouble: None,
+        checked_keys: None,
     };
     follower.gauges.publish(&follower.standby.record)?;
     let began = Instant::now();
@@ -125,6 +127,8 @@ struct Follower<'a> {
     generation: Option<(String, String)>,
     told_at: Instant,
     trouble: Option<(String, Instant)>,
+    /// The backup's keys when the node's keys were last checked, and the time of that check.
+    checked_keys: Option<(UsedKeys, Instant)>,
 }
 
 impl Follower<'_> {
@@ -133,6 +137,7 @@ impl Follower<'_> {
         let manifest = archive.head().map_err(SourceError::from)?;
         let generation = (manifest.generation().to_string(), manifest.metadata.clone());
         let current_at = archive.current_at(&manifest)?;
+        self.check_keys(manifest.keys());
         let mut copied = None;
         if self.generation.as_ref() != Some(&generation) {
             let outcome = Source::with_backup(archive, None, |source| self.copy(&source))??;
@@ -145,6 +150,20 @@ impl Follower<'_> {
             self.tell(&format!(" Copied: {}.", words::bytes(bytes)));
         }
         Ok(())
+    }
+
+    /// Warns of encryption keys that the node lacks, whenever the backup's keys change, and again
+    /// after each [`REMINDER`].
+    fn check_keys(&mut self, used: UsedKeys) {
+        let is_checked = |(known, at): &(UsedKeys, Instant)| {
+            known.required().eq(used.required()) && at.elapsed() < REMINDER
+        };
+        if !self.checked_keys.as_ref().is_some_and(is_checked) {
+            if let Some(warning) = keys::warning(self.node, &used) {
+                words::complain(warning);
+            }
+            self.checked_keys = Some((used, Instant::now()));
+        }
     }
 
     fn copy(&mut self, source: &Source<'_>) -> Result<Outcome, RestoreError> {

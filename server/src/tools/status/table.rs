@@ -252,8 +252,9 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
 
 /// What the nodes warn of, and the partitions that have not followed the metadata primary.
 fn warnings(out: &mut String, status: &ClusterStatus) {
-    // Offsets are replicated, so every node names the same ones.
-    let mut holds = BTreeSet::new();
+    // Offsets and messages are replicated, so every node has the same warnings about them.
+    const SHARED: [&str; 2] = ["retention_blocked", "retired_key_needed"];
+    let mut shown = BTreeSet::new();
     for node in &status.nodes {
         let elsewhere = number(node.field("/partitions/led_elsewhere"));
         if elsewhere > 0 && status.primary.as_ref() == Some(&node.name) {
@@ -271,7 +272,7 @@ fn warnings(out: &mut String, status: &ClusterStatus) {
         for warning in node.warnings().filter(|it| !is_reason(it)) {
             let [message, code, advice] =
                 ["message", "code", "advice"].map(|it| word(&warning[it]));
-            if code == "retention_blocked" && !holds.insert(message.clone()) {
+            if SHARED.contains(&code.as_str()) && !shown.insert(message.clone()) {
                 continue;
             }
             let _ = writeln!(

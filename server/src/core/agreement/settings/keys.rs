@@ -160,7 +160,7 @@ impl Keys {
         if self.wait.is_none() && !self.used.is_current(key) {
             info!(
                 fingerprint = key,
-                "the node begins to encrypt with this key"
+                "the node begins to encrypt with this key; standby hosts need it too"
             );
             // A key gets a period with a higher `number` when the cluster returns to it, so that
             // the new period wins a merge with the ended one.
@@ -281,6 +281,54 @@ impl Keys {
         let message =
             format!("the node neither leads nor encrypts: its encryption.key is new, and {why}");
         Some(OperatorWarning::new("key_not_shared", message, advice))
+    }
+
+    /// Returns the warnings about keys. None is serious, because a change of the key and the
+    /// retirement of a lost one pass through these states, and wait for a healthy cluster there.
+    pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
+        let keys = self.used.0.iter();
+        let needed = keys.filter(|(_, usage)| usage.is_retired && !usage.period.is_unneeded);
+        let retired = needed.map(|(key, _)| {
+            let message = format!(
+                "retained messages may need the retired encryption key {key}; polls fail at them"
+            );
+            let advice = "add the key to encryption.previous_keys again; if it is lost, move \
+                          consumers past its messages, or purge their topics";
+            OperatorWarning::new("retired_key_needed", message, advice)
+        });
+        retired.chain(self.old_key_warning(peers)).collect()
+    }
+
+    /// Warns if new messages may get a key that another one was meant to replace.
+    fn old_key_warning(&self, peers: &Peers) -> Option<OperatorWarning> {
+        let own = peers.settings();
+        let key = own.key.as_ref().filter(|_| self.may_encrypt())?;
+        let warning = |message, advice| OperatorWarning::new("old_key_in_use", message, advice);
+        if self.used.has_returned_to(key) {
+            return Some(warning(
+                format!("this node encrypts with the key {key} again, which had been replaced"),
+                "restart the node with the newer key as encryption.key, and this one in \
+                 encryption.previous_keys; if you meant to go back, retire the newer key",
+            ));
+        }
+        // The record does not say which of two current keys is the older one. A peer's key that
+        // this node lacks is a difference in the settings, which has its own warning.
+        let is_other = |other: &String| other != key && own.has_key(other);
+        let others = peers.matching(|peer| {
+            let theirs = (peer.same_history_report()).and_then(|it| it.settings.key.as_ref());
+            theirs.is_some_and(|theirs| is_other(theirs) && self.used.is_current(theirs))
+        });
+        let ids = Vec::from_iter(others.iter().map(|id| id.to_string())).join(", ");
+        (!others.is_empty()).then(|| {
+            warning(
+                format!(
+                    "this node encrypts with the key {key}, and replica {ids} with another; new \
+                     messages get the key of the node that leads"
+                ),
+                "complete the change of the key: give all nodes the same encryption.key, and \
+                 give standby hosts both keys",
+            )
+        })
     }
 
     /// Describes each configured or used key, for `biplane status`.

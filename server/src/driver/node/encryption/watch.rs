@@ -4,6 +4,9 @@
 //! files of a state transfer, which a thread looks for until the node is ready. An empty node
 //! encrypts nothing before it has decrypted a message or is ready: with another key than its peers
 //! it would acknowledge messages that they cannot read.
+//!
+//! Once the cluster has retired a key, a message that does not decrypt proves nothing. An empty
+//! node learns that from its peers' reports, which the core reads before it takes any message.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -21,7 +24,7 @@ use tracing::{error, info, warn};
 
 use super::aes::{Key, write_fingerprint};
 use super::{ADVICE, DOES_NOT_DECRYPT, SECTION, samples};
-use crate::core::Input;
+use crate::core::{Core, Input};
 use crate::driver::node::NodeEnd;
 use crate::driver::os::mailbox::Post;
 use crate::driver::queries::question::Status;
@@ -46,7 +49,7 @@ struct State {
     /// The fingerprint of the key that has decrypted the first message.
     proven: OnceLock<String>,
     /// A message that no key decrypts may be of a retired one.
-    has_retired: bool,
+    has_retired: AtomicBool,
     /// The fingerprint is on disk.
     is_trusted: AtomicBool,
     /// A message was tried.
@@ -67,7 +70,7 @@ pub(super) struct Evidence {
     check_results: Receiver<bool>,
 }
 
-/// Says why the node was asked to stop.
+/// Tells the check what the node learns, and says why the node was asked to stop.
 pub(crate) struct Watch(Arc<State>);
 
 impl Watched {
@@ -80,7 +83,7 @@ impl Watched {
         let state = Arc::new(State {
             keys,
             proven: OnceLock::new(),
-            has_retired,
+            has_retired: has_retired.into(),
             is_trusted: (proof != Proof::None).into(),
             is_checked: (proof == Proof::Message).into(),
             is_wrong: false.into(),
@@ -148,7 +151,7 @@ impl State {
     fn record_check(&self, decrypting: Option<&Key>) -> bool {
         match decrypting {
             Some(key) => _ = self.proven.set(key.fingerprint().to_owned()),
-            None if self.has_retired => return false,
+            None if self.has_retired.load(SeqCst) => return false,
             None => {}
         }
         let is_first = !self.is_checked.swap(true, SeqCst);
@@ -233,6 +236,14 @@ impl Evidence {
 }
 
 impl Watch {
+    /// Takes over from the core whether the cluster has retired a key, until a message is checked.
+    #[inline]
+    pub(crate) fn update(&self, core: &Core) {
+        if !self.0.is_checked.load(SeqCst) && core.has_retired_key() {
+            self.0.has_retired.store(true, SeqCst);
+        }
+    }
+
     /// The end of a node whose key is wrong.
     pub(crate) fn refusal(&self) -> Option<NodeEnd> {
         self.0.is_wrong.load(SeqCst).then(|| NodeEnd::Halted {

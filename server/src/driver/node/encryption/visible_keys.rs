@@ -1,0 +1,42 @@
+//! A node's encryption keys as a command sees them, which checks them ahead of the node's start.
+
+use std::path::Path;
+
+use super::{AcceptedKeys, configured_keys, fingerprints};
+use crate::config::{Config, ConfigError, Variables};
+use crate::driver::node::BootError;
+
+/// The keys that a start with this process's variables would have.
+pub(crate) struct VisibleKeys {
+    config: Config,
+    variables: Variables,
+}
+
+impl VisibleKeys {
+    /// Returns `None` if neither the configuration file nor a variable has `encryption.key`.
+    ///
+    /// # Errors
+    /// The file cannot be read, or a key has a wrong form.
+    pub(crate) fn read(file: Option<&Path>) -> Result<Option<Self>, ConfigError> {
+        let mut variables = Variables::of_process()?;
+        let config = Config::with_visible_keys(file, &mut variables)?;
+        Ok(config.map(|config| Self { config, variables }))
+    }
+
+    /// Checks the keys against a data folder as a start does. A node may run on the folder.
+    ///
+    /// # Errors
+    /// [`BootError::Config`] if a start would refuse the keys. Any other error means that the
+    /// folder cannot be read.
+    pub(crate) fn check(&self, folder: &Path) -> Result<(), BootError> {
+        AcceptedKeys::of(&self.config, &self.variables, folder).map(drop)
+    }
+
+    /// Whether a start has the key with this fingerprint, or may do without it.
+    pub(crate) fn covers(&self, fingerprint: &str) -> bool {
+        let keys = configured_keys(&self.variables).unwrap_or_default();
+        let retired = self.config.added().encryption.retired_keys;
+        self.config.encryption.enabled
+            && (fingerprints(&keys).contains(fingerprint) || retired.contains(fingerprint))
+    }
+}
