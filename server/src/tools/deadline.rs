@@ -1,8 +1,9 @@
 //! `--timeout` for the commands that ask a cluster: one deadline for the whole process, so that no
 //! wait can escape it.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgMatches, Command};
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ pub(super) const ID: &str = "deadline";
 /// How long a command that has asked for it may take to end by itself.
 const GRACE: Duration = Duration::from_secs(5);
 
+static INSTANT: OnceLock<Option<Instant>> = OnceLock::new();
 static HAS_PASSED: AtomicBool = AtomicBool::new(false);
 /// What is said if the grace passes too; `None` for a command that gets none.
 static LAST_WORDS: Mutex<Option<String>> = Mutex::new(None);
@@ -30,6 +32,11 @@ pub(super) fn wait_out_grace() {
         std::thread::sleep(GRACE);
         LAST_WORDS.lock().iter().for_each(words::complain);
     }
+}
+
+/// When the deadline passes, if there is one.
+pub(super) fn instant() -> Option<Instant> {
+    *INSTANT.get()?
 }
 
 pub(super) fn has_passed() -> bool {
@@ -69,6 +76,7 @@ pub fn enforce(matches: &ArgMatches) {
     if let Some(matches) = nested.last()
         && let Ok(Some(&timeout)) = matches.try_get_one::<Duration>(ID)
     {
+        INSTANT.get_or_init(|| Instant::now().checked_add(timeout));
         std::thread::spawn(move || {
             std::thread::sleep(timeout);
             words::complain(format_args!(

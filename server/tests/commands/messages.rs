@@ -22,11 +22,7 @@ fn every_form_of_input_has_its_stated_result() {
         (b"\na\n\r\n\nb\n", b"a\nb\n", "skipped 3 empty lines"),
         (b"a\nlast", b"a\nlast\n", "Sent 2"),
         (b"\xff\x00\r\x1b\n \n", b"\xff\x00\r\x1b\n \n", "Sent 2"),
-        (
-            b"\xef\xbb\xbfa\n\xef\xbb\xbfb\n",
-            b"a\n\xef\xbb\xbfb\n",
-            "Sent 2",
-        ),
+        (b"\xef\xbb\xbfa\n\xef\xbb\xbfb\n", b"a\nb\n", "Sent 2"),
         (b"", b"", "Sent 0"),
     ];
     for (index, (input, output, told)) in cases.into_iter().enumerate() {

@@ -1,13 +1,16 @@
 //! `biplane consume`: prints messages, each partition in order.
 //!
 //! Without `--group` it stores nothing. With it, an offset is stored only after its message was
-//! written out, so an interruption repeats messages and skips none.
+//! written out, and read if the output is a pipe. So an interruption repeats messages and skips
+//! none.
 
 mod backlog;
+mod member;
 mod output;
 mod reader;
 mod rendering;
 mod span;
+mod unstored;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,19 +19,15 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use self::backlog::Backlog;
+use self::member::Member;
 use self::output::{Format, Output, Written};
-use self::reader::{Reader, Stored};
+use self::reader::Reader;
 use super::Common;
 use super::place::TopicAddress;
 use super::values::{self, Position};
 use crate::driver::os::signals;
 use crate::tools::connect::{Attempts, Outcome, Session};
 use crate::tools::deadline;
-
-/// How often a member whose output is slow stores its offsets and shows that it is alive.
-const TEND_PERIOD: Duration = Duration::from_millis(500);
-/// How long a member that is stopped tries to finish the message that it has begun to write.
-const FINISH_LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct ConsumeArgs {
@@ -108,7 +107,8 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
     }
     let is_stopped = || is_stopped.load(Ordering::Relaxed) || deadline::has_passed();
     let (mut left, mut attempts) = (args.count.unwrap_or(u64::MAX), Attempts::default());
-    while left > 0 && !is_stopped() && !output.is_closed() {
+    let mut member = Member::default();
+    while left > 0 && !is_stopped() && !output.is_closed(Duration::ZERO) {
         let (fetches, mut trouble) = match reader.plan() {
             Ok(None) => break,
             Ok(Some(fetches)) => (fetches, None),
@@ -128,9 +128,9 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
                         None => output.write(message),
                     })?;
                     let written = match args.group {
-                        Some(_) => deliver(
+                        Some(_) => member.deliver(
                             backlog,
-                            &output,
+                            &mut output,
                             &mut reader,
                             &mut page.messages,
                             is_stopped,
@@ -147,44 +147,14 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
                 Err(error) => trouble = trouble.or(Some(error)),
             }
         }
+        // The pipe is read also while no reply comes.
+        if fetches.is_empty() || trouble.is_some() {
+            reader.store(output.length_read())?;
+        }
         match trouble {
             Some(error) => reader.recover(error, &mut attempts)?,
             None => attempts = Attempts::default(),
         }
     }
-    Ok(())
-}
-
-/// Writes a member's messages, and stores their offsets as it goes. Those that it leaves out are
-/// taken off `count`.
-fn deliver(
-    mut backlog: Backlog<'_>,
-    output: &Output,
-    reader: &mut Reader<'_>,
-    count: &mut u64,
-    is_stopped: impl Fn() -> bool,
-) -> Outcome<Written> {
-    let mut tended = Instant::now();
-    let mut stopped = None;
-    while !backlog.is_empty() {
-        if output.write_some(&mut backlog)? == Written::Unread {
-            return Ok(Written::Unread);
-        }
-        if is_stopped() {
-            *count -= backlog.cut();
-            if stopped.get_or_insert_with(Instant::now).elapsed() >= FINISH_LIMIT {
-                break;
-            }
-        }
-        if tended.elapsed() >= TEND_PERIOD {
-            reader.keep_alive()?;
-            if reader.store(backlog.take_delivered())? == Stored::Refused {
-                *count -= backlog.cut();
-                reader.return_to_stored();
-            }
-            tended = Instant::now();
-        }
-    }
-    reader.store(backlog.take_delivered())?;
-    Ok(Written::Taken)
+    member.finish(&output, &mut reader)
 }

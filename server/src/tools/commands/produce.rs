@@ -3,9 +3,12 @@
 //! One thread reads and builds batches while another sends the ones before. Neither runs ahead, so
 //! the memory does not depend on the size of the input.
 
+mod compression;
+mod encoding;
 mod input;
 mod record;
 mod sender;
+mod stop;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,9 +22,9 @@ use serde_json::json;
 
 use self::input::{Batcher, Chunk, Framing, Input, Spread};
 use self::sender::Sender;
+use self::stop::{CHECK_PERIOD, STOPPED, Stop};
 use super::place::TopicAddress;
 use super::{Common, topic, values};
-use crate::driver::os::signals::Interruption;
 use crate::tools::connect::{Cluster, Error, Outcome, Session};
 use crate::tools::{deadline, terminal, words};
 
@@ -31,8 +34,6 @@ const PAYLOAD_MAX: u64 = 64_000_000;
 const REQUEST_OVERHEAD: usize = 2048;
 /// The time between two checks of the number of partitions.
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
-/// How long it waits for input before it checks for a signal.
-const INPUT_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Args)]
 pub(super) struct ProduceArgs {
@@ -66,7 +67,7 @@ pub(super) struct ProduceArgs {
     /// Stop at a message that is larger than this; at most 64MB
     #[arg(long, value_name = "SIZE", default_value = "8MB", value_parser = message_size)]
     max_size: u64,
-    /// Send the whole input as one message, unchanged
+    /// Send the whole input as one message, unchanged, even if it is compressed
     #[arg(long)]
     raw: bool,
     /// Read what `consume --json` wrote, and keep ids, headers and partitions. In a topic with
@@ -146,6 +147,10 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     let request_capacity = request_capacity.saturating_sub(REQUEST_OVERHEAD + headers.len());
     let spread = args.spread(partitions)?;
     let partitions = Arc::new(AtomicU32::new(partitions));
+    let mut progress = Progress::default();
+    // Without a grace period, a signal would end the process with the first lines unsent.
+    progress.ask_for_grace();
+    let stop = Stop::listen()?;
     let batcher = Batcher {
         framing: if args.raw {
             Framing::Whole
@@ -161,31 +166,28 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
         request_capacity,
         message_max: args.max_size as usize,
         linger: Duration::from_micros(args.linger),
+        stop: stop.clone(),
     };
     let (built, chunks) = mpsc::sync_channel(0);
     // It is not joined: after a failure it may wait for input that never comes.
     std::thread::spawn(move || batcher.run(input, &built));
-    let interruption =
-        Interruption::defer().map_err(|error| format!("cannot listen for signals: {error}"))?;
-    end_soon_after(interruption.clone());
-    let is_stopped = || interruption.has_come() || deadline::has_passed();
-    let mut sender = Sender::new(session, spread, &is_stopped)?;
-    let mut progress = Progress::default();
+    let ends_retries = || stop.ends_retries();
+    let mut sender = Sender::new(session, spread, &ends_retries)?;
     let mut reviewed = Instant::now();
     let outcome = loop {
-        deadline::ask_for_grace(format!(
-            "all up to line {} is acknowledged, and later lines may be stored",
-            progress.line
-        ));
-        if reviewed.elapsed() >= REVIEW_PERIOD {
+        if reviewed.elapsed() >= REVIEW_PERIOD && !stop.has_come() {
             if let Some(count) = sender.partitions() {
                 partitions.store(count, Ordering::Relaxed);
             }
             reviewed = Instant::now();
         }
-        let mut chunk: Chunk = match chunks.recv_timeout(INPUT_WAIT) {
-            // Ctrl-C also ends the writer of the input, perhaps in the middle of a line.
-            _ if is_stopped() => break Err("stopped".into()),
+        let received = chunks.recv_timeout(CHECK_PERIOD);
+        let is_stopped = stop.has_come();
+        let mut chunk: Chunk = match received {
+            _ if stop.is_overdue() => break Err(STOPPED.into()),
+            // Ctrl-C also ends the writer of the input, perhaps in the middle of a line. The other
+            // thread may see that end before this one has handled the signal.
+            Ok(Ok(chunk)) if is_stopped && chunk.is_unended => break Err(STOPPED.into()),
             Err(RecvTimeoutError::Timeout) => continue,
             Ok(Ok(chunk)) => chunk,
             Ok(Err(error)) => break Err(error),
@@ -200,30 +202,22 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
             });
         }
         progress.add(&chunk);
-        if chunk.is_last {
+        progress.ask_for_grace();
+        if chunk.is_last && is_stopped {
+            break Err(STOPPED.into());
+        } else if chunk.is_last {
             break Ok(());
         }
     };
     let outcome = progress.report(args, outcome);
     if let Err(error) = &outcome
-        && interruption.has_come()
+        && stop.interruption.has_come()
     {
         words::complain(error);
         drop(sender);
-        interruption.resume();
+        stop.interruption.resume();
     }
     outcome
-}
-
-/// A silent node must not put a signal off for long.
-fn end_soon_after(interruption: Interruption) {
-    std::thread::spawn(move || {
-        while !interruption.has_come() {
-            std::thread::sleep(INPUT_WAIT);
-        }
-        deadline::wait_out_grace();
-        interruption.resume();
-    });
 }
 
 impl Progress {
@@ -232,6 +226,13 @@ impl Progress {
         self.bytes += chunk.payload_bytes;
         self.empty_lines += chunk.empty_lines;
         self.line = chunk.last_line;
+    }
+
+    fn ask_for_grace(&self) {
+        deadline::ask_for_grace(format!(
+            "all up to line {} is acknowledged, and later lines may be stored",
+            self.line
+        ));
     }
 
     fn report(&self, args: &ProduceArgs, outcome: Outcome<()>) -> Outcome<()> {

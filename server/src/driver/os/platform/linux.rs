@@ -14,7 +14,7 @@ pub(crate) use pages::{
 pub(crate) use process::{
     CPU_TOPOLOGY, DESCRIPTORS_MAX, PIPE_BYTES, allowed_cpus, bind_thread, ignores_signal,
     is_host_root, lower_thread_priority, memory_limit, open_descriptors, resident_memory,
-    runnable_threads,
+    runnable_threads, unread_in_pipe,
 };
 pub(crate) use sockets::{
     HUNG_UP, abstract_address, give_up_after, limit_unsent, unanswered_sockets,

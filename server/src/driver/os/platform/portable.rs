@@ -115,6 +115,11 @@ pub(crate) fn ignores_signal(_signal: i32) -> bool {
     false
 }
 
+/// The writing end of a pipe does not tell, so all that is written counts as read.
+pub(crate) fn unread_in_pipe(_pipe: &File) -> u64 {
+    0
+}
+
 pub(crate) fn dirty_bytes() -> Option<u64> {
     None
 }

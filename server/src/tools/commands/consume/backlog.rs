@@ -1,7 +1,7 @@
 //! What a member of a group has fetched and not yet written. It never blocks in a write for long,
 //! because the member must show that it is alive, however slowly its output is read.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write as _};
 
@@ -9,6 +9,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::output::BUFFER_BYTES;
 use super::rendering::{Piece, Rendering};
+use super::unstored::Delivered;
 use crate::driver::os::platform::PIPE_BYTES;
 
 const WAIT: Timespec = Timespec {
@@ -32,8 +33,7 @@ pub(super) struct Backlog<'a> {
     waiting: VecDeque<Rendering<'a>>,
     /// A part of the oldest message is written.
     is_within_message: bool,
-    /// The last offset that is written whole, by partition.
-    delivered: BTreeMap<u32, u64>,
+    delivered: Vec<Delivered>,
 }
 
 impl<'a> Backlog<'a> {
@@ -63,8 +63,14 @@ impl<'a> Backlog<'a> {
         Ok(())
     }
 
-    /// Writes what `file` takes soon, in whole messages where they fit.
-    pub(super) fn write_some(&mut self, mut file: &File, may_block: bool) -> io::Result<()> {
+    /// Writes what `file` takes soon, in whole messages where they fit. `length` counts the bytes
+    /// that were written to `file`.
+    pub(super) fn write_some(
+        &mut self,
+        mut file: &File,
+        may_block: bool,
+        length: &mut u64,
+    ) -> io::Result<()> {
         if self.written == self.buffer.len() {
             self.refill()?;
         }
@@ -79,11 +85,16 @@ impl<'a> Backlog<'a> {
             end = ends.take_while(|end| *end <= limit).last().unwrap_or(limit);
         }
         file.write_all(&self.buffer[self.written..end])?;
+        *length += (end - self.written) as u64;
         self.written = end;
         self.is_within_message = true;
         let whole = self.entries.partition_point(|entry| entry.end <= end);
         for entry in self.entries.drain(..whole) {
-            self.delivered.insert(entry.partition, entry.offset);
+            self.delivered.push(Delivered {
+                partition: entry.partition,
+                offset: entry.offset,
+                end: *length - (end - entry.end) as u64,
+            });
             self.is_within_message = entry.end < end;
         }
         Ok(())
@@ -102,7 +113,7 @@ impl<'a> Backlog<'a> {
         dropped as u64
     }
 
-    pub(super) fn take_delivered(&mut self) -> BTreeMap<u32, u64> {
-        std::mem::take(&mut self.delivered)
+    pub(super) fn take_delivered(&mut self) -> impl Iterator<Item = Delivered> {
+        self.delivered.drain(..)
     }
 }

@@ -4,12 +4,15 @@
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileTypeExt as _;
+use std::time::Duration;
 
 use biplane_wire::MessageFrame;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::backlog::Backlog;
 use super::rendering::Rendering;
+use crate::driver::os::platform;
 use crate::tools::connect::Outcome;
 
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
@@ -42,6 +45,9 @@ pub(super) struct Output {
     is_terminal: bool,
     /// Whether the output is not a regular file, so that a write may wait for the reader.
     may_block: bool,
+    is_pipe: bool,
+    /// The bytes that [`Self::write_some`] has written.
+    length: u64,
     /// The first failure since the last flush.
     failure: Option<io::Error>,
 }
@@ -54,9 +60,12 @@ impl Output {
             .try_clone_to_owned()
             .map_err(unwritable)?;
         let file = File::from(file);
+        let kind = file.metadata().ok().map(|metadata| metadata.file_type());
         Ok(Self {
             is_terminal: file.is_terminal(),
-            may_block: !file.metadata().is_ok_and(|metadata| metadata.is_file()),
+            may_block: !kind.is_some_and(|kind| kind.is_file()),
+            is_pipe: kind.is_some_and(|kind| kind.is_fifo()),
+            length: 0,
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
             format,
             failure: None,
@@ -79,14 +88,34 @@ impl Output {
         backlog.push(Rendering::new(message, self.format, self.is_terminal));
     }
 
-    pub(super) fn write_some(&self, backlog: &mut Backlog<'_>) -> Outcome<Written> {
-        written(backlog.write_some(self.writer.get_ref(), self.may_block))
+    pub(super) fn write_some(&mut self, backlog: &mut Backlog<'_>) -> Outcome<Written> {
+        written(backlog.write_some(self.writer.get_ref(), self.may_block, &mut self.length))
     }
 
-    /// Tells without a write, so that `consume --follow | head -1` ends on a quiet topic too.
-    pub(super) fn is_closed(&self) -> bool {
+    pub(super) fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// [`Self::length`] without the bytes that are still in the pipe. If the pipe has other
+    /// writers, their bytes make it too small, never too large.
+    pub(super) fn length_read(&self) -> u64 {
+        if self.is_pipe {
+            let unread = platform::unread_in_pipe(self.writer.get_ref());
+            self.length.saturating_sub(unread)
+        } else {
+            self.length
+        }
+    }
+
+    /// Whether the reader goes within `wait`. It tells without a write, so that
+    /// `consume --follow | head -1` ends on a quiet topic too.
+    pub(super) fn is_closed(&self, wait: Duration) -> bool {
         let mut asked = [PollFd::new(self.writer.get_ref(), PollFlags::empty())];
-        let is_told = poll(&mut asked, Some(&Timespec::default())).is_ok();
+        let is_told = poll(
+            &mut asked,
+            Some(&Timespec::try_from(wait).unwrap_or_default()),
+        )
+        .is_ok();
         is_told
             && asked[0]
                 .revents()

@@ -18,6 +18,7 @@ use biplane_wire::{
 use super::ConsumeArgs;
 use super::output::Delivery;
 use super::span::{self, Span};
+use super::unstored::{Delivered, Unstored};
 use crate::tools::commands::place::identifier;
 use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
@@ -78,6 +79,9 @@ pub(super) struct Reader<'a> {
     args: &'a ConsumeArgs,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
+    /// It outlasts the cursor of a partition that moves to another member, because the new owner
+    /// waits for these offsets.
+    unstored: Unstored,
     /// `None` when the next check is due at once.
     reviewed: Option<Instant>,
     /// The partition that a request names first, so that a full one does not starve the others.
@@ -94,6 +98,7 @@ impl<'a> Reader<'a> {
             args,
             group: args.group.as_deref().map(identifier),
             cursors: BTreeMap::new(),
+            unstored: Unstored::default(),
             reviewed: None,
             turn: 0,
             is_busy: false,
@@ -133,6 +138,7 @@ impl<'a> Reader<'a> {
                 None => {
                     // The group may have been moved while this was no member.
                     self.cursors.clear();
+                    self.unstored = Unstored::default();
                     // This notices if the name has passed to another topic.
                     self.session.partitions()?;
                     join(&mut self.session, group)?;
@@ -158,6 +164,8 @@ impl<'a> Reader<'a> {
                 let mut cursor = begin(session, self.args, span)?;
                 cursor.next = cursor.next.filter(|_| self.group.is_none());
                 entry.insert(cursor);
+                // Another member may have stored later offsets meanwhile.
+                self.unstored.forget(partition);
             }
         }
         Ok(())
@@ -207,19 +215,27 @@ impl<'a> Reader<'a> {
 
     pub(super) fn fetch(&mut self, planned: &Planned, count: u32) -> Outcome<Message> {
         let target = |partition: &u32| {
-            let cursor = self.cursors[partition];
+            let cursor = self.cursors.get(partition)?;
             let from = cursor
                 .next
                 .map_or(strategy(PollingKind::Next, 0), |offset| {
                     strategy(PollingKind::Offset, offset)
                 });
-            FetchTarget::new(*partition, from, REPLY_BYTES, cursor.incarnation, 0)
+            Some(FetchTarget::new(
+                *partition,
+                from,
+                REPLY_BYTES,
+                cursor.incarnation,
+                0,
+            ))
         };
-        let targets: Vec<FetchTarget> = planned.partitions.iter().map(target).collect();
+        let targets: Vec<FetchTarget> = planned.partitions.iter().filter_map(target).collect();
+        // Since the plan was made, a refused store may have taken these partitions away.
+        let first = targets.first().ok_or(AGAIN)?.strategy;
         let poll = PollMessages {
             consumer: self.consumer(),
             count,
-            ..poll(&self.session, 0, targets[0].strategy)
+            ..poll(&self.session, 0, first)
         };
         let body = Fetch::new(poll, limits(planned.wait), targets).encode();
         (self.session).at(planned.primary, |link| {
@@ -317,18 +333,27 @@ impl<'a> Reader<'a> {
             }
             _ => return error,
         }
+        if error.code() != Some(NOT_OWNED) {
+            self.unstored.forget(partition);
+        }
         self.cursors.remove(&partition);
         self.reviewed = None;
         AGAIN
     }
 
-    /// Tells the group that these messages are read.
-    pub(super) fn store(&mut self, delivered: BTreeMap<u32, u64>) -> Outcome<Stored> {
+    pub(super) fn on_delivered(&mut self, messages: impl Iterator<Item = Delivered>) {
+        for message in messages {
+            if let Some(cursor) = self.cursors.get(&message.partition) {
+                self.unstored.push(message, cursor.incarnation);
+            }
+        }
+    }
+
+    /// Tells the group that the messages within the first `length` bytes of the output are read.
+    pub(super) fn store(&mut self, length: u64) -> Outcome<Stored> {
         let mut outcome = Stored::All;
-        for (partition, offset) in delivered {
-            let Some(&Cursor { incarnation, .. }) = self.cursors.get(&partition) else {
-                continue;
-            };
+        for (last, incarnation) in self.unstored.take_within(length) {
+            let (partition, offset) = (last.partition, last.offset);
             let consumer = self.consumer();
             let stored = self.session.patiently(|session| {
                 let (primary, mut context) = session.route(partition)?;
@@ -351,6 +376,7 @@ impl<'a> Reader<'a> {
                 Err(error) if error.is_passing() => outcome = Stored::Refused,
                 Err(error) => return Err(error),
             }
+            self.unstored.forget(partition);
             words::complain(format_args!(
                 "offset {offset} was not stored, because this member has lost partition \
                  {partition}; the group may read some messages again"
@@ -359,10 +385,10 @@ impl<'a> Reader<'a> {
         Ok(outcome)
     }
 
-    /// Goes on behind the group's offsets, since what was fetched beyond them is dropped.
-    pub(super) fn return_to_stored(&mut self) {
-        for cursor in self.cursors.values_mut() {
-            cursor.next = None;
+    /// Goes on behind what is written out, since what was fetched beyond that is dropped.
+    pub(super) fn return_to_delivered(&mut self) {
+        for (partition, cursor) in &mut self.cursors {
+            cursor.next = self.unstored.last_offset(*partition).map(|last| last + 1);
         }
     }
 

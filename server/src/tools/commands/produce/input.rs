@@ -14,7 +14,10 @@ use std::time::{Duration, Instant};
 use biplane_wire::{BatchBuilder, Partitioning};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::compression::{self, HEAD_BYTES};
+use super::encoding::{self, Warnings};
 use super::record::Record;
+use super::stop::{CHECK_PERIOD, STOPPED, Stop};
 use crate::driver::os::clock;
 use crate::tools::connect::{Outcome, random};
 use crate::tools::files::At as _;
@@ -26,12 +29,12 @@ const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// The frame of a message, and what encryption at rest may add to it.
 const MESSAGE_OVERHEAD: usize = 128;
 const KEY_BYTES_MAX: usize = 255;
-const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
-const UTF16_MARKS: [&[u8]; 2] = [b"\xff\xfe", b"\xfe\xff"];
 
 pub(super) struct Input {
     reader: BufReader<File>,
     name: String,
+    /// After a stop: how many more bytes are read.
+    left: Option<usize>,
 }
 
 impl Input {
@@ -49,6 +52,7 @@ impl Input {
         Ok(Self {
             reader: BufReader::with_capacity(READ_BYTES, file),
             name: name.display().to_string(),
+            left: None,
         })
     }
 
@@ -58,6 +62,44 @@ impl Input {
             let mut asked = [PollFd::new(self.reader.get_ref(), PollFlags::IN)];
             poll(&mut asked, Timespec::try_from(limit()).ok().as_ref()).is_ok_and(|count| count > 0)
         }
+    }
+
+    /// Limits the input to the bytes that have arrived, which would be lost with this process.
+    /// Those of a file stay where they are.
+    fn cut_off(&mut self) {
+        if self.left.is_none() {
+            let file = self.reader.get_ref();
+            let is_file = file.metadata().is_ok_and(|metadata| metadata.is_file());
+            let waiting = rustix::io::ioctl_fionread(file).unwrap_or(0) as usize;
+            let arrived = self.reader.buffer().len() + waiting;
+            self.left = Some(if is_file { 0 } else { arrived });
+        }
+    }
+
+    /// Fails if compressed data begins with the line that was just read.
+    fn check_compression(&self, text: &[u8], line: u64) -> Outcome<()> {
+        // A header may contain a newline, so the bytes behind a short line count too.
+        let (mut head, mut length) = ([0; HEAD_BYTES], 0);
+        for part in [text, self.reader.buffer()] {
+            let count = part.len().min(HEAD_BYTES - length);
+            head[length..length + count].copy_from_slice(&part[..count]);
+            length += count;
+        }
+        let (head, name) = (&head[..length], &self.name);
+        let is_first = line == 1;
+        let by_beginning = || is_first.then(|| compression::by_beginning(head, Path::new(name)))?;
+        let Some((format, command)) = compression::by_signature(head).or_else(by_beginning) else {
+            return Ok(());
+        };
+        let place = match line {
+            1 => String::new(),
+            _ => format!(" from line {line} on"),
+        };
+        Err(format!(
+            "{name} is compressed with {format}{place}; send the output of `{command}`, or pass \
+             --raw to send it unchanged as one message"
+        )
+        .into())
     }
 
     /// Adds what one read gives to `message`, up to the end of a line if there are lines.
@@ -71,6 +113,7 @@ impl Input {
             taken => taken.map_err(|error| format!("cannot read {}: {error}", self.name))?,
         };
         self.reader.consume(taken);
+        self.left = self.left.map(|left| left.saturating_sub(taken));
         Ok(match framing {
             _ if taken == 0 => Reached::InputEnd,
             Framing::Lines | Framing::Json if message.ends_with(b"\n") => Reached::LineEnd,
@@ -136,6 +179,8 @@ pub(super) struct Chunk {
     pub(super) last_line: u64,
     /// The input has ended.
     pub(super) is_last: bool,
+    /// Its only message ends with the input and not with a newline, so it may be incomplete.
+    pub(super) is_unended: bool,
 }
 
 pub(super) struct Batcher {
@@ -149,6 +194,7 @@ pub(super) struct Batcher {
     pub(super) request_capacity: usize,
     pub(super) message_max: usize,
     pub(super) linger: Duration,
+    pub(super) stop: Stop,
 }
 
 /// The chunk that is being built.
@@ -189,10 +235,22 @@ impl Open<'_> {
             .send(Ok(chunk))
             .map_err(|_| "the sender has stopped".into())
     }
+
+    /// Gives the last message a chunk of its own, which the sender can drop at a stop. It still
+    /// goes to the partition of the lines before it.
+    fn begin_unended(&mut self) -> Outcome<()> {
+        if self.chunk.messages > 0 {
+            let turn = self.turn;
+            self.close()?;
+            self.turn = turn;
+        }
+        self.chunk.is_unended = true;
+        Ok(())
+    }
 }
 
 impl Batcher {
-    /// Hands over the chunks up to the last, or those before a line that is wrong and then why.
+    /// Hands over the chunks up to the last, or those before a wrong line or a stop and then why.
     pub(super) fn run(&self, mut input: Input, built: &SyncSender<Outcome<Chunk>>) {
         if input.reader.get_ref().is_terminal() {
             eprintln!("Type the messages, one a line; Ctrl-D ends.");
@@ -219,16 +277,38 @@ impl Batcher {
         }
     }
 
-    fn read_all(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
-        let mut message = Vec::new();
+    /// Returns when a read will not block. Meanwhile it closes a chunk that has lingered.
+    fn wait_for(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
         loop {
-            let rest = || self.linger.saturating_sub(open.began.0.elapsed());
-            if open.chunk.messages > 0 && !input.is_ready(rest) {
+            if self.stop.has_come() {
+                input.cut_off();
+            }
+            if input.left == Some(0) {
+                return Err(STOPPED.into());
+            }
+            let rest = || match open.chunk.messages {
+                0 => Duration::MAX,
+                _ => self.linger.saturating_sub(open.began.0.elapsed()),
+            };
+            if input.is_ready(|| rest().min(CHECK_PERIOD)) {
+                return Ok(());
+            } else if rest().is_zero() {
                 open.close()?;
             }
+        }
+    }
+
+    fn read_all(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
+        let (mut message, mut warnings) = (Vec::new(), Warnings::default());
+        let has_lines = self.framing != Framing::Whole;
+        loop {
+            self.wait_for(input, open)?;
             let reached = input.read(self.framing, &mut message)?;
             let line = open.chunk.last_line + 1;
-            let payload = self.payload(&message, line);
+            if has_lines {
+                encoding::remove_marks(&mut message);
+            }
+            let payload = self.payload(&message);
             // In the middle of a line, its last byte may be the CR of its end.
             let size = payload
                 .len()
@@ -237,14 +317,14 @@ impl Batcher {
                 Framing::Json if size <= Record::line_max(self.message_max) => Ok(()),
                 _ => self.check_size(size, line),
             };
+            if has_lines && (reached != Reached::Middle || fits.is_err()) {
+                input.check_compression(&message, line)?;
+            }
             // An editor may have put one newline behind a whole file of such lines.
             let is_suspect = reached == Reached::InputEnd
                 || reached == Reached::LineEnd && line == 1
                 || fits.is_err();
-            if is_suspect
-                && self.framing == Framing::Lines
-                && payload.trim_ascii_end().contains(&b'\r')
-            {
+            if is_suspect && has_lines && payload.trim_ascii_end().contains(&b'\r') {
                 words::complain(format_args!(
                     "line {line} has CR alone, which ends no line; `tr` can convert it"
                 ));
@@ -252,9 +332,17 @@ impl Batcher {
             fits?;
             match reached {
                 Reached::Middle => continue,
-                Reached::InputEnd if message.is_empty() && self.framing != Framing::Whole => {}
-                _ => self.add(payload, line, open)?,
+                Reached::InputEnd if message.is_empty() && has_lines => return Ok(()),
+                Reached::InputEnd => open.begin_unended()?,
+                Reached::LineEnd => {}
             }
+            if has_lines {
+                warnings.check_utf16(payload, line);
+            }
+            if self.framing == Framing::Lines {
+                warnings.check_marks(payload, line);
+            }
+            self.add(payload, line, open)?;
             if reached == Reached::InputEnd {
                 return Ok(());
             }
@@ -262,15 +350,13 @@ impl Batcher {
         }
     }
 
-    /// A line without its end, and the first without the mark that some editors put before it.
-    fn payload<'a>(&self, message: &'a [u8], line: u64) -> &'a [u8] {
+    /// A line without its end.
+    fn payload<'a>(&self, message: &'a [u8]) -> &'a [u8] {
         if self.framing == Framing::Whole {
             return message;
         }
-        let unmarked = message.strip_prefix(UTF8_MARK).filter(|_| line == 1);
-        let text = unmarked.unwrap_or(message);
-        let ended = text.strip_suffix(b"\n");
-        ended.map_or(text, |it| it.strip_suffix(b"\r").unwrap_or(it))
+        let ended = message.strip_suffix(b"\n");
+        ended.map_or(message, |it| it.strip_suffix(b"\r").unwrap_or(it))
     }
 
     fn check_size(&self, size: usize, line: u64) -> Outcome<()> {
@@ -297,14 +383,12 @@ impl Batcher {
         // The official clients and HTTP know no empty message.
         if payload.is_empty() && self.framing == Framing::Whole {
             return Err("the input is empty, and a message has at least one byte".into());
-        } else if payload.is_empty() {
+        } else if payload.is_empty()
+            || self.framing == Framing::Json && payload.trim_ascii().is_empty()
+        {
             open.chunk.empty_lines += 1;
             open.chunk.last_line = line;
             return Ok(());
-        }
-        let is_marked = || UTF16_MARKS.iter().any(|mark| payload.starts_with(mark));
-        if line == 1 && self.framing == Framing::Lines && is_marked() {
-            words::complain("the input may be UTF-16, and is sent as bytes; `iconv` converts it");
         }
         let record = (self.framing == Framing::Json)
             .then(|| Record::parse(payload))
@@ -354,12 +438,21 @@ impl Batcher {
                 let mut starts = payload.windows(separator.len()).take(KEY_BYTES_MAX + 1);
                 match starts.position(|window| window == separator) {
                     Some(length @ 1..) => Ok(partition_of(&payload[..length], partitions)),
-                    _ => Err(format!(
-                        "line {line} has no key of 1 to {KEY_BYTES_MAX} bytes before the separator"
-                    )
-                    .into()),
+                    _ => Err(missing_key(payload, line, separator).into()),
                 }
             }
         }
     }
+}
+
+fn missing_key(payload: &[u8], line: u64, separator: &[u8]) -> String {
+    // Spreadsheets save CSV with the separator of their locale.
+    let usual = [(b';', "semicolons"), (b'\t', "tabs"), (b',', "commas")];
+    let is_other = |byte: u8| separator != [byte] && payload.contains(&byte);
+    let found = usual.into_iter().find(|(byte, _)| is_other(*byte));
+    let hint = found.map(|(_, name)| format!("; it has {name}, so check --key-separator"));
+    format!(
+        "line {line} has no key of 1 to {KEY_BYTES_MAX} bytes before the separator{}",
+        hint.unwrap_or_default()
+    )
 }

@@ -32,6 +32,9 @@ impl Record {
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
+        if text.trim_ascii_start().starts_with(b"[") {
+            return Err("it begins an array; `jq -c '.[]'` writes one object a line".into());
+        }
         let mut line: Line = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let payload = match (line.payload, line.payload_base64) {
             (Some(text), None) => text.into_bytes(),

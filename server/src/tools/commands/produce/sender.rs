@@ -12,7 +12,7 @@ use crate::tools::connect::{Attempts, Error, Outcome, Session, random};
 pub(super) struct Sender<'a> {
     session: Session<'a>,
     spread: Spread,
-    is_stopped: &'a dyn Fn() -> bool,
+    ends_retries: &'a dyn Fn() -> bool,
     id: u64,
     /// The place of the next batch, by partition.
     next: HashMap<u32, Producer>,
@@ -26,12 +26,12 @@ impl<'a> Sender<'a> {
     pub(super) fn new(
         session: Session<'a>,
         spread: Spread,
-        is_stopped: &'a dyn Fn() -> bool,
+        ends_retries: &'a dyn Fn() -> bool,
     ) -> Outcome<Self> {
         Ok(Self {
             session,
             spread,
-            is_stopped,
+            ends_retries,
             id: u64::from_le_bytes(random()?),
             next: HashMap::new(),
             is_uncertain: false,
@@ -106,7 +106,7 @@ impl<'a> Sender<'a> {
                     let again = Error::Status(ErrorCode::TransientNotAccepted.as_u32());
                     self.session.recover(again, &mut attempts)?;
                 }
-                Err(error) if (self.is_stopped)() => return Err(error),
+                Err(error) if (self.ends_retries)() => return Err(error),
                 Err(error) => self.session.recover(error, &mut attempts)?,
             }
         }

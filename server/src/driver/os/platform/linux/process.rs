@@ -96,6 +96,11 @@ pub(crate) fn ignores_signal(signal: i32) -> bool {
     mask.is_some_and(|bits| (bits >> (signal - 1)) & 1 == 1)
 }
 
+/// The bytes in a pipe. Its writing end tells them, also after the reader has closed the other.
+pub(crate) fn unread_in_pipe(pipe: &fs::File) -> u64 {
+    rustix::io::ioctl_fionread(pipe).unwrap_or(0)
+}
+
 /// Descriptors that the process has open.
 pub(crate) fn open_descriptors() -> Option<usize> {
     // Since Linux 6.2 the size of the folder is their number, which spares listing them.
