@@ -190,6 +190,12 @@ groups:
         annotations:
           summary: "The {{ $labels.listener }} certificate of {{ $labels.instance }} has less than 14 days left"
           description: "Replace its files; the node needs no restart."
+      - alert: BiplaneTokenExpires
+        expr: min by (job, user, token) (biplane_token_expiry_timestamp_seconds) - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "Token {{ $labels.token }} of user {{ $labels.user }} is in use, and has expired or has less than 7 days left"
+          description: "Give its applications a new token. With an expired one they cannot log in again, as they may have to when a node restarts."
       - alert: BiplaneReloadFailed
         expr: biplane_warnings{warning="reload_failed"} > 0
         for: 5m

@@ -2,8 +2,8 @@
 //! them, and builds the primary's answers (protocol specification, chapter 03, section 12).
 //!
 //! The node that the client is connected to verifies the credentials. It forwards only the verified
-//! user id, over one hop, and matches the answer by nonce and client. If no answer arrives in time,
-//! the outcome is unknown, because the op may have committed.
+//! user id and a tag that names the credential, over one hop, and matches the answer by nonce and
+//! client. If no answer arrives in time, the outcome is unknown, because the op may have committed.
 //!
 //! `Message::sealed` builds a frame and computes its seal (checksum). A header's `frame` is the
 //! part that all headers have in common.
@@ -15,6 +15,8 @@ use biplane_wire::{
     ForwardLogoutResultHeader, ForwardRegisterHeader, ForwardRegisterOutcome,
     ForwardRegisterResultHeader, Message, Op, ReplicaId, RequestNumber, View,
 };
+
+use crate::state::access::LoginTag;
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +46,7 @@ pub(crate) struct PendingForward {
 pub(crate) struct Forwarding {
     cluster: ClusterId,
     replica: ReplicaId,
-    /// The low 64 bits of the last nonce. The replica id fills the high bits.
+    /// The low 64 bits of the last nonce. The replica id and a login's tag fill the high bits.
     counter: u64,
     /// The unanswered requests, by nonce.
     pending: BTreeMap<u128, PendingForward>,
@@ -85,7 +87,7 @@ impl Forwarding {
     /// Records a request as unanswered, and returns its nonce.
     fn add_pending(
         &mut self,
-        kind: ForwardKind,
+        (kind, tag): (ForwardKind, LoginTag),
         client: ClientId,
         token: Option<u64>,
         to: ReplicaId,
@@ -93,7 +95,7 @@ impl Forwarding {
     ) -> u128 {
         // Skip zero: on replica 0 the whole nonce would be zero, which is not a valid nonce.
         self.counter = self.counter.wrapping_add(1).max(1);
-        let nonce = u128::from(self.replica.0) << 64 | u128::from(self.counter);
+        let nonce = tag.nonce_bits() | u128::from(self.replica.0) << 64 | u128::from(self.counter);
         self.pending.insert(
             nonce,
             PendingForward {
@@ -112,12 +114,13 @@ impl Forwarding {
         &mut self,
         token: u64,
         client: ClientId,
-        user_id: u32,
+        (user_id, tag): (u32, LoginTag),
         to: ReplicaId,
         view: View,
         deadline: u64,
     ) -> Message {
-        let nonce = self.add_pending(ForwardKind::Register, client, Some(token), to, deadline);
+        let kind = (ForwardKind::Register, tag);
+        let nonce = self.add_pending(kind, client, Some(token), to, deadline);
         let mut header = ForwardRegisterHeader::new(Command::ForwardRegister);
         header.frame.set_cluster(self.cluster);
         header.frame.set_view(view);
@@ -139,7 +142,8 @@ impl Forwarding {
         view: View,
         deadline: u64,
     ) -> Message {
-        let nonce = self.add_pending(ForwardKind::Logout, client, token, to, deadline);
+        let kind = (ForwardKind::Logout, LoginTag::UNKNOWN);
+        let nonce = self.add_pending(kind, client, token, to, deadline);
         let mut header = ForwardLogoutHeader::new(Command::ForwardLogout);
         header.frame.set_cluster(self.cluster);
         header.frame.set_view(view);

@@ -174,8 +174,8 @@ pub mod state;
 // read index.
 pub use plane::{
     BootOptions, Config, Expected, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane,
-    OpenError, RECOVERY_MARK, RESTORED_MARK, RootUser, Start, Status, Tick, Timers, TokenMark,
-    find_damage,
+    OpenError, RECOVERY_MARK, RESTORED_MARK, RecordedLogin, RootUser, Start, Status, Tick, Timers,
+    TokenMark, find_damage,
 };
 
 #[cfg(doctest)]

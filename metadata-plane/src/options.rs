@@ -19,8 +19,10 @@ mod text;
 use std::collections::BTreeMap;
 
 pub use setting::{Compression, Durability, Setting};
+pub(crate) use stored::{
+    ACCESS_GENERATION_KEY, PROMPT_RETENTION_KEY, TopicFieldOptions, check_value_widths,
+};
 pub use stored::{OptionsMap, StoredOption, TopicSettings};
-pub(crate) use stored::{PROMPT_RETENTION_KEY, TopicFieldOptions, check_value_widths};
 
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 

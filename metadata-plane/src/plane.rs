@@ -8,6 +8,7 @@
 //! metadata from its peers. A *grant* is a user's permission for a stream or topic, and a
 //! *rebalance* evens out the partitions among the members of a consumer group.
 
+mod access;
 mod admission;
 mod config;
 mod confirmation;
@@ -51,6 +52,7 @@ use biplane_vsr as vsr;
 use biplane_vsr::Replica;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, ReplicaFrame, ReplicaId};
 
+pub use access::RecordedLogin;
 pub use config::{BootOptions, Config, Limits, OpenError, RootUser, Timers};
 pub use credentials::TokenMark;
 pub use freshness::{FRESHNESS_TICKS, Freshness};
@@ -62,6 +64,7 @@ pub use status::Status;
 
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
+use crate::state::access::LoginTag;
 use crate::state::topology::TopologyChange;
 use confirmation::RecentStateNotifier;
 use credential_ages::CredentialAges;
@@ -181,7 +184,7 @@ impl MetadataPlane {
                 client,
                 user_id,
             } => {
-                self.on_register(token, client, user_id, out);
+                self.on_register(token, client, user_id, LoginTag::UNKNOWN, out);
             }
             Input::Logout {
                 token,
@@ -506,10 +509,14 @@ impl MetadataPlane {
                 self.stale_grants.after_apply(&header, body, state);
                 self.credential_ages
                     .record_creation(&header, body, state, self.ticks);
-                self.user_updates += u64::from(matches!(
-                    header.operation(),
-                    Operation::UpdateUser | Operation::DeletePersonalAccessToken
-                ));
+                self.user_updates += u64::from(match header.operation() {
+                    Operation::UpdateUser | Operation::DeletePersonalAccessToken => true,
+                    // The token of this login may have been deleted while it was in flight.
+                    Operation::Register => {
+                        self.has_lost_access(header.user_id(), header.client(), header.op().0)
+                    }
+                    _ => false,
+                });
             }
             // The client table has cached the reply by now, so a retry gets the same bytes.
             // `number` identifies the waiter, if this replica admitted the request.

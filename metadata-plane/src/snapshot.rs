@@ -10,6 +10,8 @@ mod convert;
 mod fields;
 mod records;
 
+use std::collections::BTreeSet;
+
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use thiserror::Error;
@@ -88,12 +90,17 @@ pub fn encode_snapshot(
     state: &MetadataState,
     table: &TableImage,
 ) -> Vec<u8> {
+    // A login is stored only with its session.
+    let sessions = table.slots.iter().map(|(_, it)| (it.client, it.epoch));
+    let sessions = BTreeSet::from_iter(sessions);
+    let mut access = state.access.clone();
+    access.retain_sessions(|client, epoch| sessions.contains(&(client.0, epoch)));
     // `Top` is the outermost serialized record. The format calls the op its sequence number.
     let top = records::Top {
         version: VERSION,
         created_at,
         sequence_number: op.0,
-        users: Some(convert::users_record(state.users())),
+        users: Some(convert::users_record(state.users(), &access)),
         streams: Some(convert::streams_record(state.streams())),
         client_table: Some(convert::table_record(table)),
         writer_release: WRITER_RELEASE,
@@ -123,12 +130,13 @@ pub fn decode_snapshot(payload: &[u8]) -> Result<Snapshot, SnapshotError> {
     let streams = top
         .streams
         .ok_or(SnapshotError::Inconsistent("no streams"))?;
-    let users = convert::users(users)?;
-    let streams = convert::streams(streams)?;
+    let (users, access) = convert::users(users)?;
+    let mut state = MetadataState::restore(convert::streams(streams)?, users);
+    state.access = access;
     Ok(Snapshot {
         created_at: top.created_at,
         op: Op(top.sequence_number),
-        state: MetadataState::restore(streams, users),
+        state,
         table: convert::table(top.client_table.unwrap_or_default()),
     })
 }

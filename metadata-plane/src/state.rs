@@ -6,6 +6,7 @@
 //! the prepare's timestamp, no configuration and no randomness. So all replicas that apply the same
 //! log have the same state (protocol specification, chapter 05).
 
+pub(crate) mod access;
 pub(crate) mod assignment;
 mod authorization;
 mod group_ops;
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use biplane_wire::request::MetadataBody;
 use biplane_wire::{ClientId, DecodeError, ErrorCode, Operation};
 
+use access::AccessRecords;
 use streams::Streams;
 use topology::TopologyChange;
 use users::Users;
@@ -111,13 +113,30 @@ pub fn decode_prepared(operation: Operation, body: &[u8]) -> Result<MetadataBody
 pub type GroupAddress = (u32, u32, u64);
 
 /// The replicated metadata.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct MetadataState {
     streams: Streams,
     users: Users,
     /// The consumer groups of each client. This index is derived from the groups.
     memberships: BTreeMap<ClientId, BTreeSet<GroupAddress>>,
+    /// The plane maintains these beside the client table. [`Self::apply`] does not use them.
+    pub(crate) access: AccessRecords,
 }
+
+/// Sessions are not compared, so a login leaves the metadata equal.
+impl PartialEq for MetadataState {
+    fn eq(&self, other: &Self) -> bool {
+        let Self {
+            streams,
+            users,
+            memberships,
+            access: _,
+        } = self;
+        (streams, users, memberships) == (&other.streams, &other.users, &other.memberships)
+    }
+}
+
+impl Eq for MetadataState {}
 
 impl MetadataState {
     /// Returns the state that every replica has before the first prepare: only the root user.

@@ -94,8 +94,8 @@ use tracing::{debug, info};
 use self::agreement::{Agreement, Feature};
 pub use self::budget::{Pressure, Shares};
 pub(crate) use self::clients::{
-    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, HTTP_WAIT, MemberRow, is_bind, is_cancel,
-    may_read_servers, options, partition_contexts, send_target, user_of,
+    AS_MANAGER, BEFORE_START, EARLY_SENDS_MAX, END_ACCESS, ExpiringToken, HTTP_WAIT, MemberRow,
+    is_bind, is_cancel, may_read_servers, options, partition_contexts, send_target, user_of,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work};
 use self::disk::Backlog;
@@ -427,6 +427,11 @@ impl Core {
                     (self.metadata).submit_if(expected, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
+                Some(Work::RecordedRegister(token, client, user, access_token)) => {
+                    let outputs = &mut self.metadata_out;
+                    (self.metadata).register_with(access_token, token, client, user, outputs);
+                    self.route_metadata(out);
+                }
                 Some(Work::TickMetadata(tick)) => {
                     self.metadata.tick(&tick, &mut self.metadata_out);
                     self.route_metadata(out);
@@ -493,7 +498,7 @@ impl Core {
         self.metadata_out = outputs;
         let updates = self.metadata.user_updates();
         if std::mem::replace(&mut self.user_updates, updates) != updates {
-            // End the sessions of inactive users and of deleted access tokens.
+            // End the sessions that have lost their access.
             self.serve(out, Clients::end_revoked);
         }
     }

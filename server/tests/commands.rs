@@ -5,6 +5,7 @@ mod audit;
 mod balancer;
 mod bench;
 mod daily;
+mod ended_access;
 mod failover;
 mod groups;
 mod headers;

@@ -29,6 +29,9 @@ pub(super) const FIXED: &str = "fixed";
 /// so that retention can remove them sooner.
 pub(crate) const PROMPT_RETENTION_KEY: &str = "prompt_retention";
 
+/// A hidden option of a user: [`User::access_generation`](crate::state::users::User).
+pub(crate) const ACCESS_GENERATION_KEY: &str = "access_generation";
+
 /// One stored option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredOption {
@@ -114,9 +117,10 @@ impl OptionsMap {
         )
     }
 
-    /// Encodes all entries, ascending by key.
+    /// Encodes all entries but a user's hidden one, ascending by key.
     pub fn block_all(&self) -> Vec<u8> {
-        Self::encode(self.entries.iter())
+        let entries = self.entries.iter();
+        Self::encode(entries.filter(|(key, _)| *key != ACCESS_GENERATION_KEY))
     }
 
     fn encode<'a>(entries: impl Iterator<Item = (&'a String, &'a StoredOption)>) -> Vec<u8> {

@@ -30,6 +30,7 @@ use super::waiters::{ReplyTo, Waiter};
 use crate::io::{Outcome, Output};
 use crate::preflight::{prepare_body, retention};
 use crate::reply;
+use crate::state::access::LoginTag;
 
 /// Builds a request for the metadata group that this server makes itself, such as a login or
 /// logout.
@@ -277,12 +278,13 @@ impl MetadataPlane {
         token: u64,
         client: ClientId,
         user_id: u32,
+        tag: LoginTag,
         out: &mut Vec<Output>,
     ) {
         if self.is_normal_backup() {
-            self.forward_register(token, client, user_id, out);
+            self.forward_register(token, client, user_id, tag, out);
         } else {
-            self.submit_register(ReplyTo::Host(token), client, user_id, out);
+            self.submit_register(ReplyTo::Host(token), client, user_id, tag, out);
         }
     }
 
@@ -299,6 +301,7 @@ impl MetadataPlane {
         reply_to: ReplyTo,
         client: ClientId,
         user_id: u32,
+        tag: LoginTag,
         out: &mut Vec<Output>,
     ) {
         if !self.replica.is_primary() {
@@ -324,7 +327,7 @@ impl MetadataPlane {
             0,
             RequestNumber(0),
             user_id,
-            &[],
+            &tag.body(),
         );
         let waiter = Waiter::Register { reply_to, client };
         // `logins_refused` is `Some` if the host wants a login refused, and no session evicted,

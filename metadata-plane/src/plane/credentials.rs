@@ -2,8 +2,9 @@
 //! password.
 //!
 //! Deleting a token ends the sessions that logged in with it, but its expiry does not. The
-//! replicated state does not record which of the two removed a token. So each replica remembers the
-//! cause, in memory, for the removals that it has applied.
+//! replicated state records which of the two removed a token only for sessions of protocol 0.12
+//! (`state/access.rs`). For other connections and for HTTP tokens, each replica remembers the cause
+//! in memory, for the removals that it has applied.
 //!
 //! "Token" always means an access token (`PersonalAccessToken`) here. The plane is `halted` after a
 //! fatal error, and has a `conflict` if its committed ops contradict the cluster's.
@@ -168,13 +169,23 @@ impl MetadataPlane {
         let Some(removal) = self.removed_tokens.by_id.get(&token_ref.id) else {
             return token_ref.expiry.is_none_or(|end| self.wall_micros < end);
         };
-        // Take the greater age: a restart resets the ticks, and the log's timestamps may be ahead
-        // of the clock.
-        let by_clock = self.wall_micros.saturating_sub(removal.timestamp) / TICK_MICROS;
-        let is_recent = by_clock.max(self.ticks - removal.tick) < GRACE_TICKS;
-        removal
-            .deleter
-            .is_some_and(|client| !(is_recent && is_own(client)))
+        removal.deleter.is_some() && !self.is_in_grace(token_ref, is_own)
+    }
+
+    /// Whether the session that `is_own` recognises has just deleted this token itself.
+    pub(super) fn is_in_grace(
+        &self,
+        token_ref: TokenMark,
+        is_own: impl Fn(ClientId) -> bool,
+    ) -> bool {
+        let removal = self.removed_tokens.by_id.get(&token_ref.id);
+        removal.is_some_and(|removal| {
+            // Take the greater age: a restart resets the ticks, and the log's timestamps may be
+            // ahead of the clock.
+            let by_clock = self.wall_micros.saturating_sub(removal.timestamp) / TICK_MICROS;
+            by_clock.max(self.ticks - removal.tick) < GRACE_TICKS
+                && removal.deleter.is_some_and(is_own)
+        })
     }
 
     /// Whether a user's name, id or permissions may differ by the time that a request submitted now
@@ -187,28 +198,34 @@ impl MetadataPlane {
             || self.is_in_flight(super::request_queue::changes_permissions)
     }
 
-    /// Proposes `new` as the hash of root's password, if this replica is the primary and the
-    /// current hash is `old`. The host repeats the call until the state has another hash.
-    #[doc(hidden)]
-    pub fn reset_root_password(&mut self, old: &str, new: &str, out: &mut Vec<Output>) {
+    /// Whether a change of a user that this replica proposes now is the next op to be applied, so
+    /// that it acts on exactly the present state.
+    pub(super) fn may_propose_next(&mut self) -> bool {
         if self.halted || self.conflict.is_some() {
-            return;
+            return false;
         }
         // Copies the replica's status and the log's capacity into the state machine, for
         // `may_propose`, which requires a caught-up primary with space in its log.
         self.refresh_machine_status();
+        self.may_propose()
+            && self.replica.op_head() == self.replica.commit_min()
+            // In the core's queue, `is_in_flight` would not see the plane's own proposal.
+            && self.replica.status().requests_queued == 0
+            // An older peer might not apply a change that no client has requested.
+            && !self.liveness.has_older_peer()
+    }
+
+    /// Proposes `new` as the hash of root's password, if this replica is the primary and the
+    /// current hash is `old`. The host repeats the call until the state has another hash.
+    #[doc(hidden)]
+    pub fn reset_root_password(&mut self, old: &str, new: &str, out: &mut Vec<Output>) {
+        if !self.may_propose_next() {
+            return;
+        }
         let user = Identifier::Numeric(ROOT_USER_ID);
         let root = self.state().users().user(&user);
-        // The op must be the next one applied, so that it replaces exactly `old`. It must not wait
-        // in the core's queue either, where `is_in_flight` does not see the plane's own proposals.
-        let is_next = self.replica.op_head() == self.replica.commit_min()
-            && self.replica.status().requests_queued == 0;
-        if self.may_propose()
-            && is_next
-            // An older peer might not apply a password change that no client has requested. `Text8`
-            // is a string of at most 255 bytes.
-            && !self.liveness.has_older_peer()
-            && root.is_some_and(|root| root.password_hash == old)
+        // `Text8` is a string of at most 255 bytes.
+        if root.is_some_and(|root| root.password_hash == old)
             && let (Ok(current), Ok(new)) = (Text8::new(""), Text8::new(new))
         {
             let body = ChangePassword { user, current, new }.encode();

@@ -28,6 +28,7 @@ use crate::io::{HaltReason, Output};
 use crate::revocation::RevocationKey;
 use crate::sessions;
 use crate::snapshot::encode_snapshot;
+use crate::state::access::LoginTag;
 
 /// The most access tokens that one scan collects, for each of the two ways to expire: by timestamp,
 /// or *by age*, after existing here for their whole lifetime in ticks. The second way is needed
@@ -104,6 +105,9 @@ impl MetadataPlane {
         if !idle || op <= newest || self.storage.free_slots() > margin {
             return;
         }
+        let sessions = &self.machine.client_table;
+        let exists = |client, epoch| sessions.get(client).is_some_and(|it| it.epoch == epoch);
+        self.machine.state.access.retain_sessions(exists);
         // `image` converts the client table to the form that a snapshot stores.
         let table = sessions::image(&self.machine.client_table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
@@ -227,6 +231,7 @@ impl MetadataPlane {
         token: u64,
         client: ClientId,
         user_id: u32,
+        tag: LoginTag,
         out: &mut Vec<Output>,
     ) {
         let to = self.replica.primary();
@@ -237,7 +242,7 @@ impl MetadataPlane {
         let (view, deadline) = (self.replica.view(), self.forward_deadline());
         let message = self
             .forwarding
-            .register(token, client, user_id, to, view, deadline);
+            .register(token, client, (user_id, tag), to, view, deadline);
         out.push(Output::Send { to, message });
     }
 
@@ -298,7 +303,8 @@ impl MetadataPlane {
             replica,
             nonce: header.nonce(),
         };
-        self.submit_register(reply_to, header.client(), header.user_id(), out);
+        let tag = LoginTag::of_nonce(header.nonce());
+        self.submit_register(reply_to, header.client(), header.user_id(), tag, out);
     }
 
     pub(super) fn on_forward_logout(

@@ -25,7 +25,7 @@ use crate::preflight::encode_list;
 use crate::state::GroupAddress;
 
 /// The placeholder's client id. The id has no session, and lies in the range under which a primary
-/// proposes the completion of revocations.
+/// proposes the completion of revocations. The primary also deletes access tokens under it.
 pub(super) const REBALANCE_CLIENT: ClientId = ClientId(u128::MAX - 1);
 
 impl MetadataPlane {

@@ -13,6 +13,7 @@
 //! - So does a change of the partition count, which a topic's options may forbid
 //!   (`fixed_partitions`). It also waits for a new topic or new permissions.
 //! - A request that expects certain partitions also waits for every resize and purge.
+//! - A request that ends a user's access waits until the primary has deleted that user's tokens.
 //!
 //! Requests keep their order, so none starves.
 //!
@@ -33,7 +34,7 @@ use biplane_wire::{
 use super::MetadataPlane;
 use super::preconditions::Expected;
 use super::stale_grants::Grant;
-use super::{fixed_partitions, preconditions};
+use super::{access, fixed_partitions, preconditions};
 use crate::io::Output;
 use crate::state::permissions::Action;
 use crate::state::users::{User, UserStatus};
@@ -107,6 +108,22 @@ impl MetadataPlane {
                 && self.is_in_flight(|other| {
                     fixed_partitions::depends_on(other) || preconditions::changes_partitions(other)
                 })
+            || self.user_to_clear(submission).is_some_and(|user_id| {
+                self.machine.state.users().token_count(user_id) > 0
+                    || self.is_in_flight(access::changes_tokens)
+            })
+    }
+
+    /// Returns the user whose tokens must be deleted before the request is prepared. Returns `None`
+    /// for a request that will be refused, since it must then delete nothing.
+    fn user_to_clear(&self, submission: &Submission) -> Option<u32> {
+        let header = submission.header();
+        let user = self.user_losing_access(header.operation(), submission.request.body())?;
+        let caller = self.machine.client_table.get(header.client())?.user_id;
+        let is_meant = (submission.expected.created_at).is_none_or(|it| it == user.created_at);
+        let is_allowed = self.machine.state.is_allowed(caller, Action::ManageUsers)
+            && !self.has_lost_access(caller, header.client(), header.session());
+        (is_meant && is_allowed).then_some(user.id)
     }
 
     /// Prepares a new request on a caught-up primary, or queues it if it or an earlier request must
@@ -166,6 +183,12 @@ impl MetadataPlane {
             if !self.answer_from_table(submission.token, submission.header(), out) {
                 self.check_and_prepare(&submission, out);
             }
+        }
+        let first = self.queued_requests.front();
+        if let Some(user_id) = first.and_then(|first| self.user_to_clear(first))
+            && !self.is_in_flight(changes_permissions)
+        {
+            self.delete_next_token(user_id);
         }
     }
 
@@ -236,6 +259,12 @@ impl MetadataPlane {
             expected,
         } = *submission;
         let header = *submission.header();
+        let session = self.machine.client_table.get(header.client());
+        // The logout of such a session may not have committed yet.
+        if session.is_some_and(|it| self.has_lost_access(it.user_id, it.client, it.epoch)) {
+            let reason = EvictionReason::NoSession;
+            return out.push(Output::Evicted { token, reason });
+        }
         // This is "not found" if the target is not the incarnation that the request expects.
         let replaced = expected.created_at.and_then(|created_at| {
             preconditions::check(
@@ -246,7 +275,6 @@ impl MetadataPlane {
             )
             .err()
         });
-        let session = self.machine.client_table.get(header.client());
         let is_fixed = session.is_some_and(|session| {
             fixed_partitions::is_forbidden(&self.machine.state, session.user_id, request)
         });

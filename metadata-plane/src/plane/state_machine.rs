@@ -80,6 +80,7 @@ impl StateMachine {
     pub(crate) fn commit(&mut self, prepare: &Message) -> Result<Committed, DecodeError> {
         let header = prepare.header::<PrepareHeader>();
         let operation = header.operation();
+        let access_change = self.state.access_change(header, prepare.body());
         // `Prepared` has the parts of a prepare that the metadata needs.
         let applied = self.state.apply(&Prepared {
             operation,
@@ -88,6 +89,9 @@ impl StateMachine {
             timestamp: header.timestamp(),
             body: prepare.body(),
         })?;
+        if let Some(change) = access_change.filter(|_| applied.rejection.is_none()) {
+            self.state.access.apply(change, header.op().0);
+        }
         self.applied_timestamp = header.timestamp();
         let reply = reply::committed(header, &applied);
         let in_table = header.op() <= self.client_table_op;
@@ -135,10 +139,14 @@ impl StateMachine {
     }
 
     /// Returns the existing session for a repeated login of protocol 0.12. That login must not
-    /// start a new epoch, because the session's other connections use the current one.
+    /// start a new epoch, because the session's other connections use the current one. A session
+    /// that has lost its access is not reused.
     pub(crate) fn reusable_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
+        let (session, records) = (self.client_table.get(client)?, &self.state.access);
+        let has_access = session.epoch >= records.ended_before(user_id)
+            && (records.login(client, session.epoch)).is_none_or(|login| !login.is_revoked);
         // `is_key` recognises the client ids of protocol 0.12.
-        (self.client_table.get(client)).filter(|it| v12::is_key(client) && it.user_id == user_id)
+        (v12::is_key(client) && session.user_id == user_id && has_access).then_some(session)
     }
 
     /// Classifies a request by the client table: new, a retry, or without a valid session.

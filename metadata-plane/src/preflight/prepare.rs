@@ -13,7 +13,9 @@ use biplane_wire::{Codec, EvictionReason, Operation, Options, View};
 
 use super::check_partition_count;
 use super::created_view::CreatedViews;
-use crate::options::{SEGMENT_BYTES_MIN, canonical_blocks, check_create, check_update};
+use crate::options::{
+    ACCESS_GENERATION_KEY, SEGMENT_BYTES_MIN, canonical_blocks, check_create, check_update,
+};
 use crate::state::decode_prepared;
 use crate::state::streams::Streams;
 
@@ -162,7 +164,10 @@ fn decodable(
         MetadataBody::CreateStream(body) => body.options.is_empty(),
         MetadataBody::UpdateStream(body) => body.options.is_empty(),
         MetadataBody::CreateUser(body) => body.options.is_empty(),
-        MetadataBody::UpdateUser(body) => body.options.is_empty(),
+        // Only a host sets this option: `rewrite` refuses every option in a client's request.
+        MetadataBody::UpdateUser(body) => {
+            (body.options.iter()).all(|(key, _)| key == ACCESS_GENERATION_KEY)
+        }
         // The client's node has checked the topic's size limit against its segment size. A segment
         // size of 0 skips that check, because the state here may differ.
         MetadataBody::UpdateTopic(body) => check_update(&body.options, 0).is_ok(),

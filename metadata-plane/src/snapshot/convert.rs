@@ -22,6 +22,7 @@ use super::records::{
 };
 use super::{SessionImage, SnapshotError, TableImage};
 use crate::options::Compression;
+use crate::state::access::{AccessRecords, RECORDS_OWNER};
 use crate::state::groups::{Group, Member, Revocation};
 use crate::state::streams::{Partition, Stream, Streams, Topic};
 use crate::state::users::{Token, User, UserStatus, Users};
@@ -36,7 +37,17 @@ fn require(condition: bool, what: &'static str) -> Decoded<()> {
     }
 }
 
-pub(super) fn users_record(users: &Users) -> UsersRecord {
+/// Returns the access records as the tokens of their reserved owner, if there are any.
+fn access_record(access: &AccessRecords) -> Option<(u32, Vec<(String, TokenRecord)>)> {
+    let as_token = |(name, hash): (String, String)| {
+        let record = token_record(RECORDS_OWNER, &name, &Token { hash, expiry: None });
+        (name, record)
+    };
+    let tokens = Vec::from_iter(access.encode().into_iter().map(as_token));
+    (!tokens.is_empty()).then_some((RECORDS_OWNER, tokens))
+}
+
+pub(super) fn users_record(users: &Users, access: &AccessRecords) -> UsersRecord {
     UsersRecord {
         items: users
             .by_id()
@@ -53,6 +64,7 @@ pub(super) fn users_record(users: &Users) -> UsersRecord {
                     .collect();
                 (*owner, tokens)
             })
+            .chain(access_record(access))
             .collect(),
         // The *permissioner* is Apache Iggy's index of permissions. Biplane writes it empty.
         permissioner: Default::default(),
@@ -130,8 +142,8 @@ fn global_bits(global: &GlobalPermissions) -> [bool; 10] {
     ]
 }
 
-pub(super) fn users(record: UsersRecord) -> Decoded<Users> {
-    let mut users = Users::default();
+pub(super) fn users(record: UsersRecord) -> Decoded<(Users, AccessRecords)> {
+    let (mut users, mut access) = (Users::default(), AccessRecords::default());
     for (key, record) in record.items {
         require(
             key == u64::from(record.id),
@@ -143,6 +155,13 @@ pub(super) fn users(record: UsersRecord) -> Decoded<Users> {
         users.insert(user);
     }
     for (owner, tokens) in record.tokens {
+        if owner == RECORDS_OWNER {
+            // A later release may add kinds of records, which are skipped.
+            for (name, token) in tokens {
+                access.decode(&name, &token.hash);
+            }
+            continue;
+        }
         require(
             !users.has_token_list(owner),
             "two lists of tokens share an owner",
@@ -160,7 +179,7 @@ pub(super) fn users(record: UsersRecord) -> Decoded<Users> {
             users.insert_token(owner, &name, token);
         }
     }
-    Ok(users)
+    Ok((users, access))
 }
 
 fn user(record: UserRecord) -> Decoded<User> {

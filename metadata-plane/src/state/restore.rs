@@ -71,7 +71,7 @@ impl MetadataState {
         let mut state = Self {
             streams,
             users,
-            memberships: BTreeMap::new(),
+            ..Self::default()
         };
         state.memberships = state.derive_memberships();
         state

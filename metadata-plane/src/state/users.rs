@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_wire::{ErrorCode, Identifier, Permissions};
 
-use crate::options::OptionsMap;
+use crate::options::{ACCESS_GENERATION_KEY, OptionsMap};
 
 /// Id of the root user.
 pub const ROOT_USER_ID: u32 = 0;
@@ -60,6 +60,17 @@ pub struct User {
     pub permissions: Option<Permissions>,
     /// The keys and values that were given as options for the user.
     pub options: OptionsMap,
+}
+
+impl User {
+    /// Returns when all of the user's access was last ended, in microseconds since the Unix epoch,
+    /// or 0. The value rises with each such request.
+    #[doc(hidden)]
+    pub fn access_generation(&self) -> u64 {
+        let stored = self.options.entries().get(ACCESS_GENERATION_KEY);
+        let bytes = stored.and_then(|it| it.value.as_slice().try_into().ok());
+        bytes.map_or(0, u64::from_le_bytes)
+    }
 }
 
 /// One personal access token.

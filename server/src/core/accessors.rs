@@ -4,11 +4,11 @@
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::PartitionPlane;
-use biplane_wire::{GroupId, ReplicaId};
+use biplane_wire::{ErrorCode, GroupId, Identifier, ReplicaId};
 
 use super::monitor::Planes;
 use super::network::{LinkStats, RoundTrips};
-use super::{ConnectionId, Core, JobOwner, MemberRow, clients, shard};
+use super::{Account, ConnectionId, Core, ExpiringToken, JobOwner, MemberRow, clients, shard};
 
 impl Core {
     /// Returns the number of ticks since the start.
@@ -59,6 +59,20 @@ impl Core {
     /// consumer group.
     pub(crate) fn members(&self) -> Vec<MemberRow> {
         clients::members(&self.metadata, &self.sessions)
+    }
+
+    /// Returns the access tokens in use at this node that have an expiry, the earliest first.
+    pub(crate) fn expiring_tokens(&self) -> Vec<ExpiringToken> {
+        clients::expiring_tokens(&self.metadata, &self.sessions)
+    }
+
+    /// Counts the 0.12 sessions of `user` whose credential is not known, if `caller` may ask that.
+    pub(crate) fn count_unknown_logins(
+        &self,
+        caller: Account,
+        user: Identifier<'_>,
+    ) -> Result<usize, ErrorCode> {
+        clients::count_unknown_logins(&self.metadata, &self.sessions, caller, user)
     }
 
     /// Returns the number of sessions that this node has evicted.

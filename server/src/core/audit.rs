@@ -87,9 +87,9 @@ impl Actor {
         }
     }
 
-    /// Marks the token as unknown. Only the node at which a 0.12 session logged in knows its token.
-    pub(super) fn mark_token_unknown(&mut self) {
-        UNKNOWN.clone_into(&mut self.token);
+    /// Names the token of a 0.12 session that has logged in elsewhere. `None` if it is not known.
+    pub(super) fn set_token(&mut self, name: Option<&str>) {
+        name.unwrap_or(UNKNOWN).clone_into(&mut self.token);
     }
 }
 

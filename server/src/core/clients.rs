@@ -49,6 +49,7 @@ mod credentials;
 mod delivery;
 mod dispatch;
 mod early_sends;
+mod expiring_tokens;
 // Refuses requests during a freeze.
 mod frozen;
 mod groups;
@@ -70,7 +71,7 @@ mod reply;
 mod request;
 // Finds the partition and the consumer that a request names.
 mod resolve;
-// Ends the sessions of inactive users and of deleted access tokens.
+// Ends the sessions that have lost their access.
 mod revoked_sessions;
 mod route_views;
 // Keeps a connection's sends in order across retries.
@@ -83,6 +84,8 @@ mod session_links;
 mod step;
 // Answers requests about the cluster, the node and its clients.
 mod system;
+// The expiring access tokens that HTTP clients use.
+mod token_uses;
 mod traffic;
 // Finds the node of a member where the metadata does not show it.
 mod unlocated_members;
@@ -103,11 +106,15 @@ pub(super) use admission::Admission;
 pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use dispatch::Clients;
 pub(crate) use early_sends::EARLY_SENDS_MAX;
+pub(crate) use expiring_tokens::ExpiringToken;
+pub(super) use expiring_tokens::{expiring_tokens, expiry_warning};
 // `AS_MANAGER` is the owner generation that marks an operator's change of a group's offset. Such a
 // change stores `BEFORE_START` to make the group read offset 0 next.
 pub(crate) use offsets::{AS_MANAGER, BEFORE_START};
+pub(crate) use on_behalf::END_ACCESS;
 pub(super) use pending::Pending;
 pub(crate) use resolve::partition_contexts;
+pub(super) use revoked_sessions::count_unknown_logins;
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
 // A `FeatureGate` says whether the peers allow a feature.

@@ -128,10 +128,11 @@ pub enum ClientInput {
     Closed,
     /// A send above the size limit, without its body. The core refuses it.
     Oversized(Typed<RequestHeader>),
-    /// The next requests come from this address, and with this access token. The HTTP listener
-    /// serves all HTTP clients that share a credential on one connection.
+    /// The next requests come from this address, with this access token, and were authenticated in
+    /// this access generation of their user. The HTTP listener serves all HTTP clients that share a
+    /// credential on one connection.
     #[doc(hidden)]
-    Caller(SocketAddr, Option<TokenMark>),
+    Caller(SocketAddr, Option<TokenMark>, u64),
 }
 
 /// Work for the driver, to be started in this order.
@@ -292,6 +293,8 @@ pub struct Issued {
     pub(crate) proof: Option<u64>,
     /// The access token that it was made from.
     pub(crate) source: Option<TokenMark>,
+    /// The user's access generation at the login. Older servers do not write it.
+    pub(crate) access_generation: Option<u64>,
     /// The low 64 bits of the client id of every session that the HTTP API opens for this token.
     pub(crate) session_tag: u64,
 }
@@ -331,6 +334,8 @@ pub struct Identified {
     pub proof: Option<u64>,
     /// The access token that the credential is, or was made from.
     pub(crate) token: Option<TokenMark>,
+    /// The user's access generation, which rises whenever all of the user's access is ended.
+    pub(crate) access_generation: u64,
 }
 
 /// The client that an operator evicts.

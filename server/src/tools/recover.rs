@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use biplane_journal::{Identity, decode_superblock};
-use biplane_metadata_plane::state::users::ROOT_USER_ID;
+use biplane_metadata_plane::state::users::{ROOT_USER_ID, UserStatus};
 use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 
@@ -68,7 +68,8 @@ enum Action {
         location: Location,
     },
     /// Give root a new password, and print it. After its next start this node takes the lead and
-    /// commits the change, unless root's password has changed meanwhile
+    /// commits the change, unless root's password has changed meanwhile. A deactivated root loses
+    /// its sessions and tokens, and is activated
     RootPassword {
         /// Take the password from the first line of standard input
         #[arg(long)]
@@ -442,8 +443,14 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         "It first takes the lead, which needs a majority. A primary of 0.4.0 or older does not \
              hand over:\nupgrade or stop that node.\n"
     };
+    // The folder may lack the cluster's latest changes, so the status may be another by now.
+    let status = match root.status {
+        UserStatus::Inactive => "That user is deactivated, so the node also",
+        UserStatus::Active => "If that user has been deactivated, the node also",
+    };
     let text = format!(
-        "Start the node. It sets the password of {:?}, and logs recover_root_password.\n{lead}\
+        "Start the node. It sets the password of {:?}, and logs recover_root_password.\n\
+         {status} ends its sessions, deletes its tokens, and reactivates it.\n{lead}\
          To withdraw the order, delete {}.",
         root.username,
         folder.join(RootPasswordReset::FILE).display()

@@ -14,8 +14,8 @@ use super::site::{Site, feed, printed};
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, LIMIT, SECRET, SECRET_VARIABLE, Setup};
 use crate::support::raw_client::RawClient;
-use crate::support::wait_until;
 use crate::support::web_tls::Certificate;
+use crate::support::{Credential, wait_until};
 
 const NEW_SECRET: &str = "the-second-shared-secret-of-these-nodes";
 const TOKEN_KEY: &str = "the-second-key-for-the-tokens-of-http";
@@ -24,10 +24,11 @@ const NEW_KEY: &str = "ZmVkY2JhOTg3NjU0MzIxMGZlZGNiYTk4NzY1NDMyMTA=";
 const NEW_PASSWORD: &str = "the-second-password";
 const SEND_PAUSE: Duration = Duration::from_millis(50);
 
-/// Each step returns the secrets that it has used.
+/// Each step lets its secret leak, restarts all nodes in turn, and only then follows the manual. It
+/// returns the secrets that it has used.
 type Step = fn(&mut Site) -> Vec<String>;
 
-fn restart_in_turn(site: &mut Site, variables: &[(&str, &str)]) {
+pub(super) fn restart_in_turn(site: &mut Site, variables: &[(&str, &str)]) {
     for (variable, value) in variables {
         site.cluster.set_all(variable, value);
     }
@@ -55,7 +56,11 @@ fn access_token(site: &mut Site) -> Vec<String> {
     let issued = site.trade(1, LOGIN, &leaked);
     let planted = site.secret(&format!("token create planted --token={leaked}"));
     site.run(&format!("topic delete shop audits --yes --token={planted}"));
+    let sessions = [0, 1, 2].map(|node| site.detached(node, &[&leaked]));
+    restart_in_turn(site, &[]);
+    assert_eq!(sessions.map(|it| site.binds(it)), [true; 3]);
     site.run("token delete first --user deploy --yes");
+    assert_eq!(sessions.map(|it| site.binds(it)), [false; 3]);
     assert!(site.run("token list --user deploy").contains("planted"));
     site.run("token delete planted --user deploy --yes");
     let tokens = vec![leaked, issued, planted];
@@ -65,30 +70,62 @@ fn access_token(site: &mut Site) -> Vec<String> {
 
 fn password(site: &mut Site) -> Vec<String> {
     let old = site.secret("user create alice --monitor");
+    let session = site.detached(1, &["alice", &old]);
+    let issued = site.http_token(1, "alice", &old);
+    restart_in_turn(site, &[]);
     let mut thief = RawClient::login_as(site.cluster.address(1), "alice", &old).unwrap();
     printed(feed(
         &mut site.command("user password alice --reset"),
         NEW_PASSWORD.as_bytes(),
     ));
     assert!(site.accepts(1, "alice", NEW_PASSWORD) && !site.accepts(1, "alice", &old));
-    site.run("user delete alice --yes");
-    let new = site.secret("user create alice --monitor");
-    assert!(site.accepts(1, "alice", &new) && thief.cluster_metadata().is_err());
-    vec![old, new, NEW_PASSWORD.to_owned()]
+    assert!(site.binds(session));
+    site.run("user end-access alice --yes");
+    assert!(!site.binds(session) && thief.cluster_metadata().is_err());
+    assert_refused(site, &issued);
+    vec![old, issued, NEW_PASSWORD.to_owned()]
 }
 
-fn root_password(site: &mut Site) -> Vec<String> {
+/// Replaces the token with which the commands log in as root.
+fn log_in_as_root(site: &mut Site, password: &str) -> String {
+    let words = format!("token create renewed --username iggy --password {password}");
+    let mut command = site.command(&words);
+    let token = printed(command.env_remove("BIPLANE_TOKEN").output().unwrap());
+    site.cluster.credential = Credential::Token(token.trim().to_owned());
+    site.token().to_owned()
+}
+
+fn leaked_root_password(site: &mut Site) -> Vec<String> {
+    let session = site.detached(1, &["iggy", "iggy"]);
+    let issued = site.http_token(1, "iggy", "iggy");
+    let planted = site.secret("token create planted");
+    restart_in_turn(site, &[]);
+    printed(feed(
+        &mut site.command("user password iggy"),
+        format!("iggy\n{NEW_PASSWORD}\n").as_bytes(),
+    ));
+    assert!(site.binds(session));
+    site.run("user end-access iggy --yes");
+    assert!(!site.binds(session));
+    assert_refused(site, &issued);
+    assert_refused(site, &planted);
+    vec![issued, planted, log_in_as_root(site, NEW_PASSWORD)]
+}
+
+fn lost_root_password(site: &mut Site) -> Vec<String> {
+    restart_in_turn(site, &[]);
     site.cluster.stop(&[2]);
     let new = printed(site.order_root_password(2, &[], ""))
         .trim()
         .to_owned();
     site.start_with_order(2);
-    assert!(site.accepts(0, "iggy", &new) && !site.accepts(0, "iggy", "iggy"));
+    assert!(site.accepts(0, "iggy", &new) && !site.accepts(0, "iggy", NEW_PASSWORD));
     vec![new]
 }
 
 fn shared_secret(site: &mut Site) -> Vec<String> {
     let issued = site.trade(0, LOGIN, site.token());
+    restart_in_turn(site, &[]);
     for (own, previous) in [(SECRET, NEW_SECRET), (NEW_SECRET, SECRET), (NEW_SECRET, "")] {
         restart_in_turn(
             site,
@@ -104,6 +141,7 @@ fn shared_secret(site: &mut Site) -> Vec<String> {
 
 fn token_key(site: &mut Site) -> Vec<String> {
     let issued = site.trade(0, LOGIN, site.token());
+    restart_in_turn(site, &[]);
     restart_in_turn(site, &[("IGGY_HTTP_JWT_ENCODING_SECRET", TOKEN_KEY)]);
     assert_refused(site, &issued);
     vec![issued, TOKEN_KEY.to_owned()]
@@ -111,6 +149,7 @@ fn token_key(site: &mut Site) -> Vec<String> {
 
 /// All nodes read the same three files.
 fn tls_key(site: &mut Site) -> Vec<String> {
+    restart_in_turn(site, &[]);
     let folder = site.cluster.folder().to_owned();
     let new = Certificate::new(&folder, "new");
     let read = |path| fs::read_to_string(path).unwrap();
@@ -133,6 +172,7 @@ fn tls_key(site: &mut Site) -> Vec<String> {
 }
 
 fn encryption_key(site: &mut Site) -> Vec<String> {
+    restart_in_turn(site, &[]);
     for (own, previous) in [(OLD_KEY, NEW_KEY), (NEW_KEY, OLD_KEY)] {
         restart_in_turn(
             site,
@@ -147,6 +187,8 @@ fn encryption_key(site: &mut Site) -> Vec<String> {
 
 fn site_with_all_secrets() -> Site {
     let mut cluster = Deployment::new(Setup::new(3));
+    // The thieves' sessions have no connections, and must not simply time out.
+    cluster.set_all("IGGY_HEARTBEAT_INTERVAL", "1h");
     let old = Certificate::new(cluster.folder(), "old");
     for (name, source) in [("CA", &old.cert), ("CERT", &old.cert), ("KEY", &old.key)] {
         let file = cluster.folder().join(name);
@@ -209,10 +251,11 @@ fn every_secret_is_replaced_and_the_logs_name_who_deleted_a_topic() {
         site.token().to_owned(),
         "$argon2".to_owned(),
     ];
-    let steps: [(&str, Step); 7] = [
+    let steps: [(&str, Step); 8] = [
         ("a personal access token", access_token),
         ("a user's password", password),
-        ("root's password", root_password),
+        ("root's leaked password", leaked_root_password),
+        ("root's lost password", lost_root_password),
         ("a TLS key", tls_key),
         ("the shared secret", shared_secret),
         ("the key of HTTP tokens", token_key),

@@ -6,7 +6,10 @@ use std::process::Output;
 
 use biplane_wire::Operation;
 
+use super::ended_access::lasting_sessions;
+use super::revocation::status;
 use super::site::{Site, assert_fails, feed, printed};
+use crate::support::dev_cluster::text;
 use crate::support::raw_client::{RawClient, RawError};
 use crate::tidy::files;
 
@@ -103,6 +106,61 @@ fn a_single_node_takes_a_new_root_password() {
     );
     site.start_with_order(0);
     assert!(site.accepts(0, "iggy", "renewed") && !site.accepts(0, "iggy", "iggy"));
+    assert_eq!(status(&site, 0, site.token()), 200, "an active root");
+}
+
+#[test]
+fn a_deactivated_root_is_reactivated_without_its_sessions_and_tokens() {
+    let mut cluster = lasting_sessions(1);
+    cluster.set_all("IGGY_HTTP_JWT_ENCODING_SECRET", &"s".repeat(32));
+    let mut site = Site::of(cluster);
+    let admin = site.secret("user create admin --admin --with-token");
+    let planted = site.secret("token create planted");
+    let issued = site.http_token(0, "iggy", "iggy");
+    let session = site.detached(0, &["iggy", "iggy"]);
+    site.set_status(&admin, "iggy", "inactive");
+    site.cluster.stop_all();
+    let ordered = site.order_root_password(0, &["--password-stdin"], "renewed\n");
+    assert!(
+        text(&ordered).contains("is deactivated"),
+        "{}",
+        text(&ordered)
+    );
+    let order = fs::read(site.order_file(0)).unwrap();
+    site.start_with_order(0);
+    assert!(site.accepts(0, "iggy", "renewed") && !site.binds(session));
+    for bearer in [site.token(), &planted, &issued] {
+        assert_eq!(status(&site, 0, bearer), 401);
+    }
+    let line = site.audited("outcome=done action=recover_root_password");
+    assert!(line.contains("activated it"), "{line}");
+
+    // An order that comes back undoes no later deactivation.
+    site.set_status(&admin, "iggy", "inactive");
+    site.cluster.stop_all();
+    fs::write(site.order_file(0), order).unwrap();
+    site.start_with_order(0);
+    assert!(!site.accepts(0, "iggy", "renewed"));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_node_that_has_missed_a_checkpoint_resets_root() {
+    let mut site = Site::of(lasting_sessions(3));
+    let first_root =
+        |site: &Site, node| fs::read(site.cluster.data(node).join("metadata/root.user"));
+    let is_unique = |node: &usize| {
+        let own = first_root(&site, *node).unwrap();
+        (site.cluster.all()).all(|other| other == *node || first_root(&site, other).unwrap() != own)
+    };
+    let node = site.cluster.all().rev().find(is_unique);
+    let node = node.expect("a node has a salt of its own");
+    site.cluster.stop(&[node]);
+    site.pass_checkpoint();
+    let password = printed(site.order_root_password(node, &[], ""));
+    site.start_with_order(node);
+    site.audited("outcome=done action=recover_root_password object=iggy");
+    assert!(site.accepts(0, "iggy", password.trim()));
 }
 
 #[test]

@@ -17,9 +17,9 @@ use crate::support::ways::{Entry, Transport};
 use crate::support::{Credential, wait_until};
 
 pub(super) const LOGIN: &str = "/personal-access-tokens/login";
-const REFRESH: &str = "/users/refresh-token";
+pub(super) const REFRESH: &str = "/users/refresh-token";
 
-fn status(site: &Site, node: usize, bearer: &str) -> u16 {
+pub(super) fn status(site: &Site, node: usize, bearer: &str) -> u16 {
     site.call(node, bearer, "GET /users/me", &Value::Null)
         .status
 }

@@ -13,8 +13,10 @@ use serde_json::Value;
 
 use super::deploy;
 use crate::backup::site::{Site, succeeds};
+use crate::support::Credential;
 use crate::support::background::Background;
 use crate::support::deployment::{Deployment, Setup, success};
+use crate::support::raw_client::RawClient;
 
 /// Series of Prometheus itself, of the node exporter and of kube-state-metrics.
 const FOREIGN: [&str; 5] = [
@@ -109,6 +111,10 @@ fn rules_and_dashboard_name_only_what_a_node_exports() {
     cluster.store_offset("orders", 0, "7", 0);
     let groups = format!("{}/orders/consumer-groups", site::TOPICS);
     cluster.call("POST", &groups, &serde_json::json!({ "name": "billing" }));
+    let expiring = serde_json::json!({ "name": "expiring", "expiry": 3_600_000_000_u64 });
+    let created = cluster.call("POST", "/personal-access-tokens", &expiring);
+    let token = Credential::Token(created["token"].as_str().unwrap().to_owned());
+    let _client = RawClient::login_with(cluster.address(primary), &token).unwrap();
     let in_use = cluster.scrape(primary).unwrap();
     // Some series exist only while a node is not ready.
     cluster.stop(&[2]);

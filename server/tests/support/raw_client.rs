@@ -1,6 +1,8 @@
 //! A blocking client of one chosen node. It never follows a redirection and never retries, so an
 //! answer is always that node's own.
 
+pub(crate) mod v12;
+
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -184,7 +186,15 @@ impl RawClient {
 
     fn register(&mut self, credentials: &[&str]) -> Result<(), RawError> {
         let mut body = ProtocolVersion::CURRENT.0.to_le_bytes().to_vec();
-        for text in ["raw", "1"].iter().chain(credentials) {
+        for text in ["raw", "1"] {
+            name(&mut body, text);
+        }
+        self.register_after(body, credentials)
+    }
+
+    /// `body` is the part of the login in front of the credentials.
+    fn register_after(&mut self, mut body: Vec<u8>, credentials: &[&str]) -> Result<(), RawError> {
+        for text in credentials {
             name(&mut body, text);
         }
         body.extend_from_slice(&0u32.to_le_bytes());

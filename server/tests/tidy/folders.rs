@@ -10,8 +10,8 @@ const FOLDERS: &[(&str, &[&str])] = &[
         &[
             // Data and conversions, which know no `Step`.
             "admission attempts claims delivery assignment_history in_flight unlocated_members",
-            "route_views send_order request early_sends v12_logins on_behalf pending session",
-            "options v12_records codec reply",
+            "route_views send_order request early_sends v12_logins token_uses on_behalf",
+            "pending session expiring_tokens options v12_records codec reply",
             "step",
             // Handlers.
             "audit_events credentials resolve system members session_eviction frozen groups sends",

@@ -175,6 +175,11 @@ impl Core {
             warnings.extend(features.warnings(peers));
             // `eviction` tracks the evictions from a full client table.
             warnings.extend(self.clients.eviction.warning(self.tick));
+            let tokens = self.expiring_tokens();
+            warnings.extend(crate::core::clients::expiry_warning(
+                &tokens,
+                self.wall_micros,
+            ));
             warnings.extend(self.network.warnings());
             // Spread topics have no effect if clients use one address in front of the cluster
             // (`shared_address`), because it leads only to the metadata primary.
@@ -434,6 +439,7 @@ impl Core {
         let audit = &mut self.monitor.audit;
         let removal = it.settings.advance_root_reset(
             &mut it.condition,
+            &it.peers,
             metadata,
             audit,
             now,

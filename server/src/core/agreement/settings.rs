@@ -161,12 +161,13 @@ impl SharedSettings {
     pub(super) fn advance_root_reset(
         &mut self,
         own: &mut Condition,
+        peers: &Peers,
         metadata: &mut MetadataPlane,
         audit: &mut Audit,
         now: u64,
         out: &mut Vec<io::Output>,
     ) -> Option<DiskRequest> {
-        let removal = self.root_reset.advance(metadata, audit, now, out);
+        let removal = self.root_reset.advance(peers, metadata, audit, now, out);
         // Only the metadata primary can reset the password, so the node asks to become it.
         own.wants_lead = self.root_reset.wants_lead();
         removal

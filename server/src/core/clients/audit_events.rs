@@ -6,8 +6,8 @@
 //! `Actor` is that user as the audit log names it, with address and access token; a *token* is
 //! always an access token. `RequestInfo` is what the node keeps of a request apart from its body.
 
-use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::Outcome;
+use biplane_metadata_plane::{MetadataPlane, RecordedLogin};
 use biplane_wire::{ClientCode, ErrorCode, Message, Operation, RequestHeader, Typed, View, v12};
 
 use super::pending::AuditedChange;
@@ -25,6 +25,7 @@ fn actor(step: &Step<'_>, info: &RequestInfo) -> Actor {
     };
     // This has the access tokens with which 0.12 sessions have logged in at this node.
     let v12_logins = &step.sessions.v12_logins;
+    let recorded = step.metadata.recorded_login(bound.client, bound.epoch);
     let token = v12_logins.token_of(bound.client).or(session.token);
     let mut actor = Actor::new(
         step.metadata,
@@ -33,9 +34,12 @@ fn actor(step: &Step<'_>, info: &RequestInfo) -> Actor {
         Some(session.address),
     );
     actor.client = (session.protocol() != Protocol::Http).then_some(bound.client);
-    // Only the node at which a 0.12 session logged in knows its access token.
     if session.protocol() == Protocol::V12 && !v12_logins.contains(bound.client) {
-        actor.mark_token_unknown();
+        match recorded {
+            RecordedLogin::Token(_, name) => actor.set_token(Some(name)),
+            RecordedLogin::Password => {}
+            _ => actor.set_token(None),
+        }
     }
     actor
 }
@@ -63,6 +67,7 @@ fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'sta
     // `on_user` builds the event for an action on that user, with the name from the metadata.
     let event = match header.operation() {
         Operation::ChangePassword => Names(state).on_user("reset_password", target_user),
+        Operation::UpdateUser => Names(state).on_user("end_access", target_user),
         Operation::NonReplicated => Names(state).on_user("get_personal_access_tokens", target_user),
         _ => describe(state, header, body, owner),
     };

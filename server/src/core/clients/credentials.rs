@@ -41,16 +41,30 @@ pub(crate) fn user_of(metadata: &MetadataPlane, account: Account) -> Result<&Use
     user.ok_or(ErrorCode::Unauthenticated)
 }
 
-/// Whether a connection logged in with a token that has since been deleted. A deleted user does not
+/// Whether a connection logged in with a token that has since been deleted, or serves an HTTP
+/// request that was authenticated before its user's access was ended. A deleted user does not
 /// count: that connection ends at its next request.
 pub(super) fn has_revoked_token(metadata: &MetadataPlane, session: &Session) -> bool {
-    session
-        .bound
-        .zip(session.token)
-        .is_some_and(|(bound, fingerprint)| {
-            metadata.is_token_revoked(bound.user.id, fingerprint, |client| client == bound.client)
-                && user_of(metadata, bound.user).is_ok()
-        })
+    let Some(bound) = session.bound else {
+        return false;
+    };
+    let is_own = |client| client == bound.client;
+    user_of(metadata, bound.user).is_ok_and(|user| {
+        (session.token).is_some_and(|token| metadata.is_token_revoked(user.id, token, is_own))
+            || (session.access_generation).is_some_and(|it| it < user.access_generation())
+    })
+}
+
+/// Whether the metadata says that a session must end. A single read has no session.
+pub(super) fn has_lost_access(metadata: &MetadataPlane, bound: Bound) -> bool {
+    bound.epoch != 0 && metadata.has_lost_access(bound.user.id, bound.client, bound.epoch)
+}
+
+/// Whether a token that names no access generation was issued after its user's access was last
+/// ended. `issued_at` is in seconds, so the second of that change counts as before it.
+fn is_issued_since_end_of_access(user: &User, issued_at: u64) -> bool {
+    let generation = user.access_generation();
+    generation == 0 || generation / 1_000_000 < issued_at
 }
 
 /// Whether the client table still has this session, and its user is the same and active. Ends a
@@ -96,6 +110,14 @@ pub(super) fn check_credential(
             return step.out.push(Output::Job(step.pending.add(wait), job));
         }
     };
+    if let Ok(Identified {
+        account,
+        token: Some(token),
+        ..
+    }) = owner
+    {
+        (step.sessions.token_uses).record(account.id, token, step.tick);
+    }
     step.out.push(verifier.answer(number, owner));
 }
 
@@ -144,6 +166,7 @@ impl<'a> Verifier<'a> {
             account: account_of(user),
             expires: None,
             token: None,
+            access_generation: user.access_generation(),
             freshness: self.freshness,
             proof: proof.filter(|_| self.freshness != Freshness::Current),
         }
@@ -201,6 +224,7 @@ impl<'a> Verifier<'a> {
             user.id != ROOT_USER_ID
                 // `created_by` is the latest time at which the user can have been created.
                 && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
+                && is_issued_since_end_of_access(user, token.issued_at)
                 && (token.username.as_ref()).is_none_or(|name| *name == user.username)
         };
         let user = self.metadata.state().users().by_id().get(&token.user_id);
@@ -221,8 +245,12 @@ impl<'a> Verifier<'a> {
             // An older release issued the token, which therefore has only its issue time.
             None => self.metadata.created_by(user) / 1_000_000 <= token.issued_at,
         };
+        let has_access = |user: &&User| match token.access_generation {
+            Some(generation) => generation >= user.access_generation(),
+            None => is_issued_since_end_of_access(user, token.issued_at),
+        };
         let user = users.by_id().get(&token.user_id).filter(is_same);
-        let user = user.ok_or(ErrorCode::Unauthenticated)?;
+        let user = user.filter(has_access).ok_or(ErrorCode::Unauthenticated)?;
         let hashes = users.tokens_of(user.id).map(|(_, token)| &token.hash);
         let mut hashes = std::iter::once(&user.password_hash).chain(hashes);
         let is_proven = token

@@ -129,7 +129,9 @@ impl Clients {
                 self.logins
                     .register(step, &mut self.reads, info, user, None);
             }
-            ClientInput::Caller(address, token) => step.sessions.set_caller(id, address, token),
+            ClientInput::Caller(address, token, generation) => {
+                step.sessions.set_caller(id, address, token, generation);
+            }
             ClientInput::Resume => step.sessions.resume(id),
             ClientInput::Closed => session_links::on_closed(step, &mut self.reads, id),
         }
@@ -142,9 +144,7 @@ impl Clients {
         self.groups.on_tick(step);
         self.sends.forget_deleted(step.metadata);
         session_links::check_leases(step);
-        if step.tick.is_multiple_of(revoked_sessions::CHECK_TICKS) {
-            self.end_revoked(step);
-        }
+        revoked_sessions::on_tick(step, &mut self.reads);
         self.eviction.evict_for_refused_logins(step);
         self.reads.on_tick(step, &mut self.groups);
         self.frozen.send_delayed(step);
@@ -551,7 +551,7 @@ impl Clients {
         }
     }
 
-    /// Ends the sessions of inactive users and of deleted access tokens.
+    /// Ends the sessions that have lost their access.
     pub(in crate::core) fn end_revoked(&mut self, step: &mut Step<'_>) {
         revoked_sessions::end_sessions(step, &mut self.reads);
     }

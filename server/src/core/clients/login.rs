@@ -24,7 +24,7 @@ use biplane_wire::{
 use tracing::{debug, warn};
 
 use super::attempts::Attempts;
-use super::credentials::{Verifier, has_all_changes, user_of};
+use super::credentials::{Verifier, has_all_changes, has_lost_access, user_of};
 use super::pending::{Pending, Wait};
 use super::reply::{self, ReplyPosition};
 use super::session::{Bound, Request, RequestInfo};
@@ -133,7 +133,7 @@ impl Logins {
             // `Register`.
             self.await_read_index(step, ReadIndexWait::Login(Box::new(request)));
             if let Some(register) = register {
-                step.send_to_metadata(register);
+                step.work.push_back(register);
             }
             return;
         };
@@ -160,7 +160,7 @@ impl Logins {
         info: &RequestInfo,
         user: Account,
         secret: Option<Secret<'_>>,
-    ) -> Option<Input> {
+    ) -> Option<Work> {
         let connection = info.connection;
         let is_new = secret.is_some() || step.sessions.bound(connection).is_none();
         let client = session_id(info, user, secret).filter(|_| is_new)?;
@@ -172,11 +172,7 @@ impl Logins {
             outcome: None,
         };
         self.early_registers.insert(connection, early);
-        Some(Input::Register {
-            token,
-            client,
-            user_id: user.id,
-        })
+        Some(register_work(step, token, client, user))
     }
 
     pub(super) fn on_early_register(
@@ -243,11 +239,8 @@ impl Logins {
             _ => {}
         }
         let token = step.pending.add(wait);
-        step.send_to_metadata(Input::Register {
-            token,
-            client,
-            user_id: user.id,
-        });
+        let register = register_work(step, token, client, user);
+        step.work.push_back(register);
     }
 
     /// Starts a read index round. `wait` resumes once the metadata is current, or at a timeout.
@@ -306,6 +299,20 @@ impl Logins {
     }
 }
 
+/// Returns the submission of a login's `Register`. A 0.12 session outlives this node, so the
+/// metadata records its credential if all nodes can do that.
+fn register_work(step: &Step<'_>, token: u64, client: ClientId, user: Account) -> Work {
+    let logins = &step.sessions.v12_logins;
+    if logins.contains(client) && step.agreement.has_feature(Feature::RecordedLogins) {
+        return Work::RecordedRegister(token, client, user.id, logins.token_of(client));
+    }
+    Work::Metadata(Input::Register {
+        token,
+        client,
+        user_id: user.id,
+    })
+}
+
 /// Handles `BindSession`. If the node is unsure, it replies `TransientNotAccepted`, because the
 /// client gives up its session after `Unauthenticated` or `TransientNotCommitted`.
 pub(super) fn bind_session(
@@ -324,6 +331,9 @@ pub(super) fn bind_session(
     }
     let bound = session_links::find_session(step, &wanted).ok_or(ErrorCode::Unauthenticated)?;
     user_of(step.metadata, bound.user)?;
+    if has_lost_access(step.metadata, bound) {
+        return Err(ErrorCode::Unauthenticated.into());
+    }
     session_links::link(step, reads, &request.info, bound);
     confirm_login(step, &request.info, bound);
     Ok(())
@@ -470,6 +480,7 @@ pub(super) fn on_registered(
                 (Some(_), true) => {
                     session_links::link(step, reads, info, bound);
                     let has_token = step.sessions.v12_logins.token_of(client).is_some();
+                    // Below feature level 4, the primary's audit lines cannot name the token.
                     if has_token && !step.metadata.replica().is_primary() {
                         audit_events::record(step, info, "login", audit::AuditResult::LoggedIn);
                     }

@@ -124,7 +124,7 @@ fn check_and_submit(
         }
         step.require_feature(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
     }
-    // An administrator's request may act on the password or tokens of another user.
+    // An administrator's request may act on the password, tokens or access of another user.
     let target_user = on_behalf::target_user(&info, body);
     let owner = match target_user {
         // An op in flight may change a user's name, id or permissions.
@@ -135,6 +135,13 @@ fn check_and_submit(
         Some(target_user) => on_behalf::authorize(state, bound.user.id, operation, target_user)?,
         None => bound.user.id,
     };
+    if target_user.is_some() && operation == Operation::UpdateUser {
+        let user = state.users().by_id().get(&owner);
+        let update = (step.metadata).end_access_body(user.ok_or(ErrorCode::ResourceNotFound)?);
+        let change = Some(audit_events::change(step, info, operation, body));
+        submit_metadata(step, &request, bound, operation, &update, None, change);
+        return Ok(());
+    }
     let caller = Caller {
         user_id: Some(owner),
         client: bound.client,

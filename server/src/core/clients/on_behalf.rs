@@ -1,17 +1,22 @@
 //! Authorizes what an administrator, a user with the permission `manage_users`, does on behalf of
-//! another user: list or delete that user's access tokens ("tokens" below), or set the password.
+//! another user: list or delete that user's access tokens ("tokens" below), set the password, or
+//! end all of the user's access.
 //!
 //! The client protocols have no such requests. The HTTP listener sends the ordinary ones, with the
-//! other user's identifier appended to the body. The metadata state machine checks neither a
-//! permission for tokens nor the old password, so the checks here are the only ones.
+//! other user's identifier appended to the body, or an `UpdateUser` with the status [`END_ACCESS`].
+//! The metadata state machine checks neither a permission for tokens nor the old password, so the
+//! checks here are the only ones.
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
-use biplane_wire::request::{ChangePassword, DeletePersonalAccessToken, command_of};
+use biplane_wire::request::{ChangePassword, DeletePersonalAccessToken, UpdateUser, command_of};
 use biplane_wire::{ClientCode, Codec as _, Cursor, ErrorCode, Identifier, Operation};
 
 use super::request::{Protocol, RequestInfo};
+
+/// The status by which the HTTP listener asks to end a user's access. No user has this status.
+pub(crate) const END_ACCESS: u8 = u8::MAX;
 
 /// Returns the user on whose behalf a request is made, if it names one. An `Identifier` is a
 /// numeric id or a name.
@@ -29,6 +34,10 @@ pub(super) fn target_user<'a>(info: &RequestInfo, body: &'a [u8]) -> Option<Iden
         ClientCode::ChangePassword => {
             ChangePassword::read(&mut cursor, "password").ok()?;
         }
+        ClientCode::UpdateUser => {
+            let update = UpdateUser::decode(body).ok()?;
+            return (update.status == Some(END_ACCESS)).then_some(update.user);
+        }
         _ => return None,
     }
     Identifier::decode(cursor.rest()).ok()
@@ -42,11 +51,13 @@ pub(super) fn authorize(
     target_user: Identifier<'_>,
 ) -> Result<u32, ErrorCode> {
     let found = state.users().user(&target_user).map(|user| user.id);
-    if found == Some(caller) && operation != Operation::ChangePassword {
+    let is_about_tokens = !matches!(operation, Operation::ChangePassword | Operation::UpdateUser);
+    if found == Some(caller) && is_about_tokens {
         return Ok(caller);
     }
     state.authorize(caller, Action::ManageUsers)?;
     match found.ok_or(ErrorCode::ResourceNotFound)? {
+        id if id == caller && operation == Operation::UpdateUser => Ok(id),
         // A stolen token must not be enough to set its owner's password, and no administrator may
         // become root.
         id if id == caller || id == ROOT_USER_ID => Err(ErrorCode::Unauthorized),

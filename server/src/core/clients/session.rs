@@ -24,6 +24,7 @@ use super::claims::Claims;
 use super::early_sends::EarlySends;
 pub(super) use super::request::{Protocol, Request, RequestInfo};
 use super::send_order::{SendOrder, content_hash};
+use super::token_uses::TokenUses;
 use super::v12_logins::V12Logins;
 use crate::core::io::{Account, ClientFrame, ConnectionId, Output};
 
@@ -64,6 +65,8 @@ pub(super) struct Session {
     pub(super) bound: Option<Bound>,
     /// The access token of its login, except in protocol 0.12.
     pub(super) token: Option<TokenMark>,
+    /// Over HTTP, the user's access generation when the listener checked the credential.
+    pub(super) access_generation: Option<u64>,
     /// Reads wait until the node has applied this metadata op.
     pub(super) watermark: Op,
     /// The session of another connection that this one acts for, after a consumer has asked for
@@ -227,6 +230,7 @@ pub(in crate::core) struct Sessions {
     early_sends: EarlySends,
     /// The access tokens with which 0.12 sessions have logged in at this node.
     pub(super) v12_logins: V12Logins,
+    pub(super) token_uses: TokenUses,
     /// The requests that are dispatched next, whatever their connection is doing.
     due: VecDeque<Request>,
     /// The node is about to disconnect its clients, and accepts no further request. This is not the
@@ -249,6 +253,7 @@ impl Sessions {
             transport: peer.1,
             bound: None,
             token: None,
+            access_generation: None,
             watermark: Op::ZERO,
             attached: None,
             last_active: tick,
@@ -276,10 +281,12 @@ impl Sessions {
         id: ConnectionId,
         address: SocketAddr,
         token: Option<TokenMark>,
+        access_generation: u64,
     ) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.address = address;
             session.token = token;
+            session.access_generation = Some(access_generation);
         }
     }
 

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use biplane_metadata_plane::io::DISCONNECT_REQUEST;
 use biplane_metadata_plane::state::GroupAddress;
-use biplane_metadata_plane::{MetadataPlane, io as metadata};
+use biplane_metadata_plane::{MetadataPlane, TokenMark, io as metadata};
 use biplane_partition_plane::{Recency, Terms};
 use biplane_wire::v12::{Context, status};
 use biplane_wire::{
@@ -45,6 +45,9 @@ pub(in crate::core) enum Work {
     /// token. It is known not to be in the log up to this op, so it counts as new despite its lower
     /// request number.
     SubmitOvertaken(Op, u64, FrameBuffer),
+    /// The `Register` of a 0.12 login, which the metadata records with its credential: the token
+    /// of the request, the session key, the user, and the access token unless it is a password.
+    RecordedRegister(u64, ClientId, u32, Option<TokenMark>),
     TickMetadata(biplane_metadata_plane::Tick),
     /// Starts a read index round, which shows whether the metadata is current.
     ReadIndex,

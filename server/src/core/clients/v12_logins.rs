@@ -1,8 +1,8 @@
 //! Remembers which access token each 0.12 session used to log in at this node.
 //!
-//! A 0.12 session outlives its connections, and the replicated client table does not record its
-//! token. So only the node of the login can end the session when that token is *revoked*, which
-//! means deleted. A `key` is a session key.
+//! A 0.12 session outlives its connections. From feature level 4 on, the login passes its token
+//! from here to the replicated metadata. Below that level, only the node of the login can end the
+//! session when that token is *revoked*, which means deleted. A `key` is a session key.
 
 use std::collections::BTreeMap;
 

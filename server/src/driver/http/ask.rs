@@ -230,7 +230,7 @@ impl Web {
             outbox,
             &self.limits,
             vec![
-                ClientInput::Caller(call.head.client, caller.token),
+                ClientInput::Caller(call.head.client, caller.token, caller.access_generation),
                 ClientInput::ReadAs(caller.account, request),
             ],
         );

@@ -66,6 +66,8 @@ pub(crate) struct Caller {
     pub(crate) expires: Option<u64>,
     /// The access token that the credential is, or was made from.
     pub(crate) token: Option<TokenMark>,
+    /// The user's access generation when the credential was checked.
+    pub(crate) access_generation: u64,
 }
 
 impl Caller {

@@ -110,6 +110,8 @@ impl Web {
             E::UserTokens => self.user_tokens(call, caller).await,
             E::DeleteUserToken => self.delete_user_token(call, caller).await,
             E::ResetPassword => self.reset_password(call, caller).await,
+            E::EndAccess => self.end_access(call, caller).await,
+            E::UserSessions => self.user_sessions(call, caller).await,
             E::Streams => self.streams(call, caller).await,
             E::CreateStream => self.create_stream(call, caller).await,
             E::Stream => self.stream(call, caller).await,

@@ -130,6 +130,9 @@ struct Claims {
     /// The [`TokenMark`] of the access token that it was made from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     source_token: Option<(u64, Option<u64>)>,
+    /// The user's access generation at the login. Older servers neither write nor read it.
+    #[serde(default)]
+    access_generation: Option<u64>,
 }
 
 /// A token that was issued here, or on a node with the same key.
@@ -218,6 +221,7 @@ impl Tokens {
         user: Account,
         proof: Option<u64>,
         source: Option<TokenMark>,
+        access_generation: u64,
         now: u64,
     ) -> Option<(String, u64)> {
         let life = match self.life {
@@ -233,6 +237,7 @@ impl Tokens {
             user_created_at: Some(user.created_at),
             login_proof: proof,
             source_token: source.map(|mark| (mark.id, mark.expiry)),
+            access_generation: Some(access_generation),
             iat: now,
             exp: now.saturating_add(life),
             nbf: now.saturating_add(self.not_before.as_secs()),
@@ -322,6 +327,7 @@ impl Claims {
                 created_at: self.user_created_at,
                 issued_at: self.iat,
                 proof: self.login_proof,
+                access_generation: self.access_generation,
                 source: self
                     .source_token
                     .map(|(id, expiry)| TokenMark::new(id, expiry)),
@@ -470,7 +476,9 @@ mod tests {
             let mut config = config();
             config.http.jwt.algorithm = algorithm.to_owned();
             let tokens = Tokens::new(&config).unwrap();
-            let (token, expires) = tokens.issue(Account::new(7, 5), None, None, 1000).unwrap();
+            let (token, expires) = tokens
+                .issue(Account::new(7, 5), None, None, 0, 1000)
+                .unwrap();
             assert_eq!(expires, 4600);
             assert_eq!(tokens.verify(&token, 1000).unwrap().issued.user_id, 7);
             for at in 0..token.len() {
@@ -515,7 +523,7 @@ mod tests {
         });
         let accepts = |verifier: usize, issuer: usize| {
             let (token, _) = rounds[issuer]
-                .issue(Account::new(7, 5), None, None, 1000)
+                .issue(Account::new(7, 5), None, None, 0, 1000)
                 .unwrap();
             rounds[verifier].verify(&token, 1000).is_some()
         };

@@ -175,6 +175,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "reload_failed",
         "certificate_expired",
         "sessions_full",
+        "token_expires",
         "slow_link",
         "spread_behind_front",
     ];

@@ -73,6 +73,9 @@ pub(crate) struct NodeList {
     /// This node ends the sessions of a deleted token.
     #[serde(default)]
     pub(crate) ends_token_sessions: bool,
+    /// This node refuses the HTTP tokens of a user whose access was ended.
+    #[serde(default)]
+    pub(crate) ends_user_access: bool,
     /// This node refuses applications because of `biplane freeze`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) frozen: bool,
@@ -167,6 +170,7 @@ impl Web {
             request_size_max: self.message_size_max,
             narrow_lookups: true,
             ends_token_sessions: true,
+            ends_user_access: true,
             frozen: self.status.is_frozen(),
             nodes: self.identity.roster.iter().map(entry).collect(),
         })

@@ -67,6 +67,8 @@ pub(crate) enum Endpoint {
     UserTokens,
     DeleteUserToken,
     ResetPassword,
+    EndAccess,
+    UserSessions,
     Streams,
     CreateStream,
     Stream,
@@ -218,6 +220,8 @@ const ROUTES: &[Route] = &[
     route(Put, "/users/*/password", E::ChangePassword, Primary),
     route(Put, "/users/*/permissions", E::UpdatePermissions, Primary),
     route(Put, "/users/*/password-reset", E::ResetPassword, Primary),
+    route(Put, "/users/*/end-access", E::EndAccess, Primary),
+    route(Get, "/users/*/sessions", E::UserSessions, Primary),
     route(
         Get,
         "/users/*/personal-access-tokens",

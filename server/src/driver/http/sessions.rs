@@ -167,7 +167,8 @@ impl Open {
         kind: Kind,
         body: &[u8],
     ) -> Option<Submitted> {
-        let event = ClientEvent::Input(self.connection, ClientInput::Caller(address, caller.token));
+        let input = ClientInput::Caller(address, caller.token, caller.access_generation);
+        let event = ClientEvent::Input(self.connection, input);
         self.events.send(event).await.then_some(())?;
         self.submit(kind, body).await
     }

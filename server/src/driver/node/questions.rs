@@ -104,6 +104,11 @@ impl Node {
             Question::Members(account, answer) => {
                 let _ = answer.try_send(may_inspect(account).map(|()| self.core.members()));
             }
+            Question::UnknownLogins(account, user, answer) => {
+                let user = user.get().ok_or(ErrorCode::InvalidIdentifier);
+                let count = user.and_then(|user| self.core.count_unknown_logins(account, user));
+                let _ = answer.try_send(count);
+            }
             Question::Evict(account, evictee, answer) => {
                 self.questions.next_number += 1;
                 let number = self.questions.next_number;
@@ -194,6 +199,7 @@ impl Node {
                     self.planes(),
                     self.core.traffic(),
                     self.core.consumer_stalls(),
+                    self.core.expiring_tokens(),
                     with_names,
                 ));
             }

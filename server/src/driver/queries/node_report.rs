@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use biplane_wire::{ErrorCode, ReplicaId};
 use serde::Serialize;
 
+use crate::core::ExpiringToken;
 use crate::core::monitor::consumer_stalls::ConsumerStalls;
 use crate::core::monitor::traffic::Traffic;
 use crate::core::monitor::usage::{ConsumerRow, ROWS_MAX, TopicRow, UsagePage, UsageQuery};
@@ -16,6 +17,8 @@ use crate::driver::storage::file_disk::sync_meter::SyncTimes;
 
 /// Partitions of one consumer that have a series.
 const PARTITION_SERIES_MAX: usize = 24;
+/// Access tokens that have a series.
+const TOKEN_SERIES_MAX: usize = 100;
 
 /// A node at one moment.
 #[derive(Debug, Serialize)]
@@ -53,6 +56,8 @@ pub(crate) struct Usage {
     pub(crate) stalled_seconds_max: u64,
     pub(crate) topics: UsagePage<TopicRow>,
     pub(crate) consumers: UsagePage<ConsumerRow>,
+    /// The access tokens in use that expire first.
+    pub(crate) tokens: Vec<ExpiringToken>,
 }
 
 impl Usage {
@@ -61,6 +66,7 @@ impl Usage {
         planes: Planes<'_>,
         traffic: &Traffic,
         stalls: &ConsumerStalls,
+        mut tokens: Vec<ExpiringToken>,
         with_names: bool,
     ) -> Result<Self, ErrorCode> {
         let query = UsageQuery {
@@ -75,7 +81,11 @@ impl Usage {
         consumers.rows.retain(|row| !row.is_doubtful);
         let greatest = consumers.rows.first().map(|it| it.lag);
         let lag_max = greatest.or((consumers.matched == 0).then_some(0));
+        tokens.truncate(if with_names { TOKEN_SERIES_MAX } else { 1 });
         if !with_names {
+            for token in &mut tokens {
+                (token.user, token.name) = Default::default();
+            }
             topics.rows.clear();
             consumers.rows.clear();
         }
@@ -84,6 +94,7 @@ impl Usage {
             stalled_seconds_max: stalls.seconds_max(),
             topics,
             consumers,
+            tokens,
         })
     }
 

@@ -26,7 +26,7 @@ use crate::core::{
 use crate::driver::os::runtime::Sender;
 use crate::driver::queries::node_report::{NodeReport, Usage};
 
-/// A stream or a topic by number or name.
+/// A stream, topic or user by number or name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum OwnedIdentifier {
     /// Number.
@@ -93,6 +93,8 @@ pub(crate) enum Question {
     },
     /// Who is in which consumer group? For those who may read servers.
     Members(Account, Sender<Result<Vec<MemberRow>, ErrorCode>>),
+    /// How many 0.12 sessions of this user have a credential that is not known?
+    UnknownLogins(Account, OwnedIdentifier, Sender<Result<usize, ErrorCode>>),
     /// Ends a client's session. For those who may manage servers.
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
     /// An operator's order; the answer is why that has no effect, if it has none.

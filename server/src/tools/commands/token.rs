@@ -64,6 +64,26 @@ impl Owner {
         }
     }
 
+    /// Returns what to tell the operator if a deletion may miss some sessions of this user.
+    fn unknown_logins(&self, cluster: &Cluster) -> Option<String> {
+        let user = self
+            .user
+            .as_deref()
+            .map_or("me".to_owned(), |it| segment(it).to_string());
+        let answer = cluster.read(&format!("/users/{user}/sessions"));
+        // A node of an older release has no such route, and records no logins.
+        let sessions = match answer.ok().and_then(|it| it["unknown_logins"].as_u64()) {
+            Some(0) => return None,
+            Some(count) => format!("{count} of this user's sessions"),
+            None => "this user's sessions".to_owned(),
+        };
+        Some(format!(
+            "the cluster has not recorded which token {sessions} of client protocol 0.12 logged in \
+             with, so they may go on; to end them, and all of the user's tokens, run \
+             `biplane user end-access USER`"
+        ))
+    }
+
     fn tokens(&self, cluster: &Cluster) -> Outcome<Value> {
         let rule = "another user's tokens take manage_users, and those of root are root's alone";
         cluster
@@ -136,13 +156,14 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
                 let flag = owner.user.as_ref().map_or("", |_| " --user USER");
                 let text = format!(
                     "{has} no token {name:?}; see `biplane token list{flag}`. If it has expired, \
-                     deactivate its user to end its sessions"
+                     `biplane user end-access USER` ends its sessions"
                 );
                 return Err(text.into());
             }
             consent.require(&cluster, &format!("delete token {name:?}{whose}"))?;
             // Asked first: the command may have logged in with this very token.
             let older = cluster.nodes_without(|node| node.ends_token_sessions);
+            let unknown_logins = owner.unknown_logins(&cluster);
             let target = format!("{}/{}", owner.path(), segment(&name));
             cluster.ask("DELETE", &target, &Value::Null)?;
             if !older.is_empty() {
@@ -150,6 +171,9 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
                     "the older nodes {older:?} keep the sessions and HTTP tokens of this token; \
                      deactivate its user to end them"
                 ));
+            }
+            if let Some(warning) = unknown_logins {
+                words::complain(warning);
             }
             let json = json!({ "name": name, "deleted": true });
             common.show(&json, || format!("Deleted token {name:?}."));

@@ -32,6 +32,8 @@ pub(super) enum UserCommand {
     Revoke(RevokeArgs),
     /// Change a password. It asks for the present and the new one, or reads them as two lines
     Password(PasswordArgs),
+    /// End all sessions, access tokens and HTTP tokens of a user at once. The password stays valid
+    EndAccess(DeleteArgs),
     /// Delete a user with their tokens
     Delete(DeleteArgs),
 }
@@ -125,6 +127,7 @@ pub(super) fn run(command: UserCommand) -> Outcome<()> {
         UserCommand::Grant(args) => grant(&args),
         UserCommand::Revoke(args) => revoke(&args),
         UserCommand::Password(args) => change_password(&args),
+        UserCommand::EndAccess(args) => end_access(&args),
         UserCommand::Delete(args) => delete(&args),
     };
     outcome.map_err(|error| {
@@ -309,6 +312,34 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
     let json = json!({ "username": name, "changed": true });
     args.common
         .show(&json, || format!("Changed the password of {name:?}."));
+    Ok(())
+}
+
+fn end_access(args: &DeleteArgs) -> Outcome<()> {
+    let cluster = args.user.common.connect()?;
+    let user = args.user.read(&cluster)?;
+    let (name, path) = (
+        user["username"].as_str().unwrap_or_default(),
+        path_of(&user),
+    );
+    let action = format!("end all sessions and tokens of user {name:?}");
+    args.consent.require_for(&cluster, &path, &user, &action)?;
+    // This is asked first, because the command may end its own access.
+    let older = cluster.nodes_without(|node| node.ends_user_access);
+    let target = format!("{path}/end-access?created_at={}", user["created_at"]);
+    let rule = "this takes manage_users, and only root may end the access of root";
+    let ended = cluster.ask("PUT", &target, &Value::Null);
+    ended.map_err(|error| explain_managed(error, name, rule))?;
+    if !older.is_empty() {
+        words::complain(format_args!(
+            "the older nodes {older:?} still accept and refresh this user's HTTP tokens; \
+             deactivate the user until they are upgraded, and then repeat this command"
+        ));
+    }
+    let json = json!({ "username": name, "ended": true });
+    args.user.common.show(&json, || {
+        format!("Ended all sessions and tokens of user {name:?}. The password still works.")
+    });
     Ok(())
 }
 

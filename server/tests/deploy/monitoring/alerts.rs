@@ -14,8 +14,10 @@ use super::standby_gauges;
 use crate::agreement::command;
 use crate::backup::site::{Site, succeeds};
 use crate::deploy::deploy;
+use crate::support::Credential;
 use crate::support::deployment::{Deployment, SECRET_VARIABLE, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::raw_client::RawClient;
 use crate::support::shim::Shim;
 use crate::support::web_tls::Certificate;
 
@@ -426,6 +428,14 @@ fn incident(fired: &mut Fired) {
         node.get(0, "/streams", Some("guessed")).unwrap();
     }
     fired.expect(&[well, scrapes(node)], &["AccessRefused"], "GroupStalled");
+
+    for (name, days, firing) in [("distant", 8, &[][..]), ("soon", 6, &["TokenExpires"])] {
+        let body = json!({ "name": name, "expiry": days * 86_400_000_000_u64 });
+        let created = node.call("POST", "/personal-access-tokens", &body);
+        let token = Credential::Token(created["token"].as_str().unwrap().to_owned());
+        let _client = RawClient::login_with(node.address(0), &token).unwrap();
+        fired.expect(&[scrapes(node)], firing, "TokenExpires");
+    }
 
     node.call(
         "POST",

@@ -2,14 +2,18 @@
 //!
 //! That command leaves a file in the folder of a stopped node. After its start, the node asks in
 //! its reports to become the metadata primary. As primary it proposes an ordinary change of the
-//! password, and then removes the file.
+//! password. If root is inactive, it then ends root's sessions and tokens, and activates it. Last,
+//! it removes the file.
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
 use biplane_metadata_plane::{MetadataPlane, io};
 
+use crate::core::agreement::features::Feature;
+use crate::core::agreement::peers::{Peer, Peers};
 use crate::core::agreement::small_file::{FileQueue, SmallFile};
 use crate::core::audit::{Actor, Audit, AuditEvent, AuditResult};
+use crate::core::level::LevelRecord;
 use crate::core::root_password_reset::RootPasswordReset;
 
 pub(super) struct RootReset {
@@ -18,6 +22,16 @@ pub(super) struct RootReset {
     /// Whether the command's file exists. `SmallFile` tracks the durable value, and builds the disk
     /// request that changes it. `FileQueue` names the disk queue for that request.
     file: SmallFile<bool>,
+    /// Whether the folder's feature level at the start showed that every node records a change of
+    /// root's password.
+    are_changes_recorded: bool,
+    /// Whether this process has begun to activate root.
+    is_reactivating: bool,
+}
+
+/// Whether a peer has reported `hash` as that of its first root user.
+fn is_first_of(peer: &Peer, hash: &str) -> bool {
+    (peer.report.as_ref()).is_some_and(|report| report.settings.root_hash == hash)
 }
 
 impl RootReset {
@@ -30,6 +44,9 @@ impl RootReset {
                 command.is_some(),
             ),
             command,
+            are_changes_recorded: LevelRecord::read(disk)
+                .is_some_and(|record| Feature::RecordedLogins.is_of_level(record.level)),
+            is_reactivating: false,
         }
     }
 
@@ -41,6 +58,7 @@ impl RootReset {
     /// Continues the reset for one tick. Returns the removal of the file when that is due.
     pub(super) fn advance(
         &mut self,
+        peers: &Peers,
         metadata: &mut MetadataPlane,
         audit: &mut Audit,
         now: u64,
@@ -58,17 +76,34 @@ impl RootReset {
             return None;
         }
         let root = metadata.state().users().by_id().get(&ROOT_USER_ID)?;
-        if root.password_hash == command.old_hash {
-            metadata.reset_root_password(&command.old_hash, &command.new_hash, out);
+        let (name, hash) = (root.username.clone(), root.password_hash.clone());
+        let is_done = hash == command.new_hash;
+        // Each node hashes the first password with its own salt, and a state transfer brings a
+        // peer's hash. So a hash that differs does not prove a change.
+        let is_first = !metadata.has_root_password_changed()
+            && (self.are_changes_recorded
+                || metadata.is_first_root_hash(&hash)
+                || peers.iter().any(|peer| is_first_of(peer, &hash)));
+        if !is_done && (hash == command.old_hash || is_first) {
+            metadata.reset_root_password(&hash, &command.new_hash, out);
             return None;
         }
-        let result = if root.password_hash == command.new_hash {
+        // A copy of the command must not undo a deactivation that has followed the reset.
+        if is_done && metadata.was_root_inactive_at_password_change() {
+            self.is_reactivating = true;
+            metadata.reactivate_root(out);
+            return None;
+        }
+        let result = if is_done {
             AuditResult::Done
         } else {
             AuditResult::Failed("password_changed_since")
         };
         // The audit log records the result, without a user or address as its actor.
-        let event = AuditEvent::new("recover_root_password", &root.username);
+        let mut event = AuditEvent::new("recover_root_password", name);
+        if self.is_reactivating {
+            event = event.with_detail("ended its sessions and tokens, and activated it".to_owned());
+        }
         audit.record(&Actor::default(), &event, result, now);
         self.command = None;
         None

@@ -14,6 +14,7 @@ use biplane_wire::response::{
 use biplane_wire::v12::Resource;
 use biplane_wire::{
     Codec as _, ErrorCode, Identifier, OptionalPermissions, Permissions, PermissionsBlock, Text8,
+    TlvBuilder,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -21,14 +22,15 @@ use serde_json::json;
 use super::options::{OptionValues, Purpose};
 use super::patch::old_update;
 use super::{Served, decode, decode_present, name, options};
-use crate::core::Credential;
 use crate::core::audit::logins::PresentedCredential;
+use crate::core::{Credential, END_ACCESS};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::ask::Kind;
 use crate::driver::http::call::{Call, Caller};
 use crate::driver::http::permissions::PermissionsJson;
 use crate::driver::http::shapes::UserJson;
+use crate::driver::queries::question::{OwnedIdentifier, Question};
 
 /// Lengths of passwords and of names of access tokens (chapter 08 sections 4.3 and 5.2).
 const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 3..=100;
@@ -187,6 +189,7 @@ impl Web {
             owner.account,
             owner.proof,
             owner.token,
+            owner.access_generation,
             self.status.now_seconds(),
         );
         let (token, expiry) = issued.ok_or_else(|| Answer::error(ErrorCode::CannotGenerateJwt))?;
@@ -362,6 +365,27 @@ impl Web {
         let (kind, body) = self.for_user(call, &request)?;
         self.write_body(call, caller, kind, body).await?;
         Ok(Answer::empty(204))
+    }
+
+    pub(super) async fn end_access(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {
+        let no_options = TlvBuilder::new();
+        let request = ClientRequest::UpdateUser(UpdateUser {
+            user: call.identifier(0)?,
+            username: None,
+            status: Some(END_ACCESS),
+            options: options(&no_options)?,
+        });
+        self.commit(call, caller, request).await
+    }
+
+    pub(super) async fn user_sessions(&self, call: &Call, caller: &Caller) -> Served {
+        let user = match call.identifier(0)? {
+            _ if call.parameter(0) == "me" => OwnedIdentifier::Numeric(caller.account.id),
+            Identifier::Numeric(id) => OwnedIdentifier::Numeric(id),
+            Identifier::Named(name) => OwnedIdentifier::Named(name.to_string()),
+        };
+        let count = self.ask(|answer| Question::UnknownLogins(caller.account, user, answer));
+        Ok(Answer::json(&json!({ "unknown_logins": count.await? })))
     }
 
     pub(super) async fn create_token(self: &Arc<Self>, call: &Call, caller: &Caller) -> Served {

@@ -133,6 +133,7 @@ fn usage(rows: usize, quotes: usize) -> Usage {
         ..PartitionLag::default()
     };
     Usage {
+        tokens: Vec::new(),
         lag_max: Some(most),
         stalled_seconds_max: most,
         topics: page(rows, |index| TopicRow {

@@ -1,6 +1,8 @@
 //! The series by topic and by consumer. Users choose their number and the length of their labels,
 //! so each section takes the largest topics or the greatest lags until its bytes are used up.
 
+use std::collections::BTreeMap;
+
 use super::{Page, by, label};
 use crate::core::monitor::traffic::{LATENCY_BOUNDS_MICROS, Requests};
 use crate::core::monitor::usage::{ConsumerRow, TopicName, TopicRow};
@@ -54,6 +56,16 @@ pub(super) fn write(page: &mut Page, usage: &Usage) {
     ];
     let help = "What has no series, for lack of space, of current data or of read_servers";
     page.series("biplane_omitted", help, by("of", &omitted));
+    // A new token may have the name of an expired one that is still in use. The earlier one counts.
+    let expiries = usage.tokens.iter().rev().map(|it| {
+        let labels = [label("user", &it.user), label("token", &it.name)];
+        (labels.join(","), it.expiry / 1_000_000)
+    });
+    page.series(
+        "biplane_token_expiry_timestamp_seconds",
+        "When an access token that a client of this node uses expires",
+        BTreeMap::from_iter(expiries),
+    );
 }
 
 /// Returns how many are shown.
