@@ -136,7 +136,7 @@ groups:
           description: "A node has a wrong secret or certificate, or a host outside the cluster connects."
       # Set the threshold to your load. The second term is for a scraper that sees no names.
       - alert: BiplaneConsumerLags
-        expr: (max without (instance) (biplane_consumer_lag_messages) or on (job) max by (job) (biplane_consumer_lag_max_messages)) > 10000
+        expr: (max without (instance, pod) (biplane_consumer_lag_messages) or on (job) max by (job) (biplane_consumer_lag_max_messages)) > 10000
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -144,7 +144,7 @@ groups:
           description: "It has stopped or is too slow. `biplane lag --partitions` shows where."
       # Raise the threshold for groups that read on a schedule.
       - alert: BiplaneGroupStalled
-        expr: (max without (instance) (biplane_consumer_stalled_seconds) >= 300) or on (job) (max by (job) (biplane_consumer_stalled_max_seconds) >= 300)
+        expr: (max without (instance, pod) (biplane_consumer_stalled_seconds) >= 300) or on (job) (max by (job) (biplane_consumer_stalled_max_seconds) >= 300)
         labels: { severity: warning }
         annotations:
           summary: "A group has unread messages and has not moved for {{ $value }} s{{ if $labels.topic }}: {{ $labels.consumer }} in {{ $labels.stream }}/{{ $labels.topic }}{{ end }}"

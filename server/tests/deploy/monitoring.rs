@@ -4,7 +4,9 @@ mod alerts;
 mod authorities;
 mod chains;
 mod consumers;
+mod panels;
 mod probes;
+mod promtool;
 mod renewal;
 mod scrapes;
 mod site;
@@ -99,9 +101,8 @@ fn standby_gauges(site: &Site) -> String {
     std::fs::read_to_string(target.cluster.data(0).join("standby.prom")).unwrap()
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn rules_and_dashboard_name_only_what_a_node_exports() {
+/// The pages of a node in use, of a node that is not ready, and of a standby, joined.
+fn page_with_all_series() -> String {
     let mut cluster = Deployment::new(Setup::new(3));
     cluster.open_shop();
     cluster.create_topic("orders", "replicated");
@@ -127,8 +128,13 @@ fn rules_and_dashboard_name_only_what_a_node_exports() {
         let is_full = page.contains("disk_full");
         is_full.then_some(page).ok_or("it has room".to_owned())
     });
-    let page = page + in_use.as_str() + standby_gauges(&Site::with_topics(1)).as_str();
+    page + in_use.as_str() + standby_gauges(&Site::with_topics(1)).as_str()
+}
 
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn rules_and_dashboard_name_only_what_a_node_exports() {
+    let page = page_with_all_series();
     let rules = deploy("monitoring/alerts.yaml");
     let lines = rules.lines().map(str::trim);
     let queries = lines.filter_map(|line| Some(line.strip_prefix("expr: ")?.to_owned()));

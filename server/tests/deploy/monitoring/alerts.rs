@@ -1,14 +1,15 @@
 //! Each alert rule under `promtool`, on scrapes of real nodes in the state that it is for.
 //!
-//! The scrapes of a state are replayed a minute apart, and the last one is repeated.
+//! Each rule must also fire equally often under the labels that a ServiceMonitor adds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::promtool::{self, Discovery, MINUTES, Scrapes, extra_rows, two_clusters};
 use super::site::{SEGMENT, TOPICS, ensure};
 use super::standby_gauges;
 use crate::agreement::command;
@@ -20,11 +21,6 @@ use crate::support::dev_cluster::text;
 use crate::support::raw_client::RawClient;
 use crate::support::shim::Shim;
 use crate::support::web_tls::Certificate;
-
-const MINUTES: usize = 30;
-
-/// The page of each node at one moment.
-type Scrapes = Vec<String>;
 
 fn scrapes(cluster: &mut Deployment) -> Scrapes {
     let page = |node| {
@@ -57,64 +53,38 @@ impl Fired {
     /// These alerts fire at some time, and no other that matches `quiet`.
     #[track_caller]
     fn expect(&mut self, moments: &[Scrapes], firing: &[&'static str], quiet: &str) {
-        let names = format!("Biplane({}|{quiet})", firing.join("|"));
-        let alerts = format!(r#"ALERTS{{alertstate="firing",alertname=~"{names}"}}"#);
-        let sample = |it| json!({ "labels": format!("{{alertname=\"Biplane{it}\"}}"), "value": 1 });
-        let test = json!({
-            "rule_files": ["alerts.yaml"],
-            "tests": [{
+        let rules = deploy("monitoring/alerts.yaml");
+        let fired = |names: &str, job: &str| {
+            let labels = format!(r#"alertname=~"Biplane({names})",job="{job}""#);
+            format!(r#"max_over_time(ALERTS{{alertstate="firing",{labels}}}[1h])"#)
+        };
+        // `expr` must give `value` for each alert of `firing`, and nothing else.
+        let test = |series: Vec<Value>, expr: String, value: u32| {
+            let labels = firing
+                .iter()
+                .map(|it| format!(r#"{{alertname="Biplane{it}"}}"#));
+            let samples = labels.map(|labels| json!({ "labels": labels, "value": value }));
+            json!({
                 "interval": "1m",
-                "input_series": input_series(moments),
+                "input_series": series,
                 "promql_expr_test": [{
-                    "expr": format!("max by (alertname) (max_over_time({alerts}[1h]))"),
+                    "expr": expr,
                     "eval_time": format!("{}m", MINUTES - 1),
-                    "exp_samples": Vec::from_iter(firing.iter().map(sample)),
+                    "exp_samples": Vec::from_iter(samples),
                 }],
-            }],
-        });
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(
-            folder.path().join("alerts.yaml"),
-            deploy("monitoring/alerts.yaml"),
-        )
-        .unwrap();
-        fs::write(folder.path().join("test.yaml"), test.to_string()).unwrap();
-        let mut promtool = Command::new("promtool");
-        let output = promtool
-            .args(["test", "rules", "test.yaml"])
-            .current_dir(&folder)
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{}", text(&output));
+            })
+        };
+        let names = firing.join("|");
+        let seen = fired(&format!("{names}|{quiet}"), Discovery::Static.job());
+        let seen = format!("max by (alertname) ({seen})");
+        let mut tests = vec![test(Discovery::Static.series(moments, &rules), seen, 1)];
+        if !firing.is_empty() {
+            let extra = extra_rows("alertname", |job| fired(&names, job));
+            tests.push(test(two_clusters(moments, &rules), extra, 0));
+        }
+        promtool::passes(&tests);
         self.0.extend(firing);
     }
-}
-
-fn input_series(moments: &[Scrapes]) -> Vec<Value> {
-    let (rules, mut series) = (deploy("monitoring/alerts.yaml"), BTreeMap::new());
-    for (minute, pages) in moments.iter().enumerate() {
-        for (node, page) in pages.iter().enumerate() {
-            for line in page.lines().filter(|it| !it.starts_with('#')) {
-                let (name, value) = line.rsplit_once(' ').unwrap();
-                let (name, labels) = name.split_once('{').unwrap_or((name, "}"));
-                let mut value: f64 = value.parse().unwrap();
-                // The clock of promtool starts at 0.
-                if name.ends_with("_timestamp_seconds") && value != 0.0 {
-                    value -= UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
-                }
-                if rules.contains(name) {
-                    let name = format!(r#"{name}{{job="biplane",instance="{node}",{labels}"#);
-                    let absent = || vec!["stale".to_owned(); moments.len()];
-                    series.entry(name).or_insert_with(absent)[minute] = value.to_string();
-                }
-            }
-        }
-    }
-    let held = |(name, mut values): (String, Vec<String>)| {
-        values.resize(MINUTES, values[moments.len() - 1].clone());
-        json!({ "series": name, "values": values.join(" ") })
-    };
-    series.into_iter().map(held).collect()
 }
 
 #[test]
