@@ -1,5 +1,5 @@
 //! A node with an empty disk gets a large partition by one state transfer, and writes go on
-//! meanwhile. The benchmark `scenarios` compares the times with what the machine can do.
+//! meanwhile.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use crate::support::sdk::named;
 use crate::support::seed;
 
 /// More than a primary keeps in memory for a peer that is behind, or repair does it all.
-pub(crate) const MEGABYTES: u64 = 160;
+const MEGABYTES: u64 = 160;
 
 /// Bytes and seconds of the largest transfer a node installed, by its log: from the request to
 /// the end of the install.
@@ -69,9 +69,8 @@ async fn catch_up_figures() {
     refill(megabytes).await;
 }
 
-/// Refills one node of an idle cluster, and another beside a writer. Returns the MB/s of the first
-/// node: during its transfer, and from its start until it has caught up.
-pub(crate) async fn refill(megabytes: u64) -> (f64, f64) {
+/// Refills one node of an idle cluster, and another beside a writer.
+async fn refill(megabytes: u64) {
     let mut scene = Scene::start(seed("catch_up_figures")).await;
     scene.topic("large", 1, Durability::Replicated).await;
     scene.topic("load", 1, Durability::Replicated).await;
@@ -120,5 +119,4 @@ pub(crate) async fn refill(megabytes: u64) -> (f64, f64) {
     );
     assert!(during > 0.0, "commits flow while a replica is fed");
     scene.compare_stopped();
-    (pull, rate)
 }

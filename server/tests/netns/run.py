@@ -7,8 +7,8 @@ drops, delays or passes it by the state of the link (from, to). The clients are 
 links stay whole.
 
     cargo build -p biplane-server --bin biplane
-    cargo build -p biplane-server --bench netns_load
-    sudo server/tests/netns/run.py --biplane target/debug/biplane --load target/debug/deps/netns_load-HASH
+    cargo build -p biplane-server --bench measure
+    sudo server/tests/netns/run.py --biplane target/debug/biplane --load target/debug/deps/measure-HASH
 
 What must hold: while one link is bad the cluster serves; once the network is whole again, service is
 back within twice the heartbeat timeout; in the end every node holds everything acknowledged.
@@ -187,8 +187,8 @@ class Cluster:
 class Load:
     def __init__(self, binary, seed):
         nodes = ["%s:8090" % address(host) for host in range(HOSTS)]
-        self.process = subprocess.Popen([binary, str(seed)] + nodes, stdin=subprocess.PIPE,
-                                        stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen([binary, "netns-load", str(seed)] + nodes,
+                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.expect("started")
 
     def line(self):
@@ -217,7 +217,7 @@ class Load:
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--biplane", required=True, help="the server's binary")
-    parser.add_argument("--load", required=True, help="the netns_load binary")
+    parser.add_argument("--load", required=True, help="the program of server/benches/measure")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     parser.add_argument("--seconds", type=float, default=12, help="how long each fault lasts")
     parser.add_argument("--plain", action="store_true", help="without TLS")

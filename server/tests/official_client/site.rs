@@ -24,7 +24,7 @@ const NODES: usize = 3;
 /// What happens to the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    #[allow(dead_code, reason = "for the benchmark of pauses")]
+    #[allow(dead_code, reason = "for the measurement of failover")]
     Sigterm,
     Kill,
     Freeze,
@@ -54,11 +54,15 @@ pub(crate) struct Site {
 impl Site {
     /// Starts the nodes with these lines of `[cluster]`, and waits until they are ready.
     pub(crate) fn start(timers: &'static str, has_front: bool) -> Self {
-        let mut cluster = Deployment::new(Setup {
-            timers,
-            listeners: Listener::ALL,
-            ..Setup::new(NODES)
-        });
+        let mut setup = Setup::new(NODES);
+        setup.timers = timers;
+        Self::start_from(setup, has_front)
+    }
+
+    /// The same with this setup, to which it adds every listener.
+    pub(crate) fn start_from(mut setup: Setup, has_front: bool) -> Self {
+        setup.listeners = Listener::ALL;
+        let mut cluster = Deployment::new(setup);
         let backend = |node| {
             let ports = cluster.ports(node);
             let listeners = Listeners {

@@ -25,10 +25,7 @@ pub(crate) struct DevCluster {
 }
 
 fn command(nodes: u8, base_port: u16, data: &Path) -> Command {
-    command_of(server::program(), nodes, base_port, data)
-}
-
-fn command_of(mut command: Command, nodes: u8, base_port: u16, data: &Path) -> Command {
+    let mut command = server::program();
     command
         .args([
             "dev",
@@ -77,13 +74,6 @@ pub(crate) fn text(output: &Output) -> String {
 impl DevCluster {
     pub(crate) fn start(nodes: u8, base_port: u16, data: &Path) -> Self {
         Self::spawn(command(nodes, base_port, data), data)
-    }
-
-    /// Starts a cluster with `program`, the binary of another build.
-    #[allow(dead_code, reason = "for the benchmark of starts")]
-    pub(crate) fn start_program(program: &Path, nodes: u8, base_port: u16, data: &Path) -> Self {
-        let command = command_of(Command::new(program), nodes, base_port, data);
-        Self::spawn(command, data)
     }
 
     /// With TLS everywhere.

@@ -1,5 +1,5 @@
 // A library for LD_PRELOAD that moves the wall clock and makes syncs hang or slow. The file
-// $SHIM_STATE holds five 64-bit numbers, which the test may change at any time.
+// $SHIM_STATE holds four 64-bit numbers, which the test may change at any time.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -14,14 +14,13 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
-#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <ucontext.h>
 #include <unistd.h>
 
 static volatile struct {
-    int64_t seconds_ahead, syncs_hang, sync_micros, bytes_per_second, syncs_per_second;
+    int64_t seconds_ahead, syncs_hang, sync_micros, syncs_per_second;
 } *state;
 static int (*real_clock)(clockid_t, struct timespec *);
 
@@ -65,36 +64,12 @@ static void wait_for_disk(void) {
     if (rate) take_turn(rate);
 }
 
-// Waits while a device of that rate takes what the file has grown by. Files take turns by the MiB.
-static void transfer(int fd) {
-    enum { FILES = 65536, TURN = 1 << 20, SLACK_MICROS = 2000 };
-    static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-    static int64_t synced_sizes[FILES], busy_until;
-    int64_t rate = state->bytes_per_second;
-    struct stat file;
-    if (!rate || fstat(fd, &file)) return;
-    int64_t *synced = &synced_sizes[file.st_ino % FILES];
-    int64_t left = file.st_size - __atomic_exchange_n(synced, file.st_size, __ATOMIC_RELAXED);
-    for (; left > 0; left -= TURN) {
-        pthread_mutex_lock(&lock);
-        int64_t now = micros_now();
-        // A thread that wakes late has not left the device idle.
-        if (busy_until < now - SLACK_MICROS) busy_until = now;
-        busy_until += (left < TURN ? left : TURN) * 1000000 / rate;
-        int64_t wait = busy_until - now;
-        pthread_mutex_unlock(&lock);
-        if (wait > 0) usleep(wait);
-    }
-}
-
 int fsync(int fd) {
-    transfer(fd);
     wait_for_disk();
     return syscall(SYS_fsync, fd);
 }
 
 int fdatasync(int fd) {
-    transfer(fd);
     wait_for_disk();
     return syscall(SYS_fdatasync, fd);
 }

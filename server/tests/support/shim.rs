@@ -22,7 +22,7 @@ impl Shim {
             .status();
         assert!(compiled.expect("a C compiler").success());
         let state = File::create(folder.path().join("state")).unwrap();
-        state.set_len(40).unwrap();
+        state.set_len(32).unwrap();
         Self { folder, state }
     }
 
@@ -47,18 +47,10 @@ impl Shim {
         self.state.write_all_at(&micros.to_ne_bytes(), 16).unwrap();
     }
 
-    /// The sync of a file also takes the time of its new bytes.
-    #[allow(dead_code, reason = "for a benchmark")]
-    pub(crate) fn cap_rate(&self, bytes_per_second: u64) {
-        self.state
-            .write_all_at(&bytes_per_second.to_ne_bytes(), 24)
-            .unwrap();
-    }
-
     /// Each process then gets so many syncs a second, one at a time. 0 lifts the cap.
     pub(crate) fn cap_syncs(&self, per_second: u64) {
         self.state
-            .write_all_at(&per_second.to_ne_bytes(), 32)
+            .write_all_at(&per_second.to_ne_bytes(), 24)
             .unwrap();
     }
 

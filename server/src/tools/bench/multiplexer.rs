@@ -1,6 +1,6 @@
 //! One thread that keeps one send in flight on each of many connections.
 //!
-//! It knows no protocol, so that `benches/compare` can load another system with the same loop.
+//! It knows no protocol, so that `benches/measure` can load another system with the same loop.
 
 use std::collections::VecDeque;
 use std::io;

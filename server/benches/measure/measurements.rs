@@ -1,0 +1,69 @@
+//! The list of measurements. docs/performance.md and docs/guarantees.md have their tables.
+
+mod catch_up;
+mod device_writes;
+mod failover;
+mod first_send;
+mod history;
+mod memory;
+mod neighbours;
+mod network;
+mod rates;
+mod reads;
+mod resize;
+mod slow_disk;
+mod small_sends;
+
+use clap::Subcommand;
+
+use crate::turns::Bench;
+
+#[derive(Subcommand)]
+pub(crate) enum Measurement {
+    /// Rates, latency, CPU and memory under the official client, beside a ceiling
+    Rates(rates::Rates),
+    /// Single small sends to the partitions in turn, beside NATS
+    SmallSends(small_sends::SmallSends),
+    /// A replay, the workers of a group and independent readers, beside NATS
+    Reads(reads::Reads),
+    /// What a steady stream of single messages costs the block device
+    DeviceWrites(device_writes::DeviceWrites),
+    /// Small sends beside a busy topic
+    Neighbours(neighbours::Neighbours),
+    /// The longest pause of official clients when the primary fails
+    Failover(failover::Failover),
+    /// The first send to a new topic
+    FirstSend,
+    /// A backup node returns, and fetches what it lacks
+    CatchUp(catch_up::CatchUp),
+    /// Replication over links with a rate and a delay
+    Network(network::Network),
+    /// Requests, new partitions and unsynced time when each sync is delayed
+    SlowDisk(slow_disk::SlowDisk),
+    /// What old data and a disk with a low rate cost
+    History(history::History),
+    /// The memory budget under the heaviest loads together; needs about 8 GB of disk space
+    Memory(memory::Memory),
+    /// The pause of a resize, and a standby after the loss of a site; see `scripts/resize --bench`
+    Resize { megabytes: u64 },
+}
+
+impl Measurement {
+    pub(crate) fn run(self, bench: &mut Bench) {
+        match self {
+            Self::Rates(options) => options.run(bench),
+            Self::SmallSends(options) => options.run(bench),
+            Self::Reads(options) => options.run(bench),
+            Self::DeviceWrites(options) => options.run(bench),
+            Self::Neighbours(options) => options.run(bench),
+            Self::Failover(options) => options.run(bench),
+            Self::FirstSend => first_send::run(bench),
+            Self::CatchUp(options) => options.run(bench),
+            Self::Network(options) => options.run(bench),
+            Self::SlowDisk(options) => options.run(bench),
+            Self::History(options) => options.run(bench),
+            Self::Memory(options) => options.run(bench),
+            Self::Resize { megabytes } => resize::run(bench, megabytes),
+        }
+    }
+}

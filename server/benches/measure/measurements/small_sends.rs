@@ -1,0 +1,184 @@
+//! `small-sends`: single sends to the partitions in turn.
+//!
+//! A thread for each producer would take much of a small machine. So the client of both binaries
+//! is `biplane bench produce --light` of the new one, and its loop also sends to NATS.
+
+use std::io;
+use std::os::fd::RawFd;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::Value;
+
+use crate::fixture::cluster::Cluster;
+use crate::fixture::nats::Nats;
+use crate::fixture::nats_client::NatsClient;
+use crate::fixture::usage::Usage;
+use crate::fixture::{Setting, System as _};
+use crate::load::Waits;
+use crate::multiplexer::{Answer, Multiplexer, Producer};
+use crate::report::Report;
+use crate::support::deployment::LOG_FILES;
+use crate::support::{PASSWORD, Random, USER};
+use crate::turns::{Bench, Rival, Sizes, Turn, seconds};
+
+const PAYLOAD_BYTES: usize = 100;
+const SECONDS: u64 = 5;
+
+#[derive(Args)]
+pub(crate) struct SmallSends {
+    /// So many producers send to so many partitions
+    #[arg(value_name = "PRODUCERSxPARTITIONS", value_parser = row)]
+    #[arg(default_values = ["1x1", "64x1", "500x1", "64x64", "64x1000"])]
+    rows: Vec<Row>,
+    #[command(flatten)]
+    sizes: Sizes,
+    /// Seconds of load before the measured time
+    #[arg(long, default_value = "3", value_parser = seconds)]
+    warmup: Duration,
+    /// Use `persisted` topics, which NATS lacks
+    #[arg(long)]
+    persisted: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Row {
+    producers: usize,
+    partitions: usize,
+}
+
+fn row(text: &str) -> Result<Row, &'static str> {
+    const EXPECTED: &str = "expected two numbers from 1 to 1000, as in 64x1000";
+    let count = |text: &str| text.parse().ok().filter(|count| (1..=1000).contains(count));
+    let (producers, partitions) = text.split_once('x').ok_or(EXPECTED)?;
+    Ok(Row {
+        producers: count(producers).ok_or(EXPECTED)?,
+        partitions: count(partitions).ok_or(EXPECTED)?,
+    })
+}
+
+impl SmallSends {
+    pub(super) fn run(&self, bench: &mut Bench) {
+        bench.print_probes();
+        let rival = match self.persisted {
+            true => Rival::None,
+            false => Rival::Nats,
+        };
+        for nodes in self.sizes.each() {
+            let mut setting = Setting::of(nodes);
+            setting.sections = LOG_FILES.to_owned();
+            for &row in &self.rows {
+                let title = format!("{}x{}; {nodes} node(s)", row.producers, row.partitions);
+                bench.row(&title, 3, rival, |turn| match turn.is_rivals() {
+                    true => self.on_nats(turn, &setting, row).expect("a load on NATS"),
+                    false => self.on_biplane(turn, &setting, row),
+                });
+            }
+        }
+    }
+
+    fn on_biplane(&self, turn: &Turn<'_>, setting: &Setting, row: Row) -> Report {
+        let cluster = Cluster::launch(turn, setting);
+        let address = cluster.nodes.address(cluster.primary());
+        let output = Command::new(turn.new_program())
+            .args("bench produce --light --batch 1 --no-probes --keep --json -".split(' '))
+            .args(["--user", USER, "--password", PASSWORD])
+            .arg(format!("--address={address}"))
+            .arg(format!("--size={PAYLOAD_BYTES}"))
+            .arg(format!("--producers={}", row.producers))
+            .arg(format!("--partitions={}", row.partitions))
+            .arg(format!("--seconds={}", turn.window(SECONDS).as_secs_f64()))
+            .arg(format!("--warmup={}", self.warmup.as_secs_f64()))
+            .args(self.persisted.then_some("--durability=persisted"))
+            .args(cluster.pids().iter().map(|pid| format!("--pids={pid}")))
+            .output()
+            .expect("the new binary starts");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "`biplane bench` failed: {errors}");
+        let json: Value = serde_json::from_slice(&output.stdout).expect("a report");
+        let number = |value: &Value| value.as_f64().expect("a figure");
+        let micros = ["p50", "p99", "max"].map(|key| number(&json["produce"]["latency"][key]));
+        let nodes = json["nodes"].as_array().into_iter().flatten();
+        let cpu = [
+            nodes.map(|node| number(&node["cpu_seconds"])).sum(),
+            number(&json["light_client_cpu_seconds"]),
+        ];
+        report(turn, number(&json["produce"]["requests"]), micros, cpu)
+    }
+
+    /// One stream has a subject in place of each partition.
+    fn on_nats(&self, turn: &Turn<'_>, setting: &Setting, row: Row) -> io::Result<Report> {
+        let mut nats = Nats::launch(setting);
+        nats.create_stream("load", "load.*");
+        // The subjects have one length, so a producer changes its frame in place.
+        let subjects = Vec::from_iter((0..row.partitions).map(|at| format!("load.{at:03}")));
+        let connect = |_| Publisher::new(nats.connect(nats.primary()), &subjects);
+        let publishers: io::Result<_> = (0..row.producers).map(connect).collect();
+        let mut load = Multiplexer::start(publishers?, row.partitions)?;
+        load.run(Instant::now() + self.warmup, Duration::ZERO, |_, _| ())?;
+
+        let stored = || nats.stored(nats.primary()).expect("a count of messages");
+        let (stored_before, before) = (stored(), Usage::of(&nats.pids()));
+        let mut latencies = Vec::new();
+        let end = Instant::now() + turn.window(SECONDS);
+        let client_cpu = load.run(end, Duration::ZERO, |sent, done| {
+            latencies.push(done - sent.begun);
+        })?;
+        let usage = Usage::of(&nats.pids()).since(&before);
+        let sends = latencies.len() as u64;
+        assert_eq!(stored() - stored_before, sends, "stored and counted");
+        let waits = Waits::from_iter(latencies);
+        let micros = [50, 99, 100].map(|percent| waits.percentile(percent).as_secs_f64() * 1e6);
+        let cpu = [usage.cpu_seconds(), client_cpu.as_secs_f64()];
+        Ok(report(turn, sends as f64, micros, cpu))
+    }
+}
+
+fn report(turn: &Turn<'_>, sends: f64, micros: [f64; 3], cpu_seconds: [f64; 2]) -> Report {
+    let [p50, p99, longest] = micros.map(|micros| micros / 1e3);
+    let [nodes, client] = cpu_seconds.map(|seconds| seconds * 1e6 / sends);
+    Report::default()
+        .figure("sends a second", sends / turn.window(SECONDS).as_secs_f64())
+        .figure("p50, ms", p50)
+        .figure("p99, ms", p99)
+        .figure("longest, ms", longest)
+        .figure("CPU of the nodes for a send, µs", nodes)
+        .figure("CPU of the client for a send, µs", client)
+}
+
+struct Publisher<'a> {
+    client: NatsClient,
+    frame: Vec<u8>,
+    subjects: &'a [String],
+}
+
+impl<'a> Publisher<'a> {
+    fn new(mut client: NatsClient, subjects: &'a [String]) -> io::Result<Self> {
+        let payload = Random::new(1).bytes(PAYLOAD_BYTES);
+        // This also reads the server's INFO line, which the loop would take for an answer.
+        client.request(&subjects[0], &payload)?;
+        Ok(Self {
+            frame: client.frame(&subjects[0], &payload),
+            client,
+            subjects,
+        })
+    }
+}
+
+impl Producer for Publisher<'_> {
+    fn socket(&self) -> RawFd {
+        self.client.socket()
+    }
+
+    fn send(&mut self, partition: usize) -> io::Result<()> {
+        let subject = self.subjects[partition].as_bytes();
+        self.frame["PUB ".len()..][..subject.len()].copy_from_slice(subject);
+        self.client.post(&self.frame)
+    }
+
+    fn answer(&mut self) -> io::Result<Answer> {
+        self.client.acknowledgement()?;
+        Ok(Answer::Acknowledged)
+    }
+}

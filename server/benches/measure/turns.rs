@@ -1,0 +1,232 @@
+//! Runs a row by turns, so that the binaries and their rival meet the same machine.
+
+use std::panic::{self, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum, value_parser};
+
+use crate::fixture::nats;
+use crate::probe::Probes;
+use crate::report::{self, Report};
+use crate::support::server::program_under_test;
+
+#[derive(Args)]
+#[command(next_help_heading = "Options of all measurements")]
+pub(crate) struct Common {
+    /// The server to measure; by default BIPLANE_TEST_PROGRAM, or the server of this build
+    #[arg(long, global = true, value_name = "PATH", value_parser = program)]
+    binary: Option<PathBuf>,
+    /// A server to compare it with, by turns
+    #[arg(long, global = true, value_name = "PATH", value_parser = program)]
+    old: Option<PathBuf>,
+    /// Give NATS JetStream turns in the rows that it can run
+    #[arg(long, global = true)]
+    nats: bool,
+    /// Turns of each server in a row; each measurement has its own default
+    #[arg(long, global = true, value_name = "N", value_parser = value_parser!(u8).range(1..))]
+    rounds: Option<u8>,
+    /// Measured time of a turn, in the rows that run for a fixed time
+    #[arg(long, global = true, value_parser = seconds)]
+    seconds: Option<Duration>,
+    /// Use only this share of a row's data, for a trial whose figures mean nothing
+    #[arg(long, global = true, value_name = "SHARE", default_value = "1", value_parser = share)]
+    scale: f64,
+}
+
+fn program(text: &str) -> Result<PathBuf, &'static str> {
+    let path = Path::new(text).canonicalize().ok();
+    let file = path.filter(|path| path.is_file());
+    file.ok_or("no such file; cargo runs this program in server/, so give an absolute path")
+}
+
+pub(crate) fn seconds(text: &str) -> Result<Duration, &'static str> {
+    match text.parse() {
+        Ok(seconds @ 0.1..=3600.0) => Ok(Duration::from_secs_f64(seconds)),
+        _ => Err("expected a number from 0.1 to 3600"),
+    }
+}
+
+fn share(text: &str) -> Result<f64, &'static str> {
+    let share = text.parse().ok().filter(|it| (0.001..=1.0).contains(it));
+    share.ok_or("expected a number from 0.001 to 1")
+}
+
+#[derive(Args)]
+pub(crate) struct Sizes {
+    /// Cluster sizes
+    #[arg(long, value_delimiter = ',', default_value = "3,1")]
+    #[arg(value_parser = value_parser!(u8).range(1..=5))]
+    nodes: Vec<u8>,
+}
+
+impl Sizes {
+    pub(crate) fn each(&self) -> impl Iterator<Item = usize> {
+        self.nodes.iter().map(|count| usize::from(*count))
+    }
+}
+
+/// Returns the chosen rows, or else all, each with its name and description as a title.
+pub(crate) fn titled<Row: ValueEnum + Copy>(chosen: &[Row]) -> Vec<(Row, String)> {
+    let rows = match chosen {
+        [] => Row::value_variants(),
+        _ => chosen,
+    };
+    let title = |row: &Row| {
+        let value = row.to_possible_value().expect("no row is hidden");
+        let description = value.get_help().expect("a description");
+        (*row, format!("{}: {description}", value.get_name()))
+    };
+    rows.iter().map(title).collect()
+}
+
+/// Ends the program with the exit code of a wrong command line.
+pub(crate) fn refuse(reason: &str) -> ! {
+    eprintln!("error: {reason}");
+    std::process::exit(2);
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contender {
+    Old,
+    New,
+    Rival,
+}
+
+/// What a row compares Biplane with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rival {
+    None,
+    /// It takes turns only with `--nats`.
+    Nats,
+    Ceiling,
+}
+
+pub(crate) struct Turn<'a> {
+    common: &'a Common,
+    pub(crate) contender: Contender,
+    pub(crate) round: usize,
+}
+
+impl Turn<'_> {
+    pub(crate) fn is_rivals(&self) -> bool {
+        self.contender == Contender::Rival
+    }
+
+    /// The server of this turn.
+    pub(crate) fn program(&self) -> PathBuf {
+        match (self.contender, &self.common.old) {
+            (Contender::Old, Some(old)) => old.clone(),
+            _ => self.new_program(),
+        }
+    }
+
+    pub(crate) fn new_program(&self) -> PathBuf {
+        let given = self.common.binary.clone();
+        given.unwrap_or_else(program_under_test)
+    }
+
+    /// The measured time.
+    pub(crate) fn window(&self, default_seconds: u64) -> Duration {
+        let default = Duration::from_secs(default_seconds);
+        self.common.seconds.unwrap_or(default)
+    }
+
+    /// An amount of data or of partitions, after `--scale`.
+    pub(crate) fn scaled(&self, amount: u64) -> u64 {
+        (amount as f64 * self.common.scale).ceil() as u64
+    }
+}
+
+pub(crate) struct Bench {
+    common: Common,
+    rows: usize,
+    /// The titles of the rows that failed or missed a target.
+    missed: Vec<String>,
+}
+
+impl Bench {
+    pub(crate) fn new(common: Common) -> Self {
+        if common.nats {
+            let version = nats::version().unwrap_or_else(|| refuse("--nats needs nats-server"));
+            println!("{}", version.trim());
+        }
+        Self {
+            common,
+            rows: 0,
+            missed: Vec::new(),
+        }
+    }
+
+    /// Prints what the machine does without a server.
+    pub(crate) fn print_probes(&self) {
+        let probes = Probes::run(&std::env::temp_dir()).expect("the probes");
+        println!(
+            "Loopback: {:.0} MB/s, {:.0} µs. Copy: {:.0} MB/s. Syncs: {:.0} a second.",
+            probes.stream_megabytes_per_second,
+            probes.ping_pong_micros,
+            probes.copy_megabytes_per_second,
+            probes.syncs_per_second,
+        );
+    }
+
+    /// Gives each contender its turns, and prints their table.
+    pub(crate) fn row(
+        &mut self,
+        title: &str,
+        default_rounds: u8,
+        rival: Rival,
+        run: impl Fn(&Turn<'_>) -> Report,
+    ) {
+        println!("\n{title}\n");
+        let common = &self.common;
+        let mut reports: [Vec<Report>; 3] = Default::default();
+        for round in 0..usize::from(common.rounds.unwrap_or(default_rounds)) {
+            // No contender always inherits what the same other one left in the caches.
+            let mut order = [Contender::Old, Contender::New, Contender::Rival];
+            order.swap(0, round % 2);
+            order.rotate_left(round % 3);
+            for contender in order {
+                let takes_part = match contender {
+                    Contender::Old => common.old.is_some(),
+                    Contender::New => true,
+                    Contender::Rival if rival == Rival::Nats => common.nats,
+                    Contender::Rival => rival == Rival::Ceiling,
+                };
+                let turn = Turn {
+                    common,
+                    contender,
+                    round,
+                };
+                reports[contender as usize].extend(takes_part.then(|| isolated(|| run(&turn))));
+            }
+        }
+        let rival = match rival {
+            Rival::Ceiling => "ceiling",
+            Rival::Nats | Rival::None => "NATS",
+        };
+        self.rows += 1;
+        if !report::print(&reports, rival) {
+            self.missed.push(title.to_owned());
+        }
+    }
+
+    pub(crate) fn finish(self) -> ExitCode {
+        let met = self.rows - self.missed.len();
+        println!("\n{met} of {} rows ran and met their targets", self.rows);
+        self.missed.iter().for_each(|row| println!("not: {row}"));
+        ExitCode::from(u8::from(met < self.rows))
+    }
+}
+
+/// Runs a turn with a runtime of its own, so that none of its clients dials the nodes of the next.
+/// A panic ends only this turn, whose nodes go as it unwinds.
+fn isolated(run: impl FnOnce() -> Report) -> Report {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let context = runtime.enter();
+    let outcome = panic::catch_unwind(AssertUnwindSafe(run));
+    drop(context);
+    runtime.shutdown_background();
+    outcome.unwrap_or_else(|_| Report::default().failed("the turn ended without figures"))
+}
