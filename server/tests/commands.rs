@@ -14,6 +14,7 @@ mod incident;
 mod inputs;
 mod large;
 mod lasting;
+mod lost_answers;
 mod manual;
 mod messages;
 mod nginx;

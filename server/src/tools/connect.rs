@@ -13,6 +13,7 @@
 
 mod access;
 mod address;
+mod changes;
 mod error;
 mod frozen;
 pub(super) mod home;
@@ -37,6 +38,7 @@ use serde_json::Value;
 
 pub(super) use self::access::{Access, Credential, Settings};
 pub(super) use self::address::{Address, unresolved};
+pub(super) use self::changes::of_incarnation;
 pub(super) use self::error::{Error, NOT_ASKED, Outcome};
 pub(super) use self::http::Request;
 use self::http::Web;
@@ -85,6 +87,16 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// The same cluster, as the user with this password.
+    pub(super) fn connect_as(&self, username: &str, password: &str) -> Outcome<Self> {
+        let mut settings = self.settings.clone();
+        settings.credential = Credential::Password {
+            username: username.to_owned(),
+            password: password.to_owned(),
+        };
+        Self::connect_with(settings)
+    }
+
     /// Looks the addresses up, and sends no credential yet.
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
         let web = Web::new(&settings)?;
@@ -112,6 +124,11 @@ impl Cluster {
 
     pub(super) fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Whether the command logs in with a password, and not with a token.
+    pub(super) fn has_password(&self) -> bool {
+        self.web.has_password()
     }
 
     /// How a prompt names the cluster. Many clusters have the same name.
@@ -160,7 +177,8 @@ impl Cluster {
         Ok(parsed(&self.web.send(address, request).await?))
     }
 
-    /// A change, at whichever node takes it.
+    /// A change, at whichever node takes it. Only a PUT is repeated after a lost answer; other
+    /// changes need [`Self::settle`].
     pub(super) fn ask(&self, method: &'static str, target: &str, body: &Value) -> Outcome<Value> {
         let body = match body {
             Value::Null => Vec::new(),
@@ -207,25 +225,6 @@ impl Cluster {
             .logins
             .send(&self.web, address, primary.ok_or(refusal)?, request);
         Ok(parsed(&answer.await?))
-    }
-
-    /// A change of the stream, topic or user whose record is `seen`, and of no successor.
-    pub(super) fn change(
-        &self,
-        seen: &Value,
-        method: &'static str,
-        target: &str,
-        body: &Value,
-    ) -> Outcome<Value> {
-        let joint = if target.contains('?') { '&' } else { '?' };
-        let target = format!("{target}{joint}created_at={}", seen["created_at"]);
-        self.ask(method, &target, body).map_err(|error| {
-            if error.has_status(404) {
-                "it was deleted in the meantime; whatever has its place is untouched".into()
-            } else {
-                error
-            }
-        })
     }
 
     /// A read that misses nothing that was acknowledged before.

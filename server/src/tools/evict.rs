@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 use serde_json::Value;
 
-use super::connect::{Access, Cluster, Outcome, Request};
+use super::connect::{Access, Cluster, Error, Outcome, Request};
+use super::status::table::{items, word};
 use super::words;
 use crate::core::Evictee;
 use crate::driver::os::runtime;
@@ -49,16 +50,26 @@ fn evict(args: &EvictArgs) -> Outcome<()> {
         return Ok(());
     };
     let target = format!("/clients/{client}");
-    let evicted = match client.parse::<u64>() {
-        // Each node has its own numbers.
-        Ok(_) => {
-            let request = Request::change("DELETE", &target, &[]);
-            runtime::block_on(cluster.at(cluster.only_address()?, request))
-        }
-        Err(_) => cluster.ask("DELETE", &target, &Value::Null),
+    // Each node has its own numbers.
+    let node = (client.parse::<u64>().is_ok())
+        .then(|| cluster.only_address())
+        .transpose()?;
+    let had_session = match node {
+        Some(node) => runtime::block_on(cluster.at(node, Request::get(&target))).is_ok(),
+        None => cluster.read("/status/members").is_ok_and(|members| {
+            items(&members).any(|it| Evictee::parse(&word(&it["client"])) == Evictee::parse(client))
+        }),
     };
+    let attempt = || match node {
+        Some(node) => runtime::block_on(cluster.at(node, Request::change("DELETE", &target, &[]))),
+        None => cluster.ask("DELETE", &target, &Value::Null),
+    };
+    // A repeat after a lost answer finds no session.
+    let is_missing = |error: &Error| error.has_status(404);
+    let check = |error: &Error| Ok(is_missing(error).then_some(Value::Null));
+    let evicted = cluster.settle(attempt, |error| had_session && is_missing(error), check);
     evicted.map_err(|error| {
-        if error.has_status(404) {
+        if is_missing(&error) {
             format!("client {client} has no session; `biplane evict` lists the members").into()
         } else {
             error

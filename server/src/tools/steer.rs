@@ -74,7 +74,7 @@ fn drain(args: DrainArgs) -> Result<String, SteerError> {
     let address = cluster.only_address()?;
     let ask = |request| block_on(cluster.at(address, request));
     if args.undo {
-        ask(Request::change("DELETE", "/drain", &[]))?;
+        cluster.repeat(|| ask(Request::change("DELETE", "/drain", &[])))?;
         return Ok(
             "The node may lead again. Only spread partitions move back by themselves.".to_owned(),
         );
@@ -83,7 +83,11 @@ fn drain(args: DrainArgs) -> Result<String, SteerError> {
     if roster["nodes"].as_array().is_some_and(|it| it.len() == 1) {
         return Err(SteerError::Alone);
     }
-    ask(Request::change("PUT", "/drain", &[]))?;
+    cluster.repeat(|| match ask(Request::change("PUT", "/drain", &[])) {
+        // The node has just answered, so it may have the order.
+        Err(connect::Error::NoAnswer(_)) => Err(connect::Error::Uncertain(address)),
+        answer => answer,
+    })?;
     let report = wait(|| ask(Request::get("/status")), led)?;
     Ok(format!(
         "Node {} is drained: it leads no group.",

@@ -90,7 +90,7 @@ fn commands_pass_a_dead_node_but_repeat_no_change_that_may_have_arrived() {
         wait_until("a change that meets the dying node", LIMIT, || {
             tokens += 1;
             let told = text(&site.output(&format!("token create t-{tokens}")));
-            told.find("may or may not").ok_or(told)
+            told.find("finding out whether").ok_or(told)
         });
     }
 }

@@ -370,7 +370,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let action = format!("delete group {name} of {place}, which has {unread} to read");
     args.of.confirm(&cluster, &args.consent, &group, &action)?;
     cluster
-        .change(&group.topic_record, "DELETE", &group.path(), &Value::Null)
+        .delete(&group.topic_record, &group.path())
         .map_err(explain)?;
     let json = json!({ "group": group.group, "deleted": true });
     args.of

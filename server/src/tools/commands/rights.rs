@@ -218,6 +218,16 @@ fn count_granted(permissions: &Value) -> usize {
     usize::from(*permissions == true) + below.sum::<usize>()
 }
 
+/// Whether both grant the same. The cluster leaves out, or adds, entries that grant nothing.
+pub(super) fn are_equal(one: &Value, other: &Value) -> bool {
+    is_within(one, other) && is_within(other, one)
+}
+
+fn is_within(part: &Value, whole: &Value) -> bool {
+    (*part != true || *whole == true)
+        && members(part).all(|(key, inner)| is_within(inner, &whole[key]))
+}
+
 /// A row for each place where `permissions` grant something, by name where that can be read.
 pub(super) fn rows(permissions: &Value, cluster: &Cluster) -> Vec<Value> {
     let name = |path: &str, id: &str| {

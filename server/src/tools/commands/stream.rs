@@ -1,7 +1,7 @@
 //! `biplane stream`. A stream is created with its first topic.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::place::segment;
 use super::{Common, list, members, values};
@@ -56,7 +56,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     );
     args.consent
         .require_for(&cluster, &path, &stream, &action)?;
-    cluster.change(&stream, "DELETE", &path, &Value::Null)?;
+    cluster.delete(&stream, &format!("/streams/{}", stream["id"]))?;
     let json = json!({ "stream": name, "deleted": true });
     args.common
         .show(&json, || format!("Deleted stream {name:?}."));

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::place::{explain_managed, segment};
 use super::{Common, values};
-use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::status::table::{items, word};
 use crate::tools::status::usage::table;
 use crate::tools::terminal::Consent;
@@ -84,6 +84,18 @@ impl Owner {
         ))
     }
 
+    /// Whether the command has logged in with one of these tokens, and that one is valid now.
+    fn has_token_in_use(&self, cluster: &Cluster) -> bool {
+        let is_owner = |me: Value| match &self.user {
+            Some(user) => match user.parse::<u32>() {
+                Ok(id) => me["id"] == id,
+                Err(_) => me["username"] == *user,
+            },
+            None => true,
+        };
+        !cluster.has_password() && cluster.read("/users/me").is_ok_and(is_owner)
+    }
+
     fn tokens(&self, cluster: &Cluster) -> Outcome<Value> {
         let rule = "another user's tokens take manage_users, and those of root are root's alone";
         cluster
@@ -102,19 +114,60 @@ fn token_name(text: &str) -> Result<String, String> {
     }
 }
 
+/// Whether the list at `tokens` has this token.
+fn is_listed(cluster: &Cluster, tokens: &str, name: &str) -> Outcome<bool> {
+    Ok(items(&cluster.read(tokens)?).any(|token| token["name"] == name))
+}
+
 /// `expiry` is in microseconds.
 pub(super) fn create(cluster: &Cluster, name: &str, expiry: u64) -> Outcome<String> {
-    match cluster.ask("POST", TOKENS, &json!({ "name": name, "expiry": expiry })) {
+    let body = json!({ "name": name, "expiry": expiry });
+    let attempt = || Ok(word(&cluster.ask("POST", TOKENS, &body)?["token"]));
+    let existed = is_listed(cluster, TOKENS, name).ok();
+    // Only the lost answer had the secret, so a token from that request is deleted, and the
+    // request is sent again. A token that may be older than this command stays.
+    let discard = |error: &Error| {
+        let is_lost = matches!(error, Error::Uncertain(_));
+        if existed == Some(true) || !is_listed(cluster, TOKENS, name)? {
+            return Ok(None);
+        }
+        if existed.is_none() || !is_lost {
+            return Err("the token may be of this command, or of another".into());
+        }
+        // The deletion is sent once, so that no late copy of it can delete the next token.
+        let target = format!("{TOKENS}/{}", segment(name));
+        if cluster.ask("DELETE", &target, &Value::Null).is_err()
+            && is_listed(cluster, TOKENS, name)?
+        {
+            return Err("the token could not be deleted".into());
+        }
+        Ok(None)
+    };
+    match cluster.settle(attempt, |_| false, discard) {
         Err(error) if error.code() == Some(ErrorCode::PersonalAccessTokenAlreadyExists) => Err(
             format!("you have a token {name:?} already; delete it, or take another name").into(),
         ),
-        answer => Ok(word(&answer?["token"])),
+        created => created,
     }
 }
 
+/// Deletes the token with which the command has logged in.
 pub(super) fn delete(cluster: &Cluster, name: &str) -> Outcome<()> {
-    let target = format!("{TOKENS}/{}", segment(name));
-    cluster.ask("DELETE", &target, &Value::Null).map(drop)
+    delete_from(cluster, TOKENS, name, true)
+}
+
+/// Deletes a token of the list at `tokens`. If it `may_be_in_use` by this command, the cluster
+/// refuses every request after the deletion, and that refusal is the only sign of success.
+fn delete_from(cluster: &Cluster, tokens: &str, name: &str, may_be_in_use: bool) -> Outcome<()> {
+    let target = format!("{tokens}/{}", segment(name));
+    let is_locked_out = |error: &Error| may_be_in_use && error.has_status(401);
+    let attempt = || cluster.ask("DELETE", &target, &Value::Null).map(drop);
+    let check = |_: &Error| match is_listed(cluster, tokens, name) {
+        Err(error) if is_locked_out(&error) => Ok(Some(())),
+        listed => listed.map(|is_listed| (!is_listed).then_some(())),
+    };
+    let may_be_of_repeat = |error: &Error| error.has_status(404) || is_locked_out(error);
+    cluster.settle(attempt, may_be_of_repeat, check)
 }
 
 pub(super) fn run(command: TokenCommand) -> Outcome<()> {
@@ -164,8 +217,8 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
             // Asked first: the command may have logged in with this very token.
             let older = cluster.nodes_without(|node| node.ends_token_sessions);
             let unknown_logins = owner.unknown_logins(&cluster);
-            let target = format!("{}/{}", owner.path(), segment(&name));
-            cluster.ask("DELETE", &target, &Value::Null)?;
+            let may_be_in_use = owner.has_token_in_use(&cluster);
+            delete_from(&cluster, &owner.path(), &name, may_be_in_use)?;
             if !older.is_empty() {
                 words::complain(format_args!(
                     "the older nodes {older:?} keep the sessions and HTTP tokens of this token; \

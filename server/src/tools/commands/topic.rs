@@ -11,7 +11,7 @@ use super::place::{TopicAddress, segment};
 use super::values::{self, UNLIMITED};
 use super::{Common, members};
 use crate::driver::os::runtime::block_on;
-use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::status::table::{columns, items, number, word};
 use crate::tools::status::usage::table;
 use crate::tools::terminal::Consent;
@@ -195,7 +195,15 @@ pub(super) fn ensure(
         "options": shape.options(),
     });
     let topics = format!("/streams/{}/topics", segment(&place.stream));
-    let mut created = cluster.ask("POST", &topics, &body);
+    // After a lost answer, a topic counts as created only if it was missing before.
+    let is_missing = |error: &Error| error.has_status(404) || error.has_status(403);
+    let was_missing = (cluster.read(&place.path())).is_err_and(|error| is_missing(&error));
+    let check = |_: &Error| match cluster.read(&place.path()) {
+        Err(error) if is_missing(&error) => Ok(None),
+        found => found.map(|topic| was_missing.then_some(topic)),
+    };
+    let create = || cluster.settle(|| cluster.ask("POST", &topics, &body), |_| false, check);
+    let mut created = create();
     let lacks_stream = |code| {
         matches!(
             code,
@@ -207,9 +215,9 @@ pub(super) fn ensure(
         .is_err_and(|error| lacks_stream(error.code()))
     {
         let stream = json!({ "name": values::new_name(&place.stream)? });
-        created = match cluster.ask("POST", "/streams", &stream) {
+        created = match cluster.repeat(|| cluster.ask("POST", "/streams", &stream)) {
             Err(error) if error.code() != Some(ErrorCode::StreamNameAlreadyExists) => Err(error),
-            _ => cluster.ask("POST", &topics, &body),
+            _ => create(),
         };
     }
     match created {
@@ -332,8 +340,8 @@ fn losses(topic: &Value, limits: &Limits, after: u64) -> Vec<String> {
     losses
 }
 
-/// Purges or resizes the topic only while its partitions are as `seen`, since a proxy may repeat a
-/// request whose answer it has lost. `is_done` tells by the topic's record that this has happened.
+/// Purges or resizes the topic only while its partitions are as `seen`, so that a repeat after a
+/// lost answer changes nothing. `is_done` tells by the topic's record that the change was made.
 fn change_once(
     cluster: &Cluster,
     place: &TopicAddress,
@@ -349,16 +357,24 @@ fn change_once(
     if let Some(last @ 1..) = items(&seen["partitions"]).last().map(incarnation) {
         target = format!("{target}&if_incarnation={last}");
     }
-    match cluster.change(seen, method, &target, &body) {
-        Err(error) if error.has_status(409) => {
-            let now = cluster.read(&path_of(place, seen))?;
-            if now["created_at"] == seen["created_at"] && is_done(&now) {
-                Ok(())
-            } else {
-                Err("the topic was altered in the meantime; look before you repeat".into())
-            }
+    let check = |error: &Error| {
+        let now = cluster.read(&path_of(place, seen))?;
+        if now["created_at"] == seen["created_at"] && is_done(&now) {
+            return Ok(Some(()));
         }
-        changed => changed.map(drop),
+        // Nodes before 0.5.0, which lack this ability too, ignore the conditions.
+        let older = || cluster.nodes_without(|node| node.ends_token_sessions);
+        if matches!(error, Error::Uncertain(_)) && !older().is_empty() {
+            return Err("a repeat could take effect twice".into());
+        }
+        Ok(None)
+    };
+    let attempt = || cluster.change(seen, method, &target, &body).map(drop);
+    match cluster.settle(attempt, |error| error.has_status(409), check) {
+        Err(error) if error.has_status(409) => {
+            Err("the topic was altered in the meantime; look before you repeat".into())
+        }
+        changed => changed,
     }
 }
 
@@ -428,7 +444,7 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     members::warn(&cluster, &place.stream, &[&topic]);
     args.consent
         .require_for(&cluster, &path_of(place, &topic), &topic, &action)?;
-    let deleted = cluster.change(&topic, "DELETE", &path_of(place, &topic), &Value::Null);
+    let deleted = cluster.delete(&topic, &path_of(place, &topic));
     deleted.map_err(|error| place.explain(error, "manage"))?;
     let json = json!({ "stream": place.stream, "topic": topic["name"], "deleted": true });
     args.common.show(&json, || format!("Deleted {place}."));

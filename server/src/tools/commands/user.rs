@@ -155,7 +155,9 @@ fn create(args: &CreateArgs) -> Outcome<()> {
     let body = json!({
         "username": name, "password": password, "status": "active", "permissions": permissions,
     });
-    let mut user = match cluster.ask("POST", "/users", &body) {
+    let attempt = || cluster.ask("POST", "/users", &body);
+    let check = |_: &Error| find_created(&cluster, name, &password, &permissions);
+    let mut user = match cluster.settle(attempt, |_| false, check) {
         Err(error) if error.code() == Some(ErrorCode::UserAlreadyExists) => {
             return Err(format!("user {name:?} exists already; see `biplane user grant`").into());
         }
@@ -163,7 +165,7 @@ fn create(args: &CreateArgs) -> Outcome<()> {
     };
     args.rights.explain(&cluster);
     let secret = match (args.with_token, args.password_stdin) {
-        (true, _) => Some(("token", first_token(&cluster, args, password)?)),
+        (true, _) => Some(("token", first_token(&cluster, args, &password)?)),
         (false, false) => Some(("password", password)),
         (false, true) => None,
     };
@@ -180,12 +182,29 @@ fn create(args: &CreateArgs) -> Outcome<()> {
     Ok(())
 }
 
+/// The user `name`, if they have the password and the rights of a creation that got no answer.
+fn find_created(
+    cluster: &Cluster,
+    name: &str,
+    password: &str,
+    permissions: &Value,
+) -> Outcome<Option<Value>> {
+    let user = match cluster.read(&format!("/users/{}", segment(name))) {
+        Err(error) if error.has_status(404) || is_forbidden(&error) => return Ok(None),
+        user => user?,
+    };
+    if !rights::are_equal(&user["permissions"], permissions) {
+        return Ok(None);
+    }
+    match cluster.connect_as(name, password) {
+        Err(error) if error.refuses_credential() => Ok(None),
+        login => login.map(|_| Some(user)),
+    }
+}
+
 /// Only its owner can create a token.
-fn first_token(cluster: &Cluster, args: &CreateArgs, password: String) -> Outcome<String> {
-    let mut settings = cluster.settings().clone();
-    let username = args.name.clone();
-    settings.credential = Credential::Password { username, password };
-    let own = Cluster::connect_with(settings);
+fn first_token(cluster: &Cluster, args: &CreateArgs, password: &str) -> Outcome<String> {
+    let own = cluster.connect_as(&args.name, password);
     own.and_then(|own| token::create(&own, FIRST_TOKEN, args.expiry))
         .map_err(|error| {
             format!("the user was created, but no token: {error}. Delete the user and repeat")
@@ -277,9 +296,49 @@ fn path_of(user: &Value) -> String {
 
 fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome<()> {
     let target = format!("{}/permissions", path_of(user));
-    cluster
-        .change(user, "PUT", &target, &json!({ "permissions": permissions }))
-        .map(drop)
+    let body = json!({ "permissions": permissions });
+    let attempt = || cluster.change(user, "PUT", &target, &body).map(drop);
+    let check = |_: &Error| {
+        let now = cluster.read(&path_of(user))?;
+        let is_stored = now["created_at"] == user["created_at"]
+            && rights::are_equal(&now["permissions"], permissions);
+        Ok(is_stored.then_some(()))
+    };
+    // A user who has taken away their own manage_users is refused the repeat.
+    let gives_up_managing = user["permissions"]["global"]["manage_users"] == true
+        && permissions["global"]["manage_users"] != true;
+    cluster.settle(
+        attempt,
+        |error| gives_up_managing && is_forbidden(error),
+        check,
+    )
+}
+
+/// A repeat of this change is refused, since `present` is the old password by then. The check sets
+/// the new password to itself, which works for a deactivated user too, unlike a login.
+fn replace_password(cluster: &Cluster, path: &str, present: &str, new: &str) -> Outcome<()> {
+    let target = format!("{path}/password");
+    let replace = |cluster: &Cluster, current: &str| {
+        let body = json!({ "current_password": current, "new_password": new });
+        cluster.ask("PUT", &target, &body).map(drop)
+    };
+    let check = |_: &Error| {
+        let confirmed = match (replace(cluster, new), &cluster.settings().credential) {
+            // The command itself may have logged in with the old password.
+            (Err(error), Credential::Password { username, password })
+                if error.refuses_credential() && password == present =>
+            {
+                (cluster.connect_as(username, new)).and_then(|renewed| replace(&renewed, new))
+            }
+            (confirmed, _) => confirmed,
+        };
+        match confirmed {
+            Err(error) if error.refuses_credential() => Ok(None),
+            confirmed => confirmed.map(Some),
+        }
+    };
+    let attempt = || replace(cluster, present);
+    cluster.settle(attempt, Error::refuses_credential, check)
 }
 
 fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome<()> {
@@ -299,8 +358,7 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
     }
     let path = format!("/users/{}", segment(name));
     if let Some(present) = present {
-        let body = json!({ "current_password": present, "new_password": new });
-        cluster.ask("PUT", &format!("{path}/password"), &body)?;
+        replace_password(&cluster, &path, &present, &new)?;
     } else {
         let rule = "a reset takes manage_users, and is never for your own password or root's. For \
                     root, see `biplane recover root-password`";
@@ -313,6 +371,11 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
     args.common
         .show(&json, || format!("Changed the password of {name:?}."));
     Ok(())
+}
+
+/// Whether the command has logged in as this user, with a credential that is valid now.
+fn is_caller(cluster: &Cluster, user: &Value) -> bool {
+    (cluster.read("/users/me")).is_ok_and(|me| me["id"] == user["id"])
 }
 
 fn end_access(args: &DeleteArgs) -> Outcome<()> {
@@ -328,8 +391,12 @@ fn end_access(args: &DeleteArgs) -> Outcome<()> {
     let older = cluster.nodes_without(|node| node.ends_user_access);
     let target = format!("{path}/end-access?created_at={}", user["created_at"]);
     let rule = "this takes manage_users, and only root may end the access of root";
-    let ended = cluster.ask("PUT", &target, &Value::Null);
-    ended.map_err(|error| explain_managed(error, name, rule))?;
+    let ends_own_token = !cluster.has_password() && is_caller(&cluster, &user);
+    match cluster.ask("PUT", &target, &Value::Null) {
+        // This refuses the repeat after a lost answer, because the token has ended.
+        Err(error) if ends_own_token && error.has_status(401) => {}
+        ended => drop(ended.map_err(|error| explain_managed(error, name, rule))?),
+    }
     if !older.is_empty() {
         words::complain(format_args!(
             "the older nodes {older:?} still accept and refresh this user's HTTP tokens; \
@@ -350,7 +417,11 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let action = format!("delete user {name:?} with their tokens");
     args.consent
         .require_for(&cluster, &path_of(&user), &user, &action)?;
-    cluster.change(&user, "DELETE", &path_of(&user), &Value::Null)?;
+    // Users who have deleted themselves can no longer ask whether that has worked.
+    let is_own = is_caller(&cluster, &user);
+    cluster.delete_unless(&user, &path_of(&user), |error| {
+        is_own && error.refuses_credential()
+    })?;
     let json = json!({ "username": name, "deleted": true });
     args.user
         .common

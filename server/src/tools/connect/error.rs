@@ -91,6 +91,11 @@ impl Error {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }
 
+    /// Whether the cluster refuses a token or a password.
+    pub(in crate::tools) fn refuses_credential(&self) -> bool {
+        self.has_status(401) || self.code() == Some(ErrorCode::InvalidCredentials)
+    }
+
     pub(super) fn is_frozen(&self) -> bool {
         matches!(self, Self::Refused { reason, .. } if reason == REFUSAL)
     }

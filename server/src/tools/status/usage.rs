@@ -5,13 +5,14 @@ use std::collections::HashMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use biplane_wire::ErrorCode;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 use serde_json::{Value, json};
 
 use super::table::{columns, items, number, word};
 use crate::core::monitor::usage::ROWS_MAX;
 use crate::driver::os::runtime;
-use crate::tools::connect::{Access, Cluster, Error, Node, Outcome};
+use crate::tools::connect::{Access, Cluster, Error, Node, Outcome, of_incarnation};
 use crate::tools::terminal::{self, Consent};
 use crate::tools::words;
 
@@ -316,8 +317,8 @@ fn release(args: Release) -> Outcome<()> {
     let path = format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]);
     let topic = match cluster.read(&path) {
         // An older node hides the topic from a user who may only poll it.
-        Err(error) if error.has_status(403) => None,
-        record => Some(record?),
+        Err(error) if error.has_status(403) => Value::Null,
+        record => record?,
     };
     // Scripts have always run it without --yes.
     if Consent::can_be_asked() {
@@ -328,14 +329,20 @@ fn release(args: Release) -> Outcome<()> {
         )?;
     }
     let holding = items(&row["partitions"]).filter(|it| it["held_bytes"] != 0);
-    let offset = |it: &Value| format!("consumer-offsets/{id}?partition_id={}", it["partition"]);
-    let group = (kind == "group").then(|| format!("consumer-groups/{id}"));
-    for what in holding.map(offset).chain(group) {
-        let target = format!("{path}/{what}");
-        match &topic {
-            Some(seen) => cluster.change(seen, "DELETE", &target, &Value::Null)?,
-            None => cluster.ask("DELETE", &target, &Value::Null)?,
-        };
+    for progress in holding {
+        let partition = &progress["partition"];
+        let offset = format!("{path}/consumer-offsets/{id}?partition_id={partition}");
+        let target = of_incarnation(&topic, &offset);
+        cluster.repeat(|| match cluster.ask("DELETE", &target, &Value::Null) {
+            Err(error) if error.code() == Some(ErrorCode::ConsumerOffsetNotFound) => Ok(()),
+            Err(error) if error.has_status(404) => {
+                Err("the topic was deleted in the meantime".into())
+            }
+            deleted => deleted.map(drop),
+        })?;
+    }
+    if kind == "group" {
+        cluster.delete(&topic, &format!("{path}/consumer-groups/{id}"))?;
     }
     words::say(format!(
         "{kind} {name} no longer keeps {}",
