@@ -5,6 +5,8 @@
 //! The plane's `active` groups are those that were not idle when they last ran. A group that is
 //! opened waits in `reading_folders` until a *recovery job* has read its folder.
 
+use std::ops::RangeInclusive;
+
 use biplane_journal::DiskError;
 use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
@@ -88,6 +90,14 @@ impl PartitionPlane {
             }
             None => SealedEnd::Lagging,
         }
+    }
+
+    /// Returns the offsets of the oldest segment, or `None` if the group does not run here. The
+    /// range of a segment that is not sealed ends at `u64::MAX`.
+    pub fn oldest_segment(&self, group: GroupId) -> Option<RangeInclusive<u64>> {
+        let running = self.running(group)?;
+        let end = running.sealed_segment_ends().first().copied();
+        Some(running.part().segments.start()..=end.unwrap_or(u64::MAX))
     }
 
     /// Whether a consumer group has no messages in flight: it has stored the offset of every

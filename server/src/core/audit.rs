@@ -1,6 +1,6 @@
 //! The audit log, which records who did what. Every change gets a line. Refusals are counted, and
-//! their lines are rate limited so that a client cannot flood the log. docs/security.md lists the
-//! fields.
+//! their lines are rate limited so that a client cannot flood the log. Exports to a backup are
+//! summed up for the same reason. docs/security.md lists the fields.
 //!
 //! A line never contains what a client sent as a credential. A name that matches no user or token
 //! may be a mistyped secret, so it is left out too.
@@ -9,6 +9,7 @@
 //! (the command), its *object* (the names of what it acts on) and, for a change, a *detail* (the
 //! new names, options or permissions).
 
+mod exports;
 pub(crate) mod logins;
 pub(crate) mod requests;
 
@@ -18,6 +19,8 @@ use biplane_metadata_plane::{MetadataPlane, TokenMark};
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::{ClientId, xxh3};
 use tracing::{info, warn};
+
+use self::exports::Exports;
 
 const TARGET: &str = "biplane_audit";
 /// Stands for a name that the node does not know.
@@ -137,6 +140,8 @@ fn shortened(mut text: String) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AuditResult {
     Done,
+    /// The node has given this many bytes of its metadata or its messages to a backup.
+    Exported(u64),
     /// The node admitted the change, and stopped being the primary before it committed.
     Unknown,
     /// The request failed with the error of this name.
@@ -201,6 +206,7 @@ pub(crate) struct Audit {
     refused: Window,
     forbidden: Window,
     logins: Window,
+    exports: Exports,
     omitted: u64,
     summary: Period,
     /// The op of the last change that was logged. A retry gets the same reply, and no second line.
@@ -231,6 +237,10 @@ impl Audit {
         let window = match result {
             AuditResult::Done | AuditResult::Unknown => {
                 write(actor, event, result);
+                return true;
+            }
+            AuditResult::Exported(bytes) => {
+                self.exports.record(actor, event, bytes, now, write_done);
                 return true;
             }
             AuditResult::Failed(_) => &mut self.failed,
@@ -267,13 +277,19 @@ impl Audit {
     }
 
     pub(super) fn on_tick(&mut self, now: u64) {
+        self.exports.on_tick(now, write_done);
         if now >= self.summary.ends_at {
-            self.flush();
+            self.report_omitted();
         }
     }
 
-    /// Logs how many lines were omitted.
+    /// Logs all that has only been counted so far.
     pub(super) fn flush(&mut self) {
+        self.exports.flush(write_done);
+        self.report_omitted();
+    }
+
+    fn report_omitted(&mut self) {
         if self.omitted > 0 {
             let omitted = std::mem::take(&mut self.omitted);
             warn!(target: TARGET, omitted, "lines were left out");
@@ -288,9 +304,13 @@ impl Audit {
     }
 }
 
+fn write_done(actor: &Actor, event: &AuditEvent) {
+    write(actor, event, AuditResult::Done);
+}
+
 fn write(actor: &Actor, event: &AuditEvent, result: AuditResult) {
     let (outcome, reason, right) = match result {
-        AuditResult::Done | AuditResult::LoggedIn => ("done", "", ""),
+        AuditResult::Done | AuditResult::Exported(_) | AuditResult::LoggedIn => ("done", "", ""),
         AuditResult::Unknown => ("unknown", "", ""),
         AuditResult::Failed(error) => ("failed", error, ""),
         AuditResult::LoginRefused(reason) => ("refused", REASONS[reason as usize], ""),

@@ -11,6 +11,7 @@ mod job;
 mod prepare_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::consumer_offsets::Meaning;
@@ -156,7 +157,8 @@ pub(super) enum Answer {
     Stats(BTreeMap<GroupId, PartitionStats>),
     Primary(GroupId, Option<ReplicaId>),
     Route((GroupId, u64), Option<(View, ReplicaId)>),
-    SealedEnd((GroupId, u64), SealedEnd),
+    /// The last field has the offsets of the oldest segment.
+    SealedEnd((GroupId, u64), SealedEnd, Option<RangeInclusive<u64>>),
     PurgeCommitted(bool),
     ReadBarrier(BarrierEnd),
     StoredOffsets(Vec<(Cursor, Option<u64>)>),
@@ -486,7 +488,8 @@ impl Shard {
             }
             Question::Route(asked) => Answer::Route(asked, plane.route(asked.0)),
             Question::SealedEnd(asked, count) => {
-                Answer::SealedEnd(asked, plane.sealed_end(asked.0, count))
+                let oldest = plane.oldest_segment(asked.0);
+                Answer::SealedEnd(asked, plane.sealed_end(asked.0, count), oldest)
             }
             Question::PurgeCommitted(groups) => Answer::PurgeCommitted(
                 !groups.iter().any(|group| plane.awaits_purge_marker(*group)),

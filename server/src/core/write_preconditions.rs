@@ -1,32 +1,52 @@
 //! Carries the preconditions of a conditional HTTP write from the HTTP server to the core, so that
 //! a repeated write changes nothing.
 //!
-//! `Expected` has the preconditions: the creation time of the stream, topic or user that the write
-//! names, a topic's number of partitions, and the incarnation of its last partition. That
-//! incarnation is a number that changes when the partition is created again or purged.
+//! `Expected` has the preconditions that the metadata plane checks: the creation time of the
+//! stream, topic or user that the write names, a topic's number of partitions, and the incarnation
+//! of its last partition. That incarnation is a number that changes when the partition is created
+//! again or purged.
 //!
 //! They travel in the three fields of the request context, which a metadata write does not use
 //! otherwise. So the names of those fields say nothing about their content here. A field that is 0
-//! means no precondition, which is why the number of partitions is sent plus 1.
+//! means no precondition, which is why the number of partitions is sent plus 1. A deletion of
+//! segments has its first offset in place of that number.
 
 use biplane_metadata_plane::Expected;
+use biplane_wire::Operation;
 use biplane_wire::v12::Context;
 
-pub(crate) fn to_context(expected: Expected) -> Context {
-    Context::new(
-        expected.created_at.unwrap_or(0),
-        expected
-            .partitions_count
-            .map_or(0, |count| u64::from(count) + 1),
-        expected.last_incarnation.unwrap_or(0),
-    )
+/// What must hold for a write to take effect.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Preconditions {
+    pub(crate) expected: Expected,
+    /// For a deletion of segments, an offset that the oldest segment must contain. Only a replica
+    /// of the partition can check it.
+    pub(crate) first_offset: Option<u64>,
 }
 
-pub(super) fn of_context(context: Context) -> Expected {
-    let given = |field: u64| (field != 0).then_some(field);
-    let mut expected = Expected::default();
-    expected.created_at = given(context.incarnation);
-    expected.partitions_count = given(context.owner_generation).map(|count| (count - 1) as u32);
-    expected.last_incarnation = given(context.metadata_op);
-    expected
+impl Preconditions {
+    pub(crate) fn to_context(self) -> Context {
+        let partitions_count = self.expected.partitions_count.map(u64::from);
+        let number = partitions_count.or(self.first_offset);
+        Context::new(
+            self.expected.created_at.unwrap_or(0),
+            number.map_or(0, |number| number.saturating_add(1)),
+            self.expected.last_incarnation.unwrap_or(0),
+        )
+    }
+
+    /// `operation` is the one that the client has sent.
+    pub(super) fn of(operation: Operation, context: Context) -> Self {
+        let given = |field: u64| (field != 0).then_some(field);
+        let mut preconditions = Self::default();
+        preconditions.expected.created_at = given(context.incarnation);
+        preconditions.expected.last_incarnation = given(context.metadata_op);
+        let number = context.owner_generation.checked_sub(1);
+        if operation == Operation::DeleteSegments {
+            preconditions.first_offset = number;
+        } else {
+            preconditions.expected.partitions_count = number.map(|count| count as u32);
+        }
+        preconditions
+    }
 }

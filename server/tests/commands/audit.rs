@@ -98,6 +98,45 @@ fn each_change_has_one_line_and_traffic_has_none() {
 }
 
 #[test]
+fn a_backup_has_a_line_at_once_and_its_further_requests_are_summed_up() {
+    let mut site = Site::start(1);
+    site.run("topic create s t --partitions 3");
+    for partition in 0..3 {
+        site.produce(&format!("s t --partition {partition}"), "a\n");
+    }
+    let thief = site.secret("user create thief --admin --with-token");
+    for (folder, token) in [("a", site.token()), ("b", site.token()), ("c", &thief)] {
+        let folder = site.cluster.folder().join(folder);
+        site.run(&format!("backup {} --token={token}", folder.display()));
+    }
+    let actions = ["action=backup_metadata", "action=backup_batches"];
+    for action in actions {
+        for who in ["user=thief token=first", "user=iggy token=test-1"] {
+            let fields = format!("outcome=done {action} {who}");
+            let line = site.audited(&fields);
+            assert!(line.contains("address=\"127.0.0.1:"), "{line}");
+            assert_eq!(site.audit(&fields).len(), 1);
+        }
+    }
+    // A feed makes the same requests, without end.
+    for _ in 0..50 {
+        let answer = site.call(0, &thief, "GET /backup/metadata", &Value::Null);
+        assert_eq!(answer.status, 200);
+    }
+    site.cluster.stop_all();
+    for (fields, at_least) in [
+        ("action=backup_metadata user=thief", 50),
+        ("action=backup_batches user=iggy", 5),
+    ] {
+        let lines = site.audit(fields);
+        assert_eq!(lines.len(), 2, "{lines:#?}");
+        let (_, sum) = lines[1].split_once("requests=").unwrap();
+        let requests: u64 = sum.split(' ').next().unwrap().parse().unwrap();
+        assert!(requests >= at_least, "{lines:#?}");
+    }
+}
+
+#[test]
 fn refusals_are_counted_and_logged_without_secrets() {
     let site = Site::start(1);
     let address = site.cluster.address(0);

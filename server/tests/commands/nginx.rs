@@ -5,9 +5,13 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
+use serde_json::{Value, json};
+
+use super::lost_answers::{Loss, LossyProxy};
 use super::reach::{forward, forward_only};
-use super::site::{Site, assert_fails, feed};
+use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::LIMIT;
+use crate::support::dev_cluster::text;
 use crate::support::ports::ClaimedPort;
 use crate::support::wait_until;
 use crate::support::web::{self, WebRequest};
@@ -19,19 +23,40 @@ struct Nginx {
 }
 
 impl Nginx {
-    /// Takes the site's commands at an IP address on which no node listens. `server` follows the
-    /// address in its `listen`.
+    /// `server` follows the address in its `listen`.
     fn start(site: &mut Site, upstream: &str, server: &str) -> Self {
+        Self::with(site, |address| {
+            format!(
+                "upstream nodes {{ {upstream} }}\n\
+                 server {{ listen {address} {server} location / {{ proxy_pass http://nodes; }} }}"
+            )
+        })
+    }
+
+    /// The configuration of the manual, with these nodes.
+    fn of_manual(site: &mut Site, upstream: &str) -> Self {
+        let manual = include_str!("../../../docs/commands.md");
+        let (_, rest) = manual.split_once("```nginx").unwrap();
+        let (config, _) = rest.split_once("```").unwrap();
+        let (_, behind_upstream) = config.split_once('}').unwrap();
+        Self::with(site, |address| {
+            let rest = behind_upstream.replace("listen 3000", &format!("listen {address}"));
+            format!("upstream biplane {{ {upstream} }} {rest}")
+        })
+    }
+
+    /// Takes the site's commands at an IP address on which no node listens. `http` makes the
+    /// content of that block from the address.
+    fn with(site: &mut Site, http: impl Fn(&str) -> String) -> Self {
         let port = ClaimedPort::any();
         site.address = format!("127.0.0.7:{}", port.port());
         let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path nginx-temp;"));
         let config = format!(
             "daemon off; master_process off; pid nginx.pid; events {{}}\n\
-             http {{ access_log off; {} upstream nodes {{ {upstream} }}\n\
-             server {{ listen {} {server} location / {{ proxy_pass http://nodes; }} }} }}",
+             http {{ access_log off; {} {} }}",
             folders.concat(),
-            site.address
+            http(&site.address)
         );
         std::fs::write(site.cluster.folder().join("nginx.conf"), config).unwrap();
         // It ends when its input closes, also after a panic.
@@ -110,6 +135,140 @@ fn a_request_that_nginx_repeats_deletes_nothing_more() {
     assert_eq!(site.run("consume s t"), "between\n");
 }
 
+/// A topic whose name nginx would change if it decoded the path.
+const TOPIC: &str = "/streams/s/topics/a%2Fb";
+
+/// Creates [`TOPIC`] with 9 partitions, of which the first has a full segment for each message.
+fn fill_segments(site: &Site, messages: usize) {
+    site.run("topic create s a/b --partitions 9 --segment-size 1MiB");
+    for _ in 0..messages {
+        site.produce("s a/b --partition 0 --raw", vec![b'x'; 1 << 20]);
+    }
+}
+
+/// The status of a request such as `DELETE /purge`, below [`TOPIC`], at the site's address.
+fn status_of(site: &Site, token: &str, line: &str, body: &Value) -> u16 {
+    let (method, rest) = line.split_once(' ').unwrap();
+    let body = (!body.is_null()).then(|| body.to_string());
+    let request = WebRequest {
+        method,
+        target: &format!("{TOPIC}{rest}"),
+        bearer: Some(token),
+        content_type: Some("application/json"),
+        body: body.as_deref().map(str::as_bytes),
+        more: "",
+    };
+    let answer = web::send(site.address.parse().unwrap(), &request);
+    answer.unwrap().status
+}
+
+fn delete(site: &Site, rest: &str) -> u16 {
+    status_of(site, site.token(), &format!("DELETE {rest}"), &Value::Null)
+}
+
+fn wait_for_first_offset(site: &Site, wanted: u64) {
+    let poll = format!("GET {TOPIC}/messages?partition_id=0&kind=first&count=1");
+    wait_until("the deletion of segments", LIMIT, || {
+        let polled = site.call(0, site.token(), &poll, &Value::Null).json();
+        let first = &polled["messages"][0]["header"]["offset"];
+        (*first == wanted).then_some(()).ok_or(first.to_string())
+    });
+}
+
+#[test]
+fn a_deletion_of_segments_takes_the_first_offset_as_its_condition() {
+    let site = Site::start(1);
+    fill_segments(&site, 5);
+    let segments =
+        |offset: &str| format!("/partitions/0?segments_count=2&if_first_offset={offset}");
+    assert_eq!(delete(&site, &segments("1")), 409);
+    assert_eq!(delete(&site, &segments("0")), 204);
+    assert!([204, 409].contains(&delete(&site, &segments("0"))));
+    wait_for_first_offset(&site, 2);
+    for (offset, status) in [
+        ("0", 409),
+        ("18446744073709551615", 409),
+        ("", 400),
+        ("-1", 400),
+    ] {
+        assert_eq!(delete(&site, &segments(offset)), status, "{offset}");
+    }
+    assert_eq!(delete(&site, "/purge?if_first_offset=2"), 400);
+    let other = site.secret("user create other --monitor --with-token");
+    let line = format!("DELETE {}", segments("0"));
+    assert_eq!(status_of(&site, &other, &line, &Value::Null), 403);
+    assert_eq!(delete(&site, &segments("2")), 204);
+    wait_for_first_offset(&site, 4);
+    site.audited("outcome=failed action=delete_segments");
+}
+
+#[test]
+#[ignore = "needs nginx: scripts/test-long system"]
+fn the_manuals_configuration_deletes_once_and_passes_a_node_that_is_down() {
+    let mut site = Site::start(3);
+    fill_segments(&site, 7);
+    let [node, second, third] = [0, 1, 2].map(|node| site.cluster.ports(node).http.address);
+    let partitions = |site: &Site| site.json("topic describe s a/b")["partitions_count"].clone();
+
+    let losing = LossyProxy::start(node, Loss::Answer).address;
+    let upstream = format!("server {losing} max_fails=0; server {node} backup;");
+    let nginx = Nginx::of_manual(&mut site, &upstream);
+    assert_eq!(delete(&site, "/partitions?partitions_count=2"), 502);
+    assert_eq!(partitions(&site), 7);
+    let conditional = "/partitions?partitions_count=2&if_partitions_count=7";
+    assert_eq!(delete(&site, conditional), 409);
+    assert_eq!(partitions(&site), 5);
+    assert_eq!(delete(&site, "/partitions/0?segments_count=2"), 502);
+    wait_for_first_offset(&site, 2);
+    let conditional = "/partitions/0?segments_count=2&if_first_offset=2";
+    assert!([204, 409].contains(&delete(&site, conditional)));
+    wait_for_first_offset(&site, 4);
+    drop(nginx);
+
+    // Every request meets the stopped node first.
+    let down = (site.cluster.primary() + 1) % 3;
+    site.cluster.stop(&[down]);
+    let upstream: String = ([node, second, third].iter().enumerate())
+        .map(|(index, address)| {
+            let role = if index == down {
+                "max_fails=0"
+            } else {
+                "backup"
+            };
+            format!("server {address} {role};")
+        })
+        .collect();
+    let _nginx = Nginx::of_manual(&mut site, &upstream);
+    let message = json!({
+        "partitioning": { "kind": "balanced", "value": "" },
+        "messages": [{ "payload": "eA==" }],
+    });
+    for (line, body) in [
+        ("GET ", Value::Null),
+        ("POST /messages", message),
+        ("POST /partitions", json!({ "partitions_count": 1 })),
+        (
+            "DELETE /partitions?partitions_count=1&if_partitions_count=6",
+            Value::Null,
+        ),
+        (
+            "DELETE /partitions/0?segments_count=1&if_first_offset=4",
+            Value::Null,
+        ),
+        ("POST /consumer-groups", json!({ "name": "partitions" })),
+        ("DELETE /consumer-groups/partitions", Value::Null),
+        ("PUT ", json!({ "name": "a/b" })),
+        ("DELETE /purge", Value::Null),
+    ] {
+        let status = status_of(&site, site.token(), line, &body);
+        assert!(status < 300, "{line}: {status}");
+    }
+    site.run("topic alter s a/b --partitions 1 --yes");
+    site.produce("s a/b", "last\n");
+    assert_eq!(site.run("consume s a/b"), "last\n");
+    assert_eq!(delete(&site, ""), 204);
+}
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn of_equal_requests_that_arrive_together_one_finds_what_it_expects() {
@@ -166,10 +325,11 @@ fn without_an_upgrade_messages_take_the_tcp_port_or_the_command_says_why_not() {
         assert!(!String::from_utf8_lossy(&output.stderr).contains("no progress"));
         assert_fails(output, 1, "passes no `Upgrade");
     }
-    let manual = include_str!("../../../docs/commands.md");
-    let (_, rest) = manual.split_once("```nginx").unwrap();
-    let (lines, _) = rest.split_once("```").unwrap();
-    assert_fails(produce(site, &hidden, &format!(";{lines}")), 0, "");
+    let nginx = Nginx::of_manual(site, &format!("server {hidden};"));
+    let output = feed(&mut site.command("produce s t"), b"a\n");
+    assert!(!text(&output).contains("Upgrade"), "{}", text(&output));
+    printed(output);
+    drop(nginx);
 
     let stranger = Site::start(1);
     let [own, other] =

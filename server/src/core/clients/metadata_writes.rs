@@ -14,6 +14,7 @@ use std::sync::Arc;
 use biplane_metadata_plane::io::{Input, Outcome};
 use biplane_metadata_plane::preflight::{self, Caller, Needs, Supplied};
 use biplane_metadata_plane::reply::splice_token;
+use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::SealedEnd;
 use biplane_vsr::sessions::Session;
 use biplane_wire::request::{DeleteSegments, TruncatePartition};
@@ -32,7 +33,7 @@ use crate::core::agreement::Feature;
 use crate::core::io::{Job, JobResult};
 use crate::core::shard::{Answer, Question};
 use crate::core::traces;
-use crate::core::write_preconditions;
+use crate::core::write_preconditions::Preconditions;
 
 impl From<preflight::Refusal> for Refusal {
     fn from(refusal: preflight::Refusal) -> Self {
@@ -86,8 +87,7 @@ fn check_and_submit(
         return Ok(());
     }
     if operation == Operation::DeleteSegments {
-        delete_segments(step, request, bound);
-        return Ok(());
+        return delete_segments(step, request, bound);
     }
     // This check comes first, to avoid hashing a password for a write that cannot be accepted.
     if !step.metadata.replica().is_primary()
@@ -212,37 +212,63 @@ fn check_and_submit(
     Ok(())
 }
 
+/// Only an HTTP request has preconditions.
+fn preconditions(info: &RequestInfo) -> Option<Preconditions> {
+    let context = info.context().filter(|_| info.protocol == Protocol::Http)?;
+    Some(Preconditions::of(info.header.operation(), context))
+}
+
 /// Rewrites `DeleteSegments` to `TruncatePartition`. The number of segments becomes an offset here,
 /// because only a partition replica knows its segments.
-fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
+fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
     let (info, operation) = (request.info, Operation::TruncatePartition);
     let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
-        return step.refuse(&info, ErrorCode::InvalidCommand);
+        step.refuse(&info, ErrorCode::InvalidCommand);
+        return Ok(());
     };
     // If a purge in flight committed first, the offset would name messages that are yet to be sent.
     // The mutation skips this wait.
     if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
-        return step.queue_until_metadata(request);
+        step.queue_until_metadata(request);
+        return Ok(());
     }
-    let streams = step.metadata.state().streams();
-    let group = (streams.topic(&wanted.stream, &wanted.topic).ok())
+    let state = step.metadata.state();
+    let streams = state.streams();
+    let found = streams.topic(&wanted.stream, &wanted.topic).ok();
+    let may_manage = found.is_some_and(|(stream, topic)| {
+        state.is_allowed(bound.user.id, Action::ManageTopic(stream.id, topic.id))
+    });
+    let group = found
         .and_then(|(stream, topic)| GroupId::partition(stream.id, topic.id, wanted.partition))
         .filter(|group| streams.partition(*group).is_some())
         .map(|group| (group, streams.revision()));
+    let first_offset = preconditions(&info).and_then(|it| it.first_offset);
     let up_to_offset = match (group, &request.shard_answer) {
         // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
         (None, _) => 0,
         // `SealedEnd` is the shard's answer: the offset at which the sealed segments to delete end.
-        (Some(group), Some(Answer::SealedEnd(of, end))) if group == *of => match end {
-            SealedEnd::UpTo(offset) => *offset,
-            SealedEnd::Nothing => 0,
-            SealedEnd::Lagging | SealedEnd::Unknown => {
-                return step.reject(&info, operation, ErrorCode::TransientNotAccepted);
+        (Some(group), Some(Answer::SealedEnd(of, end, oldest))) if group == *of => {
+            // A repeat that comes before the segments are gone passes, but yields the same offset.
+            let is_outdated = (first_offset.zip(oldest.as_ref()))
+                .is_some_and(|(offset, oldest)| !oldest.contains(&offset));
+            match end {
+                _ if is_outdated && may_manage => {
+                    return Err(Refusal::Status(v12::status::HISTORY_UNAVAILABLE));
+                }
+                // The write commits as a rejection, which tells the user nothing of the partition.
+                _ if is_outdated => 0,
+                SealedEnd::UpTo(offset) => *offset,
+                SealedEnd::Nothing => 0,
+                SealedEnd::Lagging | SealedEnd::Unknown => {
+                    step.reject(&info, operation, ErrorCode::TransientNotAccepted);
+                    return Ok(());
+                }
             }
-        },
+        }
         (Some(group), _) => {
             let question = Question::SealedEnd(group, wanted.count);
-            return step.ask_shard(request, question);
+            step.ask_shard(request, question);
+            return Ok(());
         }
     };
     let truncate = TruncatePartition {
@@ -261,6 +287,7 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) {
         None,
         Some(change),
     );
+    Ok(())
 }
 
 /// Queues the rewritten request for the metadata plane. `secret` is a new access token for the
@@ -296,23 +323,20 @@ fn submit_metadata(
     let token = step
         .pending
         .add(Wait::Metadata(info, follow_up, span, change));
-    let is_http = info.protocol == Protocol::Http;
     // A retry that later writes have overtaken would count as a duplicate, unless the connection's
     // record of earlier `attempts` gives an op up to which the log lacks the write.
     let absent_through = step.sessions.get(info.connection).and_then(|session| {
         let number = header.request().0;
         session.attempts.absent_through(number, info.attempt?)
     });
-    let context = info.context().filter(|_| is_http);
     // `SubmitIf` adds the preconditions of an HTTP request. `SubmitOvertaken` passes
     // `absent_through` along, so that the plane does not take the retry for a duplicate.
-    step.work.push_back(match (context, absent_through) {
-        (Some(context), _) => {
-            Work::SubmitIf(write_preconditions::of_context(context), token, request)
-        }
-        (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
-        (None, None) => Work::Metadata(Input::Submit { token, request }),
-    });
+    step.work
+        .push_back(match (preconditions(&info), absent_through) {
+            (Some(preconditions), _) => Work::SubmitIf(preconditions.expected, token, request),
+            (None, Some(op)) => Work::SubmitOvertaken(op, token, request),
+            (None, None) => Work::Metadata(Input::Submit { token, request }),
+        });
 }
 
 /// Handles the metadata plane's reply to a write.

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use biplane_metadata_plane::Expected;
 use biplane_metadata_plane::options::Durability;
 use biplane_wire::request::ClientRequest;
 use biplane_wire::request::TopicRequest;
@@ -19,7 +18,7 @@ use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller};
 use super::context::ContextJson;
-use crate::core::write_preconditions;
+use crate::core::write_preconditions::Preconditions;
 use crate::core::{ClientFrame, ClientInput, ConnectionId, Credential, Identified, Input};
 use crate::driver::connection::{ClientEvent, HttpReply};
 use crate::driver::os::mailbox::Post;
@@ -77,9 +76,9 @@ impl Kind {
     }
 
     /// A metadata write with conditions.
-    pub(crate) fn expecting(self, expected: Expected) -> Self {
+    pub(crate) fn expecting(self, preconditions: Preconditions) -> Self {
         Self {
-            context: write_preconditions::to_context(expected),
+            context: preconditions.to_context(),
             ..self
         }
     }
@@ -89,6 +88,10 @@ impl Kind {
         [CreatePartitions, DeletePartitions, PurgeTopic]
             .map(Operation::as_u8)
             .contains(&self.operation)
+    }
+
+    pub(crate) fn deletes_segments(self) -> bool {
+        self.operation == Operation::DeleteSegments.as_u8()
     }
 
     /// A partition write that has used so much of its time to wait.

@@ -16,6 +16,7 @@ use super::ask::{Kind, Outcome};
 use super::call::{Call, Caller};
 use super::sessions::{Entry, Submitted};
 use crate::core::HTTP_WAIT;
+use crate::core::write_preconditions::Preconditions;
 use crate::driver::limits::Lease;
 use crate::driver::os::runtime;
 
@@ -60,7 +61,7 @@ async fn write_permit(web: &Arc<Web>, entry: &Arc<Entry>) -> Result<WritePermit,
 }
 
 /// The conditions in the query of a metadata write.
-fn expected(call: &Call, kind: Kind) -> Result<Expected, Answer> {
+fn preconditions(call: &Call, kind: Kind) -> Result<Preconditions, Answer> {
     let mut expected = Expected::default();
     expected.partitions_count = call.head.query_parsed("if_partitions_count")?;
     expected.last_incarnation = call
@@ -72,7 +73,15 @@ fn expected(call: &Call, kind: Kind) -> Result<Expected, Answer> {
         return Err(Answer::transport(400, "bad_condition", reason));
     }
     expected.created_at = call.head.created_at()?;
-    Ok(expected)
+    let first_offset = call.head.query_parsed("if_first_offset")?;
+    if first_offset.is_some() && !kind.deletes_segments() {
+        let reason = "Only a deletion of segments takes if_first_offset";
+        return Err(Answer::transport(400, "bad_condition", reason));
+    }
+    Ok(Preconditions {
+        expected,
+        first_offset,
+    })
 }
 
 impl Web {
@@ -99,7 +108,7 @@ impl Web {
         kind: Kind,
         body: Vec<u8>,
     ) -> Result<Vec<u8>, Answer> {
-        let kind = kind.expecting(expected(call, kind)?);
+        let kind = kind.expecting(preconditions(call, kind)?);
         if !self.status.is_primary() {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }

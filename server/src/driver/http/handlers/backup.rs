@@ -8,10 +8,12 @@ use biplane_partition_plane::BodyPart;
 
 use super::Served;
 use crate::core::Export;
+use crate::core::audit::AuditResult;
 use crate::core::export::{Query, Reply, SurveyQuery};
 use crate::driver::http::Web;
 use crate::driver::http::answer::Answer;
 use crate::driver::http::call::{Call, Caller};
+use crate::driver::http::route::Endpoint;
 use crate::driver::os::clock;
 use crate::driver::queries::question::Question;
 use crate::driver::threads::bulk;
@@ -35,8 +37,16 @@ impl Web {
         let ask = |answer| Question::Export(Export { account, query }, answer);
         let exported = self.question(EXPORT_LIMIT, ask).await;
         let reply = exported.ok_or_else(Answer::no_answer)?.0;
+        let audit = |endpoint, bytes: usize| {
+            let result = AuditResult::Exported(bytes as u64);
+            self.audit(endpoint, call, caller, String::new(), result)
+        };
         let answer = match reply.map_err(Answer::error)? {
-            Reply::Metadata(payload) => Answer::of(200, BYTES, payload),
+            Reply::Metadata(payload) => {
+                audit(Endpoint::BackupMetadata, payload.len()).await;
+                Answer::of(200, BYTES, payload)
+            }
+            // It has no message and no password hash, so it gets no audit line.
             Reply::Survey(mut survey) => {
                 bulk::leave_loop().await;
                 survey.restore = self.status.restore.lock().as_deref().map(Box::from);
@@ -46,6 +56,7 @@ impl Web {
                 let slices: Vec<&[u8]> = parts.iter().map(BodyPart::as_bytes).collect();
                 let bytes = slices.iter().map(|slice| slice.len()).sum();
                 call.keep(self.limits.account_reply(bytes));
+                audit(Endpoint::BackupBatches, bytes).await;
                 bulk::leave_loop_for(bytes).await;
                 Answer::of(200, BYTES, slices.concat())
             }
