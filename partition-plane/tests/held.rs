@@ -355,6 +355,27 @@ fn a_host_with_a_slow_disk_lowers_the_number_of_holders() {
 }
 
 #[test]
+fn slow_syncs_limit_files_and_not_bytes() {
+    let mut world = start(Limits::default(), TopicOptions::default(), |_| {});
+    let mut number = 0;
+    let mut store = |world: &mut World, consumer| {
+        number += 1;
+        let request = store_request(0x88, number, ConsumerKey::Consumer(consumer), 0);
+        world.submit(world.primary().unwrap(), request);
+        world.tick(SETTLE_TICKS);
+        flushed(world)
+    };
+    (10..13).for_each(|consumer| _ = store(&mut world, consumer));
+    world.nodes[0].conditions.holders_max = 1;
+    world.tick(1);
+    for _ in 0..8 {
+        world.send(&[vec![1; 8 << 10]]);
+    }
+    let after_each_store = [10, 11, 12].map(|consumer| store(&mut world, consumer));
+    assert_eq!(after_each_store, [[1, 1, 1], [1, 1, 1], [9, 1, 1]]);
+}
+
+#[test]
 fn nothing_held_returns_after_a_purge_and_a_power_cut() {
     for ticks in [0, 1, 2, 3, SETTLE_TICKS] {
         let mut world = holding();

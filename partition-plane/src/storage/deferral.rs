@@ -78,7 +78,7 @@
 //!   `nothing_held_returns_after_a_purge_and_a_power_cut`; `tail.rs`:
 //!   `nothing_old_returns_after_a_purge_or_in_a_recreated_partition`.
 //! - Only as many partitions begin to defer as a stop can sync in time. `held.rs`:
-//!   `a_host_with_a_slow_disk_lowers_the_number_of_holders`.
+//!   `a_host_with_a_slow_disk_lowers_the_number_of_holders`, `slow_syncs_limit_files_and_not_bytes`.
 
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
 
@@ -87,7 +87,7 @@ use crate::log::admission;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
 use crate::node::disk::write_backlog::earlier;
-use crate::node::limits::deferral_budget::MEAN_DEFERRED_BYTES_MAX;
+use crate::node::limits::deferral_budget::{Charge, MEAN_DEFERRED_BYTES_MAX};
 
 /// The most bytes of prepares that one group defers. A larger flush would save almost nothing more.
 const BYTES_MAX: u64 = 1 << 20;
@@ -119,8 +119,8 @@ struct Deferral {
     /// Bytes of the deferred prepares before the first batch. The partition could evict them, but
     /// the tail log keeps them in memory.
     tail_log_bytes: usize,
-    /// The bytes that this deferral uses of the budget that all groups of the plane share.
-    charged: usize,
+    /// What this deferral uses of the budget that all groups of the plane share.
+    charged: Charge,
     /// Whether the flush may start. A released deferral accepts no more ops.
     is_released: bool,
 }
@@ -142,7 +142,7 @@ impl Deferral {
             record_at: NEVER,
             bytes: 0,
             tail_log_bytes: 0,
-            charged: 0,
+            charged: Charge::default(),
             is_released: due.is_none(),
         })
     }
@@ -162,9 +162,9 @@ fn next_record(cx: &Context) -> u64 {
     (cx.now + 1).next_multiple_of(cx.limits.flush_delay_ticks.max(1))
 }
 
-/// Returns the bytes that an op is charged for the files that it changes, or `None` if it cannot be
-/// deferred. Only a change to a file's content can wait, not its creation or removal.
-fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
+/// Returns how many additional files an op changes, or `None` if it cannot be deferred. Only a
+/// change to a file's content can wait, not its creation or removal.
+fn additional_files(prepare: &Message, part: &Partition) -> Option<usize> {
     match prepare.header::<PrepareHeader>().operation() {
         // A batch that follows a roll marker creates a segment.
         Operation::SendMessages => (!part.is_after_roll_marker()).then_some(0),
@@ -174,15 +174,9 @@ fn files_charge(prepare: &Message, part: &Partition) -> Option<usize> {
             let offsets = &part.state.offsets;
             // A consumer's first offset creates a file.
             offsets.committed(key)?;
-            // Each additional offset file delays a stop about as much as an additional partition,
-            // so it costs a partition's average part of the budget. `is_dirty` says that some
-            // offset file is out of date, and `is_behind` that this key's file is.
-            let is_additional = offsets.is_dirty() && !offsets.is_behind(key);
-            Some(if is_additional {
-                MEAN_DEFERRED_BYTES_MAX
-            } else {
-                0
-            })
+            // `is_dirty` says that some offset file is out of date, and `is_behind` that this key's
+            // file is.
+            Some(usize::from(offsets.is_dirty() && !offsets.is_behind(key)))
         }
         // A marker, or the deletion of a consumer offset.
         _ => None,
@@ -263,7 +257,7 @@ impl DeferredOps {
         cx: &mut Context,
     ) -> bool {
         let header = prepare.header::<PrepareHeader>();
-        let Some(files_bytes) = files_charge(prepare, part) else {
+        let Some(additional_files) = additional_files(prepare, part) else {
             return false;
         };
         // Prepares are evicted in order, so every op from the first unflushed batch on stays in
@@ -276,7 +270,12 @@ impl DeferredOps {
         } else {
             0
         };
-        let charge = bytes + tail_log_bytes + files_bytes;
+        // Each additional offset file delays a stop about as much as an additional partition, so it
+        // also costs a partition's average part of the bytes.
+        let charge = Charge {
+            bytes: bytes + tail_log_bytes + additional_files * MEAN_DEFERRED_BYTES_MAX,
+            additional_files,
+        };
         let total = self.0.as_ref().map_or(0, |deferral| deferral.bytes) + bytes;
         // Stay well below the limit on unflushed bytes: deferred ops must never cause a send to be
         // refused.
@@ -313,7 +312,7 @@ impl DeferredOps {
         deferral.tail_log_bytes += tail_log_bytes;
         deferral.bytes = total;
         deferral.charged += charge;
-        cx.deferrals.add_bytes(charge);
+        cx.deferrals.charge(charge);
         true
     }
 

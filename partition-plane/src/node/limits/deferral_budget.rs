@@ -24,6 +24,21 @@ pub(crate) const MEAN_DEFERRED_BYTES_MAX: usize = 16 << 10;
 /// offset.
 const BLOCKS_BYTES: usize = 3 * 4096;
 
+/// What deferred ops use of the budget.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Charge {
+    pub(crate) bytes: usize,
+    /// The offset files that a stop has to sync, beyond one for each group.
+    pub(crate) additional_files: usize,
+}
+
+impl std::ops::AddAssign for Charge {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.additional_files += other.additional_files;
+    }
+}
+
 /// The groups of a plane that defer a flush, and their budget.
 #[derive(Debug)]
 pub(crate) struct DeferralBudget {
@@ -31,7 +46,8 @@ pub(crate) struct DeferralBudget {
     deferral_ticks_max: u64,
     planes: usize,
     count_max: usize,
-    /// The current limit on groups. It is below `count_max` on a disk whose syncs are slow.
+    /// The current limit on groups, and on their additional files. It is below `count_max` on a
+    /// disk whose syncs are slow.
     limit: usize,
     /// The free space that deferring requires: four times what the groups of all planes may need.
     free_bytes_min: u64,
@@ -39,7 +55,7 @@ pub(crate) struct DeferralBudget {
     /// The groups by the tick at which they are due. A group stays until its files are written.
     cohorts: BTreeMap<u64, BTreeSet<GroupId>>,
     count: usize,
-    bytes: usize,
+    charged: Charge,
 }
 
 impl DeferralBudget {
@@ -58,7 +74,7 @@ impl DeferralBudget {
             has_space: true,
             cohorts: BTreeMap::new(),
             count: 0,
-            bytes: 0,
+            charged: Charge::default(),
         }
     }
 
@@ -83,9 +99,15 @@ impl DeferralBudget {
         self.cohorts.values().flatten().copied().collect()
     }
 
-    /// Whether the budget and the disk allow `bytes` more to be deferred.
-    pub(crate) fn fits(&self, bytes: usize) -> bool {
-        self.has_space && self.bytes + bytes <= self.limit * MEAN_DEFERRED_BYTES_MAX
+    /// Whether the budget and the disk allow a further op to be deferred.
+    ///
+    /// Slow syncs lower the number of files, but not the bytes. Fewer bytes would not save a stop
+    /// any sync, and would make the groups flush more often on the very disk that is slow.
+    pub(crate) fn fits(&self, charge: Charge) -> bool {
+        let files_left = self.limit.saturating_sub(self.charged.additional_files);
+        self.has_space
+            && self.charged.bytes + charge.bytes <= self.count_max * MEAN_DEFERRED_BYTES_MAX
+            && charge.additional_files <= files_left
     }
 
     /// Adds a group to a cohort, if the limit allows that. Returns the tick at which it must flush.
@@ -103,22 +125,23 @@ impl DeferralBudget {
         Some(due)
     }
 
-    pub(crate) fn add_bytes(&mut self, bytes: usize) {
-        self.bytes += bytes;
+    pub(crate) fn charge(&mut self, charge: Charge) {
+        self.charged += charge;
     }
 
-    pub(crate) fn leave(&mut self, group: GroupId, due: u64, bytes: usize) {
+    pub(crate) fn leave(&mut self, group: GroupId, due: u64, charged: Charge) {
         let cohort = self.cohorts.get_mut(&due).expect("the group has joined");
         cohort.remove(&group);
         if cohort.is_empty() {
             self.cohorts.remove(&due);
         }
         self.count -= 1;
-        self.bytes -= bytes;
+        self.charged.bytes -= charged.bytes;
+        self.charged.additional_files -= charged.additional_files;
     }
 
     /// Returns the disk space that the deferred flushes will need.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        (self.bytes + self.count * BLOCKS_BYTES) as u64
+        (self.charged.bytes + self.count * BLOCKS_BYTES) as u64
     }
 }
