@@ -1,7 +1,7 @@
 //! Environment variables: the process's own, with those of a `.env` file below them (chapter 09
 //! sections 1 and 2).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -37,6 +37,8 @@ const CONFIG_DEFAULT: &str = "core/server/config.toml";
 #[derive(Clone, Default)]
 pub struct Variables {
     named: BTreeMap<String, String>,
+    /// The names whose values come from the configuration file.
+    defaulted: BTreeSet<String>,
     /// About lines of the `.env` file that may not mean what they seem to.
     warnings: Vec<String>,
 }
@@ -118,7 +120,7 @@ impl Variables {
             .collect();
         Self {
             named,
-            warnings: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -133,7 +135,15 @@ impl Variables {
 
     /// Sets a variable unless it is set.
     pub(super) fn set_default(&mut self, name: &str, value: &str) {
-        (self.named.entry(name.to_owned())).or_insert_with(|| value.to_owned());
+        if !self.named.contains_key(name) {
+            self.named.insert(name.to_owned(), value.to_owned());
+            self.defaulted.insert(name.to_owned());
+        }
+    }
+
+    /// Whether the process or its `.env` file has set this variable.
+    pub(super) fn is_given(&self, name: &str) -> bool {
+        self.named.contains_key(name) && !self.defaulted.contains(name)
     }
 
     /// All whose name begins with `IGGY_`.

@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use super::deadline::parse_timeout;
 use super::words;
-use crate::config::{Config, Identity, RosterNode, Variables};
+use crate::config::{Config, Identity, KeyVariables, RosterNode, Variables};
 use crate::core::boot::formats::CURRENT_CONFIG;
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
@@ -142,7 +142,8 @@ impl Way {
 }
 
 async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::Error>> {
-    let config = Config::without_secrets(args.config.as_deref(), &Variables::of_process()?)?;
+    let variables = Variables::of_process()?;
+    let config = Config::without_secrets(args.config.as_deref(), &variables)?;
     let edited = Way::of(&config, args)
         .ok_or("the configuration names no cluster that serves HTTP: check --config")?;
     let data = args.data.clone().unwrap_or(config.path.clone().into());
@@ -150,9 +151,15 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
     let running = in_effect.as_ref().and_then(|it| Way::of(it, args));
     let own = Identity::new(&config, args.replica_id)?.replica;
     // Waiting does not help here, so this comes first.
+    let hidden = hidden_variables(&config, &variables, &data);
     let unchecked_keys = match check_keys(args, &config, in_effect.as_ref(), &data) {
         KeyCheck::Accepted => None,
         KeyCheck::Unchecked(reason) => Some(reason),
+        KeyCheck::Refused(error) if !hidden.is_empty() => Some(format!(
+            "the node may have variables that this command lacks ({}). Without them its start \
+             would fail: {error}",
+            hidden.join(", ")
+        )),
         KeyCheck::Refused(error) => {
             words::complain(error);
             return Ok(StopDecision::BadKeys);
@@ -215,9 +222,19 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
 
 /// Returns the configuration of the node on the data folder, unless that is of another cluster.
 fn running_config(edited: &Config, data: &Path) -> Option<Config> {
-    let file = data.join(&edited.runtime.path).join(CURRENT_CONFIG);
+    let file = running_file(edited, data);
     let running = Config::without_secrets(Some(&file), &Variables::default()).ok()?;
     (running.cluster.name == edited.cluster.name).then_some(running)
+}
+
+fn running_file(edited: &Config, data: &Path) -> PathBuf {
+    data.join(&edited.runtime.path).join(CURRENT_CONFIG)
+}
+
+/// Returns the encryption variables that the running node may have and this command lacks.
+fn hidden_variables(edited: &Config, own: &Variables, data: &Path) -> Vec<&'static str> {
+    let text = std::fs::read_to_string(running_file(edited, data)).unwrap_or_default();
+    KeyVariables::from_comment(&text).hidden_from(&KeyVariables::of(own), edited.encryption.enabled)
 }
 
 /// The keys are often in variables that only the node's service has, so their absence is no error.

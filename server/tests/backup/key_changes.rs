@@ -288,9 +288,33 @@ fn may_stop_refuses_the_keys_that_a_start_would_refuse() {
     assert_says(&succeeds(&mut may_stop(site, &data)), UNCHECKED);
     let mut elsewhere = may_stop(site, &site.path("none"));
     assert_says(&succeeds(elsewhere.envs(variables(&[NEW]))), UNCHECKED);
-    let section = format!("[encryption]\nenabled = true\nkey = {NEW:?}\n");
-    site.cluster.configure_with(0, &section);
+
+    // The node's variables replace or complete each of these files, so its start would succeed.
+    let section = |key: &str| format!("[encryption]\nenabled = true\nkey = {key:?}\n");
+    let disabled = format!("[encryption]\nkey = {NEW:?}\n");
+    for text in [section(NEW), section("set-by-variable"), disabled] {
+        site.cluster.configure_with(0, &text);
+        let told = succeeds(&mut may_stop(site, &data));
+        assert_says(&told, UNCHECKED);
+        assert_says(&told, "IGGY_ENCRYPTION_PREVIOUS_KEYS");
+    }
+
+    let whole = format!("{}previous_keys = [{OLD:?}]\n", section(NEW));
+    site.cluster.configure_with(0, &whole);
+    for (name, _) in variables(&[NEW]) {
+        site.cluster.set(0, name, "");
+    }
+    site.cluster.stop(&[0]);
+    site.cluster.start(0);
+    site.cluster.wait_all_ready();
+    site.cluster.configure_with(0, &section(NEW));
     assert_says(&ends_with(3, &mut may_stop(site, &data)), &old);
+
+    // A node of 0.5.0 does not say which variables it has.
+    let current = data.join("runtime/current_config.toml");
+    let text = fs::read_to_string(&current).unwrap();
+    fs::write(&current, text.split_once('\n').unwrap().1).unwrap();
+    assert_says(&succeeds(&mut may_stop(site, &data)), UNCHECKED);
 }
 
 #[test]

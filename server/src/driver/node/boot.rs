@@ -21,7 +21,7 @@ use super::questions::Questions;
 use super::read_turns::ReadTurns;
 use super::workers::Workers;
 use super::{Inbox, Node, root};
-use crate::config::{Config, Identity, ListenerTls, Variables};
+use crate::config::{Config, Identity, KeyVariables, ListenerTls, Variables};
 use crate::core::boot::{self, formats};
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
@@ -111,12 +111,17 @@ impl Node {
 
     /// Writes the configuration in effect, with the bound addresses, for the user or program that
     /// started the node.
-    fn write_current(config: &Config, folder: &Path) -> Result<(), BootError> {
+    fn write_current(
+        config: &Config,
+        variables: &Variables,
+        folder: &Path,
+    ) -> Result<(), BootError> {
         let path = folder.join(formats::CURRENT_CONFIG);
         let written = || -> io::Result<()> {
             // A reader that waits for the file never sees half of it.
             let temporary = path.with_extension("toml.tmp");
-            std::fs::write(&temporary, config.effective_text())?;
+            let comment = KeyVariables::of(variables).to_comment();
+            std::fs::write(&temporary, comment + config.effective_text().as_str())?;
             std::fs::rename(&temporary, &path)
         };
         written().or_else(|source| match source.kind() {
@@ -271,7 +276,7 @@ impl Node {
         if let Some(web) = web.take() {
             node.listen_http(&mut config, web)?;
         }
-        Self::write_current(&config, &runtime_folder)?;
+        Self::write_current(&config, &settings.variables, &runtime_folder)?;
         // Last, so that a taken port does not use up an order.
         files.run(boot::begin_run)?;
         Ok((node, StopHandle { stop: worker_post }))
