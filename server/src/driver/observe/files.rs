@@ -9,7 +9,7 @@
 //! An operator may delete, move or truncate any of them while the node runs.
 
 use std::fs::{self, File, Metadata, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, BufRead as _, Seek as _, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -141,6 +141,24 @@ fn id_of(file: &Metadata) -> (u64, u64) {
     (file.dev(), file.ino())
 }
 
+/// Shortens a file to its last whole lines within `len` bytes. It works in place, because the
+/// disk may be full.
+fn keep_end(path: &Path, len: u64) -> io::Result<()> {
+    let mut end = io::BufReader::new(File::open(path)?);
+    end.seek(io::SeekFrom::End(-i64::try_from(len).unwrap_or(i64::MAX)))?;
+    end.skip_until(b'\n')?;
+    let mut file = OpenOptions::new().write(true).open(path)?;
+    let mut kept = 0;
+    // `io::copy` may use a system call that refuses overlapping ranges of one file.
+    while let piece @ [_, ..] = end.fill_buf()? {
+        let count = piece.len();
+        file.write_all(piece)?;
+        end.consume(count);
+        kept += count as u64;
+    }
+    file.set_len(kept)
+}
+
 /// The disk space of the log files at one moment.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogSpace {
@@ -253,6 +271,12 @@ impl State {
     /// none.
     fn close(&mut self, now: SystemTime) -> io::Result<()> {
         self.opened = now;
+        // A file that grew under a higher limit would be removed at once, with the newest lines.
+        let size = self.size();
+        let total_max = self.total_max();
+        if let Some(total) = total_max.filter(|total| size > total - total / TOTAL_PARTS) {
+            let _ = keep_end(&self.files.folder.join(NAME), total / 2);
+        }
         let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
         // Small files can fill within one millisecond, and must not replace each other.
         let millis = since_1970.as_millis().max(self.closed_millis + 1);
@@ -400,6 +424,19 @@ mod tests {
                 assert!((written.len().min(750)..=1_000).contains(&kept.len()));
             }
         }
+    }
+
+    #[test]
+    fn a_file_from_before_a_lower_limit_keeps_its_newest_lines() {
+        let folder = tempfile::tempdir().unwrap();
+        let lines = |range: std::ops::Range<u32>| range.map(|it| format!("{it:09}\n"));
+        let mut writer = files(folder.path(), 0, 0).open().unwrap();
+        lines(0..300).for_each(|line| writer.write_all(line.as_bytes()).unwrap());
+        let mut writer = files(folder.path(), 0, 1_000).open().unwrap();
+        writer.write_all(b"new\n").unwrap();
+        let closed = folder.path().join("logs").join(&names(folder.path())[1]);
+        let expected: String = lines(251..300).collect();
+        assert_eq!(fs::read_to_string(closed).unwrap(), expected);
     }
 
     #[test]
