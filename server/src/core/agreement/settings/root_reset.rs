@@ -2,8 +2,8 @@
 //!
 //! That command leaves a file in the folder of a stopped node. After its start, the node asks in
 //! its reports to become the metadata primary. As primary it proposes an ordinary change of the
-//! password. If root is inactive, it then ends root's sessions and tokens, and activates it. Last,
-//! it removes the file.
+//! password. If root is inactive, it then ends root's sessions and tokens, and activates it, unless
+//! an older node would go on accepting those tokens. Last, it removes the file.
 
 use biplane_journal::{DiskCompletion, DiskRequest, DiskView};
 use biplane_metadata_plane::state::users::ROOT_USER_ID;
@@ -32,6 +32,18 @@ pub(super) struct RootReset {
 /// Whether a peer has reported `hash` as that of its first root user.
 fn is_first_of(peer: &Peer, hash: &str) -> bool {
     (peer.report.as_ref()).is_some_and(|report| report.settings.root_hash == hash)
+}
+
+/// Whether a node may run a build that refuses a user's HTTP tokens only while the user is
+/// inactive.
+fn has_older_node(peers: &Peers) -> bool {
+    let ends_tokens = |level| Feature::RecordedLogins.is_of_level(level);
+    let record = peers.own_report().levels.as_ref();
+    let is_current = |peer: &Peer| {
+        let mut builds = record.into_iter().flat_map(LevelRecord::builds);
+        !peer.is_older() && builds.any(|(node, build)| node == peer.id && ends_tokens(build))
+    };
+    !record.is_some_and(|record| ends_tokens(record.level)) && !peers.iter().all(is_current)
 }
 
 impl RootReset {
@@ -89,7 +101,8 @@ impl RootReset {
             return None;
         }
         // A copy of the command must not undo a deactivation that has followed the reset.
-        if is_done && metadata.was_root_inactive_at_password_change() {
+        let is_inactive = is_done && metadata.was_root_inactive_at_password_change();
+        if is_inactive && !has_older_node(peers) {
             self.is_reactivating = true;
             metadata.reactivate_root(out);
             return None;
@@ -101,7 +114,11 @@ impl RootReset {
         };
         // The audit log records the result, without a user or address as its actor.
         let mut event = AuditEvent::new("recover_root_password", name);
-        if self.is_reactivating {
+        if is_inactive {
+            let detail = "left it deactivated, because older nodes would accept its HTTP tokens; \
+                          upgrade them, and repeat the command";
+            event = event.with_detail(detail.to_owned());
+        } else if self.is_reactivating {
             event = event.with_detail("ended its sessions and tokens, and activated it".to_owned());
         }
         audit.record(&Actor::default(), &event, result, now);
