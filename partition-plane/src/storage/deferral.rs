@@ -78,7 +78,8 @@
 //!   `nothing_held_returns_after_a_purge_and_a_power_cut`; `tail.rs`:
 //!   `nothing_old_returns_after_a_purge_or_in_a_recreated_partition`.
 //! - Only as many partitions begin to defer as a stop can sync in time. `held.rs`:
-//!   `a_host_with_a_slow_disk_lowers_the_number_of_holders`, `slow_syncs_limit_files_and_not_bytes`.
+//!   `a_host_with_a_slow_disk_lowers_the_number_of_holders`,
+//!   `slow_syncs_limit_files_and_not_bytes`.
 
 use biplane_wire::{Message, Op, Operation, PrepareHeader};
 

@@ -441,8 +441,8 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         ""
     } else {
         "With a node of 0.5.0 or older in the cluster, a deactivated user stays so.\n\
-         The node first takes the lead, which needs a majority. A primary of 0.4.0 or older does not \
-             hand over:\nupgrade or stop that node.\n"
+         The node first takes the lead, which needs a majority. A primary of 0.4.0 or older does \
+         not hand over:\nupgrade or stop that node.\n"
     };
     // The folder may lack the cluster's latest changes, so the status may be another by now.
     let status = match root.status {
