@@ -155,6 +155,9 @@ impl Node {
         }
         self.step(Input::DiskRoom(self.space.space_for_messages()));
         self.step(Input::EndOfBatch);
+        if let Some(disk) = &mut self.disk {
+            disk.hand_over();
+        }
         self.listener.limits.apply(self.core.pressure());
         let status = &self.questions.status;
         *status.cluster.lock() = self.core.cluster_identity();

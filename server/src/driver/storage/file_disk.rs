@@ -52,6 +52,8 @@ const SYNCS_MAX: usize = 32;
 /// since a crowd also arrives in small groups.
 const CROWD_REQUESTS: usize = 12;
 const CROWD_TICKS: u64 = ticks_from_millis(500);
+/// A busy loop hands this many small writes to the threads at once.
+const GATHERED_MAX: usize = 48;
 /// The largest read that the node's loop executes itself.
 const QUICK_READ_MAX: u32 = 2 << 20;
 /// Held while a process runs on the folder.
@@ -233,6 +235,8 @@ pub(crate) struct FileDisk {
     completions: Post<DiskCompletion>,
     /// The caller counts as busy until this tick.
     busy_until: u64,
+    /// The small writes that a busy caller has submitted since [`Self::hand_over`].
+    gathered: Vec<DiskRequest>,
     tick: u64,
 }
 
@@ -276,6 +280,7 @@ impl FileDisk {
             caller: Worker::new(files),
             completions: completions.clone(),
             busy_until: 0,
+            gathered: Vec::new(),
             tick: 0,
         })
     }
@@ -291,8 +296,16 @@ impl FileDisk {
     }
 
     /// Executes `request` after those that its queue has already. If the caller has done so itself,
-    /// no bell rings for the completion.
+    /// no bell rings for the completion. The caller must call [`Self::hand_over`] before it sleeps.
     pub(crate) fn submit(&mut self, request: DiskRequest) {
+        if self.tick < self.busy_until && Scheduler::is_small_write(&request) {
+            self.gathered.push(request);
+            if self.gathered.len() >= GATHERED_MAX {
+                self.hand_over();
+            }
+            return;
+        }
+        self.hand_over();
         let files = self.caller.files();
         let is_cached = files.is_cached_read(&request);
         let is_for_caller = self.tick >= self.busy_until
@@ -306,7 +319,14 @@ impl FileDisk {
         } else if is_cached {
             self.pool.submit_cached(request);
         } else {
-            self.pool.submit(request);
+            self.pool.submit(std::iter::once(request));
+        }
+    }
+
+    /// Gives the gathered writes to the threads, with one wake-up for all.
+    pub(crate) fn hand_over(&mut self) {
+        if !self.gathered.is_empty() {
+            self.pool.submit(self.gathered.drain(..));
         }
     }
 
@@ -329,7 +349,8 @@ impl FileDisk {
     }
 
     /// Executes what is queued and ends the threads.
-    pub(crate) fn shut_down(self) {
+    pub(crate) fn shut_down(mut self) {
+        self.hand_over();
         for thread in self.pool.close() {
             let _ = thread.join();
         }
