@@ -242,9 +242,8 @@ impl Group {
                 self.on_divergence(divergence::in_prepare(it.header(), &self.part), cx);
                 self.part.step(vsr::Input::Frame(frame), cx);
             }
-            ReplicaFrame::PrepareOk(_) | ReplicaFrame::RequestStartView(_) => {
-                part.step(vsr::Input::Frame(frame), cx)
-            }
+            ReplicaFrame::PrepareOk(_) => return self.on_acknowledgement(frame, cx),
+            ReplicaFrame::RequestStartView(_) => part.step(vsr::Input::Frame(frame), cx),
             ReplicaFrame::StartViewChange(_) | ReplicaFrame::DoViewChange(_) => {
                 // "Current" peers are those that are known not to be older peers.
                 part.replica.set_current_peers(cx.peers.current_release());
@@ -296,6 +295,7 @@ impl Group {
     /// Runs the state machines until none can make progress without another input. Each phase works
     /// on the results of the earlier ones; the module comment has an example.
     fn settle(&mut self, cx: &mut Context) {
+        cx.work.settles += 1;
         self.advance_replica(cx);
         self.reshape_segments(cx);
         self.write_files(cx);

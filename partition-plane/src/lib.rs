@@ -225,6 +225,7 @@ mod node {
 mod log {
     pub(crate) mod acks;
     pub mod admission;
+    mod client_table;
     pub(crate) mod commit;
     pub mod dedup;
     mod gaps;
@@ -330,6 +331,7 @@ pub use log::stats::{GroupStatus, PartitionStats, SealedEnd};
 pub use log::{admission, dedup};
 pub use node::cluster::clock::MajorityClock;
 pub use node::cluster::peer_record::PeerRecord;
+pub use node::context::WorkCounts;
 pub use node::disk::producer_throttle::DiskGrant;
 pub use node::disk::queues::QueueClass;
 pub use node::disk::rule::DiskRule;

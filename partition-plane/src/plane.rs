@@ -16,6 +16,7 @@ mod host;
 
 mod health;
 
+mod calls;
 pub(crate) mod conditions;
 mod coordinator;
 mod deprecated_api;
@@ -300,39 +301,6 @@ impl PartitionPlane {
         cx.out.len()
     }
 
-    /// Calls a running group. It advances the group's clock before, and schedules its next tick
-    /// afterwards, so every input except a tick must go through here. Returns `None` if the group
-    /// does not run.
-    fn call_group<T>(
-        &mut self,
-        id: GroupId,
-        action: impl FnOnce(&mut Group, &mut Context) -> T,
-    ) -> Option<T> {
-        let Some(Slot::Running(group)) = self.slots.get_mut(&id) else {
-            return None;
-        };
-        group.advance_missed_ticks(&mut self.cx);
-        group.apply_node_conditions(&self.cx);
-        let result = action(group, &mut self.cx);
-        let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
-        self.reschedule(id, wake, is_idle);
-        Some(result)
-    }
-
-    fn reschedule(&mut self, id: GroupId, wake: Option<u64>, is_idle: bool) {
-        if let Some(wake) = wake {
-            self.schedule.set(id, wake);
-        }
-        if is_idle {
-            self.active.remove(&id)
-        } else {
-            self.active.insert(id)
-        };
-        self.update_watches(id);
-        self.read_barriers
-            .end_finished(id, &mut self.slots, &self.cx);
-    }
-
     fn running(&self, group: GroupId) -> Option<&Group> {
         self.slots.get(&group)?.running()
     }
@@ -536,21 +504,6 @@ impl PartitionPlane {
         self.tick_tail_log();
         self.parking.tick(now, &mut self.cx.out);
         self.read_barriers.tick(&mut self.slots, &mut self.cx);
-    }
-
-    /// Ticks a group if it is in the election queue, or is still scheduled for this tick.
-    fn tick_group(&mut self, id: GroupId) {
-        if let Some(Slot::Running(group)) = self.slots.get_mut(&id)
-            && (group.is_in_election_queue() || group.scheduled_at() == self.cx.now)
-        {
-            #[cfg(test)]
-            {
-                self.group_ticks += 1;
-            }
-            group.tick(&mut self.cx);
-            let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
-            self.reschedule(id, wake, is_idle);
-        }
     }
 
     fn on_link_change(&mut self, replica: ReplicaId, connected: bool) {

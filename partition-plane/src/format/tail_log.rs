@@ -47,6 +47,13 @@ pub(crate) struct Name {
     pub(crate) salt: u64,
 }
 
+/// Returns an empty head, with capacity for `record_bytes` and the checksum.
+fn begin_batch(record_bytes: usize) -> Vec<u8> {
+    let mut batch = Vec::with_capacity(BATCH_HEAD_BYTES + record_bytes + CHECKSUM_BYTES);
+    batch.resize(BATCH_HEAD_BYTES, 0);
+    batch
+}
+
 impl Name {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (number, salt) = text.strip_suffix(SUFFIX)?.split_once('-')?;
@@ -85,11 +92,28 @@ impl Name {
 
     /// Encodes a batch of already encoded `records` for `position` in this file.
     pub(crate) fn encode_batch(self, position: u64, synced_len: u64, records: &[u8]) -> Vec<u8> {
-        let mut batch = Vec::with_capacity(BATCH_HEAD_BYTES + records.len() + CHECKSUM_BYTES);
-        batch.extend(MAGIC);
-        batch.extend((records.len() as u64).to_le_bytes());
-        batch.extend(synced_len.to_le_bytes());
+        let mut batch = begin_batch(records.len());
         batch.extend(records);
+        self.finish_batch(position, synced_len, batch)
+    }
+
+    /// Encodes a batch of `records` for `position` in this file, with one copy of each.
+    pub(crate) fn encode_records(
+        self,
+        position: u64,
+        synced_len: u64,
+        records: &[Record],
+    ) -> Vec<u8> {
+        let mut batch = begin_batch(records.iter().map(Record::size).sum::<u64>() as usize);
+        records.iter().for_each(|record| record.encode(&mut batch));
+        self.finish_batch(position, synced_len, batch)
+    }
+
+    /// Fills in the head of a batch that has its records, and appends its checksum.
+    fn finish_batch(self, position: u64, synced_len: u64, mut batch: Vec<u8>) -> Vec<u8> {
+        let len = (batch.len() - BATCH_HEAD_BYTES) as u64;
+        let head = [&MAGIC[..], &len.to_le_bytes(), &synced_len.to_le_bytes()].concat();
+        batch[..BATCH_HEAD_BYTES].copy_from_slice(&head);
         batch.extend(self.checksum(position, &batch));
         batch
     }

@@ -18,8 +18,8 @@
 //! tick  input       what happens                                    next visit
 //! 100   send        the replica skips the ticks that it missed,     101
 //!                   and prepares; an uncommitted op needs all ticks
-//! 100   PrepareOk   the op commits and the client gets its reply    101 (kept)
-//! 101   tick        nothing is due                                  105
+//! 100   PrepareOk   the op commits and the client gets its reply    105
+//! 100   PrepareOk   the other backup's delay is recorded            105
 //! 105   tick        the replica sends its commit point              110
 //! 110   tick        half of the flush delay is over: a flush starts
 //! 110   disk        the flush completes, and the group is idle      heartbeat or sync
@@ -50,7 +50,7 @@
 
 use biplane_vsr as vsr;
 
-use biplane_wire::Op;
+use biplane_wire::{Op, ReplicaFrame};
 
 use super::Group;
 use crate::node::context::{Context, while_busy};
@@ -71,6 +71,8 @@ pub(super) struct WakeState {
     /// The tick on which the group is called next. A value in the past means that none is
     /// scheduled.
     scheduled_at: u64,
+    /// The last tick on which the group has withdrawn its request for the next tick.
+    postponed_at: u64,
     /// Tells a backup that keeps up with a busy group from one that has fallen behind.
     lag: vsr::Lag,
 }
@@ -100,8 +102,13 @@ impl WakeState {
     /// Returns `wake`, unless a tick at or before it is already scheduled. If that tick finds
     /// nothing due, it schedules the next one. Every heartbeat postpones a backup's deadline, so
     /// this saves most updates of the timer wheel.
+    ///
+    /// The very next tick is given up instead, because an op that asked for it usually commits
+    /// before it. That happens once in a tick, or a busy group would fill the wheel.
     fn schedule(&mut self, wake: u64, now: u64) -> Option<u64> {
-        if (now + 1..=wake).contains(&self.scheduled_at) {
+        if self.scheduled_at == now + 1 && wake > now + 1 && self.postponed_at != now {
+            self.postponed_at = now;
+        } else if (now + 1..=wake).contains(&self.scheduled_at) {
             return None;
         }
         self.scheduled_at = wake;
@@ -298,6 +305,37 @@ impl Group {
             self.handle_outputs(cx);
         }
         stays
+    }
+
+    /// Handles a `PrepareOk`. One that arrives after its op has committed only updates the measured
+    /// delay of its backup, so an idle group need not settle.
+    pub(super) fn on_acknowledgement(&mut self, frame: ReplicaFrame, cx: &mut Context) {
+        // `settle` also reacts to these shortages, for which no tick is scheduled.
+        let is_node_short = cx.resident_total > cx.limits.resident_bytes_max
+            || cx.disk.is_full
+            || cx.disk.has_only_reserve;
+        let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
+        if !stays_idle {
+            self.settle(cx);
+        } else if is_node_short {
+            // The deadlines may change, so `next_wake` must compute them again.
+            self.wake_state.activity = Activity::Idle;
+            self.settle(cx);
+        } else if cfg!(debug_assertions) {
+            self.check_settled(cx);
+        }
+    }
+
+    /// Asserts that a skipped `settle` would have done nothing.
+    fn check_settled(&mut self, cx: &mut Context) {
+        let (outputs, work) = (cx.out.len(), cx.work);
+        self.settle(cx);
+        cx.work = work;
+        assert!(
+            cx.out.len() == outputs && self.next_task_tick(cx) >= self.wake_state.next_task_tick,
+            "a skipped settle has no effect: {:?}",
+            &cx.out[outputs..]
+        );
     }
 
     /// Handles a tick. A replica that is about to start an election or a probe may have to wait in

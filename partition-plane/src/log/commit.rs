@@ -162,7 +162,11 @@ impl Partition {
 
     /// Whether the last applied op is a roll marker, so that a batch after it begins a new segment.
     pub(crate) fn is_after_roll_marker(&self) -> bool {
-        self.replica.applied_header().is_some_and(Marker::is_roll)
+        // A marker has no offsets. That is cheaper to see than the header, which is seldom cached.
+        let has_offsets = self.state.resident.back().is_some_and(|last| {
+            last.op == self.replica.commit_min() && last.next_offset > last.base_offset
+        });
+        !has_offsets && self.replica.applied_header().is_some_and(Marker::is_roll)
     }
 
     /// Applies the next committed op, and keeps its prepare in memory as the newest resident op.

@@ -12,8 +12,9 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::PrepareHeader;
+use biplane_wire::{ClientId, PrepareHeader};
 
+use super::client_table::ClientTable;
 use super::login_window::LoginWindow;
 use crate::format::fingerprint::{ContentDigest, Fingerprint};
 use crate::node::requests::fingerprints::{Fingerprints, RequestKey};
@@ -51,7 +52,7 @@ pub enum Verdict {
 #[derive(Debug, Clone)]
 pub struct Dedup {
     /// Each client's entry, and the request numbers that its latest login has used.
-    entries: BTreeMap<u128, (Entry, LoginWindow)>,
+    entries: ClientTable<(Entry, LoginWindow)>,
     capacity: usize,
     /// Client id and request number of each request in flight, with its fingerprint if this node
     /// admitted it.
@@ -66,7 +67,7 @@ impl Dedup {
     /// Returns an empty table for at most `capacity` clients.
     pub fn new(capacity: usize) -> Self {
         Self {
-            entries: BTreeMap::new(),
+            entries: ClientTable::default(),
             capacity: capacity.max(1),
             in_flight: Vec::new(),
             fingerprint_scope: None,
@@ -100,11 +101,11 @@ impl Dedup {
     }
 
     fn entry(&self, client: u128) -> Option<&Entry> {
-        self.entries.get(&client).map(|(entry, _)| entry)
+        self.entries.get(ClientId(client)).map(|(entry, _)| entry)
     }
 
     pub(crate) fn login_window(&self, client: u128) -> LoginWindow {
-        let row = self.entries.get(&client);
+        let row = self.entries.get(ClientId(client));
         row.map(|(_, login_window)| *login_window)
             .unwrap_or_default()
     }
@@ -228,7 +229,7 @@ impl Dedup {
             login_window.record(request, login, content, false);
             (entry, login_window)
         };
-        match self.entries.get_mut(&client) {
+        match self.entries.get_mut(ClientId(client)) {
             Some((entry, login_window)) if entry.user_id == user_id => {
                 login_window.record(request, login, content, entry.covers(request));
                 entry.record(request, op);
@@ -236,7 +237,7 @@ impl Dedup {
             Some(row) => *row = fresh(),
             None => {
                 self.evict_for_insert();
-                self.entries.insert(client, fresh());
+                self.entries.insert(ClientId(client), fresh());
             }
         }
     }
@@ -244,30 +245,26 @@ impl Dedup {
     /// Evicts the clients with the oldest last commit until the table can take one more.
     fn evict_for_insert(&mut self) {
         while self.entries.len() >= self.capacity {
-            let oldest = self
-                .entries
-                .iter()
-                .min_by_key(|(client, (entry, _))| (entry.latest_commit, **client));
-            let Some((&client, _)) = oldest else { return };
-            self.entries.remove(&client);
+            self.entries.remove_oldest(|(entry, _)| entry.latest_commit);
         }
     }
 
     /// Returns the entries in ascending client order.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = (u128, Entry)> + '_ {
         self.entries
-            .iter()
-            .map(|(client, (entry, _))| (*client, *entry))
+            .sorted()
+            .map(|(client, (entry, _))| (client.0, *entry))
     }
 
     /// Replaces the table with the entries from a state transfer. If they exceed the capacity, the
     /// clients with the newest commits stay.
     pub fn install(&mut self, rows: impl IntoIterator<Item = (u128, Entry)>) {
-        self.entries = rows
-            .into_iter()
+        let rows = rows.into_iter().map(|(client, entry)| {
             // A transfer has no content digests, so they are unknown up to the watermark.
-            .map(|(client, entry)| (client, (entry, LoginWindow::transferred(entry.watermark))))
-            .collect();
+            let login_window = LoginWindow::transferred(entry.watermark);
+            (ClientId(client), (entry, login_window))
+        });
+        self.entries = BTreeMap::from_iter(rows).into();
         self.fingerprint_scope = None;
         self.in_flight.clear();
         while self.entries.len() > self.capacity {

@@ -21,8 +21,9 @@ use biplane_wire::v12::status::{
     LIFECYCLE_BUSY, PRODUCER_FENCED, PRODUCER_OUT_OF_ORDER, PRODUCER_UNKNOWN, REQUEST_TOO_OLD,
 };
 use biplane_wire::v12::{self, Producer};
-use biplane_wire::{ClientId, Op, Operation, PrepareHeader, RoutedRequestHeader};
+use biplane_wire::{Op, Operation, PrepareHeader, RoutedRequestHeader};
 
+use super::client_table::ClientTable;
 use super::dedup::{Dedup, Verdict};
 use crate::format::batch::{BATCH_HEADER, BatchHeader};
 use crate::format::status;
@@ -116,7 +117,7 @@ struct ProducerRow {
 pub(crate) struct Receipts {
     /// The maximum number of rows in each of the two tables.
     capacity: usize,
-    sessions: BTreeMap<ClientId, Receipt>,
+    sessions: ClientTable<Receipt>,
     /// The producers, by producer id and user.
     producers: BTreeMap<(u64, u32), ProducerRow>,
     /// No send that was applied at or after this tick has been forgotten.
@@ -156,8 +157,9 @@ impl Receipts {
         if !v12::is_key(client) {
             return;
         }
-        if let Some(evicted) =
-            evict_for_insert(&mut self.sessions, client, self.capacity, |it| it.tick)
+        if self.sessions.len() >= self.capacity
+            && self.sessions.get(client).is_none()
+            && let Some(evicted) = self.sessions.remove_oldest(|it| it.tick)
         {
             self.complete_since = self.complete_since.max(evicted.tick + 1);
         }
@@ -204,7 +206,12 @@ impl Receipts {
 
     fn put_producer(&mut self, user: u32, row: ProducerRow) {
         let key = (row.producer.id, user);
-        evict_for_insert(&mut self.producers, key, self.capacity, |it| it.tick);
+        if self.producers.len() >= self.capacity
+            && !self.producers.contains_key(&key)
+            && let Some((&oldest, _)) = self.producers.iter().min_by_key(|(_, row)| row.tick)
+        {
+            self.producers.remove(&oldest);
+        }
         self.producers.insert(key, row);
     }
 
@@ -219,7 +226,7 @@ impl Receipts {
     ) -> DuplicateCheck {
         let (client, request) = (header.client().0, header.request().0);
         let is_send = header.operation() == Operation::SendMessages;
-        let receipt = self.sessions.get(&header.client());
+        let receipt = self.sessions.get(header.client());
         if let Some(receipt) = receipt.filter(|it| is_send && it.request == request) {
             return Ok(Some(StoredCopy::Certain(receipt.location)));
         }
@@ -308,18 +315,4 @@ impl Receipts {
                 .compare(Content::of(batch), batch.len() + growth),
         }
     }
-}
-
-/// Evicts and returns the oldest row if the table is full and lacks `key`.
-fn evict_for_insert<K: Ord + Copy, R>(
-    rows: &mut BTreeMap<K, R>,
-    key: K,
-    capacity: usize,
-    tick: impl Fn(&R) -> u64,
-) -> Option<R> {
-    if rows.len() < capacity || rows.contains_key(&key) {
-        return None;
-    }
-    let oldest = *rows.iter().min_by_key(|(_, row)| tick(row))?.0;
-    rows.remove(&oldest)
 }

@@ -46,6 +46,16 @@ pub(crate) fn while_busy(is_busy: bool) -> u64 {
     if is_busy { 0 } else { NEVER }
 }
 
+/// Counts of a plane's work since its start. Divided by the sends, they show what a send costs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WorkCounts {
+    /// How often the plane has given a group an input or a tick.
+    pub group_visits: u64,
+    /// How often a group has then run all of its state machines.
+    pub settles: u64,
+}
+
 /// The shared state. The plane owns it, and a group borrows it for each call.
 pub(crate) struct Context {
     /// The cluster's id, this node's replica id, and the number of replicas.
@@ -111,6 +121,7 @@ pub(crate) struct Context {
     /// last asked. The host cannot see this growth of memory in its inputs.
     pub(crate) loaded_bytes: BTreeMap<GroupId, usize>,
     pub(crate) scratch: Scratch,
+    pub(crate) work: WorkCounts,
     /// The last token that was issued.
     tokens: u64,
 }
@@ -174,6 +185,7 @@ impl Context {
             resident_total: 0,
             loaded_bytes: BTreeMap::new(),
             scratch: Scratch::default(),
+            work: WorkCounts::default(),
             tokens: 0,
         }
     }

@@ -56,10 +56,21 @@ fn visits_under_load(nodes: usize) -> Vec<u64> {
 #[test]
 fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
     let visits = visits_under_load(3);
-    // The tick after the prepare, the sending of the commit point and the flush, and a few for sync
-    // rounds.
-    assert!(visits[0] <= 7 * SENDS / 2, "{visits:?}");
+    // The sending of the commit point and the flush, and a few for sync rounds.
+    assert!(visits[0] <= 5 * SENDS / 2, "{visits:?}");
     assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
+}
+
+#[test]
+fn the_second_acknowledgement_of_a_send_needs_no_settle() {
+    let mut world = idle_cluster(3);
+    let counts = |world: &World| world.nodes[0].plane.as_ref().unwrap().work_counts();
+    let before = counts(&world);
+    world.submit(0, send_request(7, 1, &[vec![0; 100]]));
+    world.settle();
+    let after = counts(&world);
+    assert_eq!(after.group_visits - before.group_visits, 3);
+    assert_eq!(after.settles - before.settles, 2);
 }
 
 #[test]

@@ -455,13 +455,12 @@ pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context
     };
     let mut through = Op::ZERO;
     // The last request always stays, together with its roll marker.
-    let has_marker = part
-        .state
-        .resident
-        .back()
-        .is_some_and(|last| last.begins_segment);
-    while part.state.resident.len() > 1 + usize::from(has_marker)
-        && is_too_much(&part.state, cx)
+    let has_spare = |state: &LogState| {
+        let has_marker = state.resident.back().is_some_and(|it| it.begins_segment);
+        state.resident.len() > 1 + usize::from(has_marker)
+    };
+    while is_too_much(&part.state, cx)
+        && has_spare(&part.state)
         && let Some(op) = part.evict_oldest(cx)
     {
         through = op;

@@ -33,7 +33,7 @@ const RECORD_OVERHEAD: u64 = 64;
 
 /// The prepare log of a group, if it has one, and the progress of its checkpoints.
 pub(crate) struct PrepareLog {
-    wal: Option<Wal>,
+    wal: Option<Box<Wal>>,
     /// The op through which the log was last drained.
     drained: Op,
     compaction: Compaction,
@@ -57,7 +57,7 @@ impl PrepareLog {
     pub(crate) fn new(wal: Option<Wal>, part: &Partition) -> Self {
         let compaction = wal.as_ref().map(|wal| Compaction::open(wal, part));
         Self {
-            wal,
+            wal: wal.map(Box::new),
             drained: Op::ZERO,
             compaction: compaction.unwrap_or_default(),
             early: None,
@@ -81,13 +81,13 @@ impl PrepareLog {
     }
 
     fn needs_tick(&self) -> bool {
-        self.wal.as_ref().is_some_and(Wal::needs_tick)
+        self.wal.as_deref().is_some_and(Wal::needs_tick)
     }
 
     /// Returns the failed request while the log waits for free disk space.
     pub(crate) fn no_space_error(&self) -> Option<&DiskError> {
         // `no_room` is the journal crate's name for a full disk.
-        self.wal.as_ref().and_then(Wal::no_room)
+        self.wal.as_deref().and_then(Wal::no_room)
     }
 
     /// Whether another file may record `op` as applied. A restart assumes that the log's record at

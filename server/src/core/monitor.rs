@@ -219,6 +219,7 @@ impl Monitor {
             groups,
             fenced: self.fenced,
             damage: planes.damage_report(),
+            work: planes.partitions.work_counts(),
             totals: Totals::of(planes.metadata, stats, clients.connections),
             clients: ClientCounts {
                 refusals: self.audit.refusals(),

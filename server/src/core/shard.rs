@@ -375,8 +375,8 @@ impl Shard {
         else {
             return false;
         };
-        let replica = self.plane.replica(prepare.header().group());
-        replica.is_some_and(|it| it.config().replica_count == 3)
+        self.plane.identity().replica_count == 3
+            && self.plane.replica(prepare.header().group()).is_some()
     }
 
     pub(super) fn is_reading_folders(&self) -> bool {

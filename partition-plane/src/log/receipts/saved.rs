@@ -27,6 +27,7 @@
 //! batch:    sequence 4 | content 20 | stored bytes 4, 0 for unknown | op 8 | base offset 8
 //! ```
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use biplane_wire::v12::Producer;
@@ -107,7 +108,7 @@ impl Receipts {
         let mut bytes = Vec::new();
         bytes.extend((self.sessions.len() as u32).to_le_bytes());
         bytes.extend((self.producers.len() as u32).to_le_bytes());
-        for (client, receipt) in &self.sessions {
+        for (client, receipt) in self.sessions.sorted() {
             bytes.extend(client.0.to_le_bytes());
             bytes.extend(receipt.request.to_le_bytes());
             put_location(receipt.location, &mut bytes);
@@ -144,6 +145,7 @@ impl Receipts {
         let mut reader = Reader(file);
         let sessions = u32::from_le_bytes(reader.take()?);
         let producers = u32::from_le_bytes(reader.take()?);
+        let mut receipts = BTreeMap::new();
         for _ in 0..sessions {
             let client = ClientId(u128::from_le_bytes(reader.take()?));
             let receipt = Receipt {
@@ -152,7 +154,7 @@ impl Receipts {
                 // The tick at which the send was applied means nothing after a restart.
                 tick: 0,
             };
-            saved.sessions.insert(client, receipt);
+            receipts.insert(client, receipt);
         }
         let mut rows = Vec::new();
         for _ in 0..producers {
@@ -175,7 +177,7 @@ impl Receipts {
             };
             rows.push((user, row));
         }
-        if !reader.take_checksum(file, messages) || saved.sessions.len() > self.capacity {
+        if !reader.take_checksum(file, messages) || receipts.len() > self.capacity {
             return None;
         }
         // The file is overwritten in place, so stale bytes of a longer file may follow, even where
@@ -188,7 +190,7 @@ impl Receipts {
         for (user, row) in rows {
             saved.put_producer(user, row);
         }
-        self.sessions = saved.sessions;
+        self.sessions = receipts.into();
         self.producers = saved.producers;
         Some(())
     }
@@ -263,7 +265,7 @@ mod tests {
         let restored = |file: &[u8], messages| {
             let mut receipts = Receipts::new(4);
             receipts.restore(file, messages)?;
-            Some(receipts.sessions[&ClientId(5)].location)
+            receipts.sessions.get(ClientId(5)).map(|it| it.location)
         };
         assert_eq!(restored(&[&file[..], b"old"].concat(), 7), Some(location));
         assert_eq!(restored(&file, 8), None);

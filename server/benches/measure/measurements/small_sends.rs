@@ -18,7 +18,7 @@ use crate::fixture::usage::Usage;
 use crate::fixture::{Setting, System as _};
 use crate::load::Waits;
 use crate::multiplexer::{Answer, Multiplexer, Producer};
-use crate::report::Report;
+use crate::report::{Report, Target};
 use crate::support::deployment::LOG_FILES;
 use crate::support::{PASSWORD, Random, USER};
 use crate::turns::{Bench, Rival, Sizes, Turn, seconds};
@@ -104,7 +104,7 @@ impl SmallSends {
             nodes.map(|node| number(&node["cpu_seconds"])).sum(),
             number(&json["light_client_cpu_seconds"]),
         ];
-        report(turn, number(&json["produce"]["requests"]), micros, cpu)
+        report(turn, number(&json["produce"]["requests"]), micros, cpu).and(work(&cluster))
     }
 
     /// One stream has a subject in place of each partition.
@@ -133,6 +133,21 @@ impl SmallSends {
         let cpu = [usage.cpu_seconds(), client_cpu.as_secs_f64()];
         Ok(report(turn, sends as f64, micros, cpu))
     }
+}
+
+/// The nodes' counters for each send, over the whole turn with its warm-up.
+fn work(cluster: &Cluster) -> Report {
+    let sends = cluster.total("biplane_topic_sent_messages_total", &[]);
+    let counters: [(_, _, &[_]); 3] = [
+        ("frames", "biplane_link_frames_total", &["\"sent\""]),
+        ("group visits", "biplane_partition_visits_total", &[]),
+        ("settles", "biplane_partition_settles_total", &[]),
+    ];
+    let add = |report: Report, (what, name, labels)| {
+        let value = cluster.total(name, labels).zip(sends).map(|(a, b)| a / b);
+        report.check(&format!("{what} for a send"), value, Target::None)
+    };
+    counters.into_iter().fold(Report::default(), add)
 }
 
 fn report(turn: &Turn<'_>, sends: f64, micros: [f64; 3], cpu_seconds: [f64; 2]) -> Report {

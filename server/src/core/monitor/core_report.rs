@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::PartitionStats;
+use biplane_partition_plane::WorkCounts;
 use biplane_vsr::{Ignored, Status, TransferStage};
 use biplane_wire::{ErrorCode, GroupId, Op};
 use serde::Serialize;
@@ -76,6 +77,9 @@ pub(crate) struct CoreReport {
     pub(crate) fenced: u64,
     /// The damage that was found in this node's files.
     pub(crate) damage: DamageReport,
+    /// The work of the partition planes, for the metrics alone.
+    #[serde(skip)]
+    pub(crate) work: WorkCounts,
     pub(crate) totals: Totals,
     #[serde(skip)]
     pub(crate) clients: ClientCounts,

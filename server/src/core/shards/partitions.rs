@@ -7,7 +7,7 @@
 //! and `Unready` says why. `Damage` describes a damaged file, and `index_of` gives the shard of a
 //! group.
 
-use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals};
+use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals, WorkCounts};
 use biplane_vsr::Unready;
 use biplane_wire::GroupId;
 
@@ -96,6 +96,15 @@ impl<'a> Partitions<'a> {
         let mut all: Vec<_> = self.planes().flat_map(PartitionPlane::damage).collect();
         all.sort_by_key(|damage| damage.group);
         all.into_iter()
+    }
+
+    pub(in crate::core) fn work_counts(self) -> WorkCounts {
+        let mut totals = WorkCounts::default();
+        for part in self.planes().map(PartitionPlane::work_counts) {
+            totals.group_visits += part.group_visits;
+            totals.settles += part.settles;
+        }
+        totals
     }
 
     /// Returns the node's passes, the bytes read, and the damaged ranges and files that were found

@@ -409,6 +409,11 @@ fn refusals(page: &mut Page, report: &NodeReport) {
         "Complete passes of the scrub",
         damage.scrub_passes,
     );
+    let work = report.core.work;
+    let help = "Inputs and ticks that partitions have handled";
+    page.single("biplane_partition_visits_total", help, work.group_visits);
+    let help = "Visits after which a partition ran all of its state machines";
+    page.single("biplane_partition_settles_total", help, work.settles);
 }
 
 fn limits(page: &mut Page, report: &NodeReport) {

@@ -123,8 +123,8 @@ pub(super) struct File {
     live_bytes: u64,
     /// The size of all records in the file, including the covered ones.
     bytes: u64,
-    /// The encoded records of the next write.
-    buffer: Vec<u8>,
+    /// The records of the next write.
+    buffer: Vec<Record>,
     appended: u64,
     written: FilePosition,
     synced: FilePosition,
@@ -267,7 +267,7 @@ impl File {
     }
 
     pub(super) fn append(&mut self, record: Record) {
-        record.encode(&mut self.buffer);
+        self.buffer.push(record.clone());
         self.appended += 1;
         self.keep(record);
     }
@@ -320,7 +320,9 @@ impl File {
         self.written_at = cx.now;
         let position = self.written.len;
         let records = std::mem::take(&mut self.buffer);
-        let batch = self.name.encode_batch(position, self.synced.len, &records);
+        let batch = self
+            .name
+            .encode_records(position, self.synced.len, &records);
         let end = FilePosition {
             records: self.appended,
             len: position + batch.len() as u64,

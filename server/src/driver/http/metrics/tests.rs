@@ -87,6 +87,7 @@ fn report(groups: usize) -> NodeReport {
             .collect(),
         fenced: 2,
         damage: Default::default(),
+        work: Default::default(),
         totals: Default::default(),
         clients: Default::default(),
         corrupt_prepares: 0,
