@@ -166,7 +166,7 @@ fn root_stays_deactivated_beside_an_older_node() {
         site.cluster.wait_all_ready();
         site.cluster.wait("the audit line", |cluster| {
             let log = cluster.log(node);
-            let is_result = |line: &str| line.contains("action=recover_root_password");
+            let is_result = |line: &str| line.contains("action=\"recover_root_password\"");
             let has_line = log.lines().any(|it| is_result(it) && it.contains(detail));
             has_line.then_some(()).ok_or(log)
         });
