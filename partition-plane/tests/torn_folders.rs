@@ -80,6 +80,20 @@ fn the_folder_goes_once_its_messages_are_synced_again() {
 }
 
 #[test]
+fn the_folder_goes_with_its_partition() {
+    let mut world = quarantined();
+    world.cut = vec![(0, NODE), (2, NODE)];
+    world.boot(NODE);
+    world.tick(100);
+    assert_eq!(fenced(&world), ["3.fenced.1"]);
+    let group = world.spec.group;
+    world.step(NODE, biplane_partition_plane::Input::CloseGroup { group });
+    world.tick(100);
+    world.crash(NODE, true);
+    assert!(fenced(&world).is_empty());
+}
+
+#[test]
 fn the_folder_of_an_earlier_start_goes_and_that_of_a_divergence_stays() {
     let mut world = quarantined();
     let disk = &mut world.nodes[NODE].disk;

@@ -14,7 +14,7 @@
 //! A replica's data is *unreliable* while it is not a member, or needs or installs a state
 //! transfer.
 
-use biplane_journal::DiskCompletion;
+use biplane_journal::{DiskCompletion, DiskPath};
 use biplane_vsr as vsr;
 use biplane_wire::Message;
 
@@ -364,6 +364,11 @@ impl Group {
         {
             self.torn_folders.advance(&self.part, cx);
         }
+    }
+
+    /// Returns the folders that were quarantined after a torn write, and still wait for peers.
+    pub(crate) fn torn_folders(&self) -> Vec<DiskPath> {
+        self.torn_folders.paths()
     }
 
     pub(super) fn on_purge(&mut self, event: Option<PurgeEvent>, cx: &mut Context) {

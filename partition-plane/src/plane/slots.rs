@@ -18,7 +18,7 @@
 //! says why, for the server's log. An `IoSequence` runs disk operations in order, and retries each
 //! until it succeeds. `Unready` tells operators why a group cannot serve.
 
-use biplane_journal::{DiskCompletion, DiskOp};
+use biplane_journal::{DiskCompletion, DiskOp, DiskPath};
 use biplane_vsr::Unready;
 use biplane_wire::{GroupId, ReplicaFrame};
 
@@ -126,6 +126,8 @@ pub(super) struct Closing {
     /// folder. Otherwise `disposal` says whether the folder is removed or quarantined.
     reopens: Option<Recovered>,
     disposal: Disposal,
+    /// The segments that were quarantined after a torn write. A deletion covers them too.
+    torn_folders: Vec<DiskPath>,
     removal: Option<IoSequence>,
 }
 
@@ -140,6 +142,8 @@ impl Closing {
                 return vec![RemovalReason::Deleted.remove_tree(dir)];
             }
             Disposal::Remove => {
+                let torn = self.torn_folders.iter().cloned();
+                steps.extend(torn.map(|path| RemovalReason::Deleted.remove_tree(path)));
                 steps.extend(RemovalReason::Deleted.remove_folder(paths, cx.unique_number()))
             }
             Disposal::Quarantine(number) => {
@@ -449,12 +453,14 @@ impl PartitionPlane {
         reopens: Option<Recovered>,
     ) {
         let queues = queues.unwrap_or_else(|| self.new_queues(group));
+        let torn_folders = self.running(group).map(Group::torn_folders);
         let closing = Closing {
             queues,
             was_dormant,
             next,
             reopens,
             disposal: Disposal::Remove,
+            torn_folders: torn_folders.unwrap_or_default(),
             removal: None,
         };
         // The group no longer counts towards the limit on concurrent elections, nor as `active`,

@@ -2,8 +2,8 @@
 //!
 //! When a restart finds a torn write, it moves the later segments into a quarantine folder. A
 //! `TornFolder` is the path of such a folder and the offsets of its messages. Once the replica has
-//! fetched and synced a message at each of those offsets again, the folder is removed. Deleting the
-//! topic does not remove it, so it would otherwise stay until an operator does.
+//! fetched and synced a message at each of those offsets again, the folder is removed. It is also
+//! removed with its partition.
 
 use std::ops::Range;
 
@@ -43,6 +43,10 @@ impl TornFolders {
 
     pub(crate) fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
+    }
+
+    pub(crate) fn paths(&self) -> Vec<DiskPath> {
+        self.waiting.iter().map(|it| it.path.clone()).collect()
     }
 
     /// Removes or keeps each folder whose offsets all lie below the end of the synced messages.
