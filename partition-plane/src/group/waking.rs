@@ -18,8 +18,9 @@
 //! tick  input       what happens                                    next visit
 //! 100   send        the replica skips the ticks that it missed,     101
 //!                   and prepares; an uncommitted op needs all ticks
-//! 100   PrepareOk   the op commits and the client gets its reply    105
-//! 100   PrepareOk   the other backup's delay is recorded            105
+//! 100   PrepareOk   the op commits and the client gets its reply    101 (kept)
+//! 100   PrepareOk   the other backup's delay is recorded            101
+//! 101   tick        nothing is due                                  105
 //! 105   tick        the replica sends its commit point              110
 //! 110   tick        half of the flush delay is over: a flush starts
 //! 110   disk        the flush completes, and the group is idle      heartbeat or sync
@@ -71,8 +72,6 @@ pub(super) struct WakeState {
     /// The tick on which the group is called next. A value in the past means that none is
     /// scheduled.
     scheduled_at: u64,
-    /// The last tick on which the group has withdrawn its request for the next tick.
-    postponed_at: u64,
     /// Tells a backup that keeps up with a busy group from one that has fallen behind.
     lag: vsr::Lag,
 }
@@ -102,13 +101,8 @@ impl WakeState {
     /// Returns `wake`, unless a tick at or before it is already scheduled. If that tick finds
     /// nothing due, it schedules the next one. Every heartbeat postpones a backup's deadline, so
     /// this saves most updates of the timer wheel.
-    ///
-    /// The very next tick is given up instead, because an op that asked for it usually commits
-    /// before it. That happens once in a tick, or a busy group would fill the wheel.
     fn schedule(&mut self, wake: u64, now: u64) -> Option<u64> {
-        if self.scheduled_at == now + 1 && wake > now + 1 && self.postponed_at != now {
-            self.postponed_at = now;
-        } else if (now + 1..=wake).contains(&self.scheduled_at) {
+        if (now + 1..=wake).contains(&self.scheduled_at) {
             return None;
         }
         self.scheduled_at = wake;

@@ -56,8 +56,9 @@ fn visits_under_load(nodes: usize) -> Vec<u64> {
 #[test]
 fn a_replica_is_visited_for_its_deadlines_and_not_on_every_tick() {
     let visits = visits_under_load(3);
-    // The sending of the commit point and the flush, and a few for sync rounds.
-    assert!(visits[0] <= 5 * SENDS / 2, "{visits:?}");
+    // The tick after the prepare, the sending of the commit point and the flush, and a few for sync
+    // rounds.
+    assert!(visits[0] <= 7 * SENDS / 2, "{visits:?}");
     assert!(visits[1].max(visits[2]) <= 3 * SENDS / 2, "{visits:?}");
 }
 

@@ -259,22 +259,9 @@ impl Scheduler {
         self.next_class().is_some()
     }
 
-    /// Whether the only jobs are at most `most` writes, of which the next is small.
-    pub(crate) fn has_only_few_writes(&self, most: usize) -> bool {
-        let writes = &self.classes[Class::Write as usize];
-        let next = (writes.ready.values().next()).and_then(|it| self.queues[it].waiting.front());
-        writes.waiting <= most
-            && next.is_some_and(Self::is_small_write)
-            && self.classes_with_jobs().eq([Class::Write])
-    }
-
     fn next_class(&self) -> Option<Class> {
-        self.classes_with_jobs().next()
-    }
-
-    fn classes_with_jobs(&self) -> impl Iterator<Item = Class> {
         let should_share = self.should_share(self.shared_sync_extra);
-        Class::ALL.into_iter().filter(move |class| {
+        Class::ALL.into_iter().find(|class| {
             let class_state = &self.classes[*class as usize];
             let threads = match class {
                 Class::Shared => return should_share && class_state.running == 0,

@@ -136,13 +136,3 @@ fn syncs_are_not_shared_while_another_program_has_many_dirty_pages() {
     scheduler.update_shared_sync_cost(|| 4_096);
     assert_eq!(start_all(&mut scheduler), [[2, 3, 4]]);
 }
-
-#[test]
-fn only_a_few_small_writes_may_wait_for_a_busy_thread() {
-    let mut scheduler = Scheduler::new(2);
-    assert!(!scheduler.has_only_few_writes(2));
-    (1..=2).for_each(|group| scheduler.submit(write(queue(group, FILES), group, false)));
-    assert!(scheduler.has_only_few_writes(2) && !scheduler.has_only_few_writes(1));
-    scheduler.submit(sync(queue(3, FILES), 3));
-    assert!(!scheduler.has_only_few_writes(2), "a sync needs a thread");
-}

@@ -20,8 +20,6 @@ use crate::driver::os::platform;
 
 /// Requests of one queue whose completions wake the loop together.
 const TOGETHER_MAX: usize = 8;
-/// While a thread executes a small write, this many more may wait for it before another is woken.
-const SMALL_WRITES_WAITING_MAX: usize = 128;
 /// A thread without work frees its memory after this long.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 
@@ -36,8 +34,6 @@ struct State {
     threads: Vec<JoinHandle<()>>,
     /// Those of them that have a job.
     busy: usize,
-    /// Those whose job is a small write that began in this tick.
-    small_writers: Vec<ThreadId>,
     /// Those that sleep; the last has slept the shortest.
     idle: Vec<Thread>,
     /// One is woken at a time, and it wakes the next.
@@ -57,7 +53,6 @@ impl Pool {
             scheduler,
             threads: Vec::new(),
             busy: 0,
-            small_writers: Vec::new(),
             idle: Vec::new(),
             waking: None,
             dirty_bytes: None,
@@ -101,8 +96,6 @@ impl Pool {
         let mut state = self.state.lock();
         state.scheduler.tick(now);
         state.dirty_bytes = None;
-        // A write may be stuck, so no other waits for it beyond this tick.
-        state.small_writers.clear();
         let restrains = state.scheduler.throttles_reads();
         self.files
             .restrains_reads
@@ -120,7 +113,6 @@ impl Pool {
 
     fn serve(self: Arc<Self>) {
         let mut worker = Worker::new(Arc::clone(&self.files));
-        let own = thread::current().id();
         let mut next = None;
         let mut done = Vec::new();
         let mut queues = Vec::new();
@@ -132,7 +124,6 @@ impl Pool {
             self.completions.post_all(done.drain(..), || {
                 let mut state = self.state.lock();
                 state.busy -= 1;
-                state.small_writers.retain(|writer| *writer != own);
                 for queue in queues.drain(..) {
                     state.scheduler.finish(queue);
                 }
@@ -168,9 +159,6 @@ impl Pool {
         state.scheduler.update_shared_sync_cost(dirty_bytes);
         let job = state.scheduler.next_job()?;
         state.busy += 1;
-        if matches!(&job, Job::One(request) if Scheduler::is_small_write(request)) {
-            state.small_writers.push(thread::current().id());
-        }
         if state.busy == state.threads.len() && !state.is_closed {
             // The next job waits for a thread that exists.
             let _ = self.add_thread(state);
@@ -208,15 +196,9 @@ impl Pool {
 }
 
 /// Wakes a thread if a job waits for one. It does so without the lock, which that thread needs.
-///
-/// A wake-up costs more than a small write. So a thread that executes one takes the next few too.
 fn wake_one(mut state: MutexGuard<'_, State>) {
     if state.waking.is_none()
         && state.scheduler.has_job()
-        && (state.small_writers.is_empty()
-            || !state
-                .scheduler
-                .has_only_few_writes(SMALL_WRITES_WAITING_MAX))
         && let Some(sleeper) = state.idle.pop()
     {
         state.waking = Some(sleeper.id());
