@@ -48,8 +48,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_journal::{DiskCompletion, QueueId};
 use biplane_vsr as vsr;
-use biplane_wire::{GroupId, ReplicaFrame, ReplicaId};
+use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, StateTransferTargetHeader};
 
+use self::calls::call;
 use self::coordinator::Coordinator;
 use self::handovers::Handovers;
 use self::load::Load;
@@ -310,7 +311,7 @@ impl PartitionPlane {
         let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
         // `open_ticks` is how long the request may wait for its group to open.
         let opened_by = cx.now + terms.open_ticks;
-        let deadline = match (self.slots.get(&id), &request.kind) {
+        let deadline = match (self.slots.get_mut(&id), &request.kind) {
             (Some(Slot::Running(group)), Kind::GetOffset(key)) => {
                 let read = group.check_preconditions(&terms, cx);
                 let read =
@@ -319,13 +320,14 @@ impl PartitionPlane {
                 let reply = OffsetReply { status, body };
                 return cx.out.push(Output::OffsetReply { token, reply });
             }
-            (Some(Slot::Running(_)), &Kind::Poll(query)) => {
-                self.call_group(id, |group, cx| group.poll(token, query, &terms, cx));
-                return;
+            (Some(Slot::Running(group)), &Kind::Poll(query)) => {
+                let ((), next) = call(group, cx, |it, cx| it.poll(token, query, &terms, cx));
+                return self.reschedule(id, next);
             }
             (Some(Slot::Running(group)), _) if !group.parks_requests() => {
                 if let Kind::Write(frame) = request.kind {
-                    self.call_group(id, |group, cx| group.submit(token, frame, terms, cx));
+                    let ((), next) = call(group, cx, |it, cx| it.submit(token, frame, terms, cx));
+                    self.reschedule(id, next);
                 }
                 return;
             }
@@ -369,29 +371,19 @@ impl PartitionPlane {
         let Some(group) = frame.route().filter(|group| group.unpack().is_some()) else {
             return;
         };
-        if !self
-            .cx
-            .barriers
-            .admits(from, self.slots.get(&group).and_then(Slot::spec))
-        {
-            return;
-        }
-        // A `StateTransferTarget` also answers peer queries, here those of a handover or a read
-        // barrier.
         if let ReplicaFrame::StateTransferTarget(it) = &frame
-            && self.on_handover_answer(group, it.header())
+            && self.on_query_answer(from, group, it.header())
         {
             return;
         }
-        if let ReplicaFrame::StateTransferTarget(answer) = &frame
-            && vsr::PeerQuery::answers_read(answer.header())
-        {
-            let barriers = &mut self.read_barriers;
-            return barriers.on_answer(answer.header(), &mut self.slots, &mut self.cx);
+        let slot = self.slots.get_mut(&group);
+        let spec = slot.as_deref().and_then(Slot::spec);
+        if !self.cx.barriers.admits(from, spec) {
+            return;
         }
         // A replica whose messages a purge may have removed ignores frames until current metadata
         // rules that out.
-        let parks = match self.slots.get(&group) {
+        let parks = match slot {
             Some(Slot::Running(running)) if running.may_have_purged_messages(&mut self.cx) => false,
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
@@ -406,8 +398,9 @@ impl PartitionPlane {
                     _ => guard.admits(group, (spec.created_view, own), &frame),
                 };
                 if admits && !running.parks_frame(&frame) {
-                    self.call_group(group, |group, cx| group.on_frame(from, frame, cx));
-                    return;
+                    let cx = &mut self.cx;
+                    let ((), next) = call(running, cx, |it, cx| it.on_frame(from, frame, cx));
+                    return self.reschedule(group, next);
                 }
                 admits
             }
@@ -423,6 +416,29 @@ impl PartitionPlane {
             let _ = self.parking.park(group, parked, &self.cx.limits);
             self.call_group(group, Group::create_files);
         }
+    }
+
+    /// Handles a `StateTransferTarget` that answers the peer query of a handover or a read barrier.
+    /// Returns false for any other.
+    fn on_query_answer(
+        &mut self,
+        from: ReplicaId,
+        group: GroupId,
+        answer: &StateTransferTargetHeader,
+    ) -> bool {
+        let spec = self.slots.get(&group).and_then(Slot::spec);
+        if !self.cx.barriers.admits(from, spec) {
+            return false;
+        }
+        if self.on_handover_answer(group, answer) {
+            return true;
+        }
+        let is_for_read = vsr::PeerQuery::answers_read(answer);
+        if is_for_read {
+            self.read_barriers
+                .on_answer(answer, &mut self.slots, &mut self.cx);
+        }
+        is_for_read
     }
 
     /// Replays what was parked for the group, in the order of arrival. Some of it may be parked
@@ -461,9 +477,11 @@ impl PartitionPlane {
         let Some(group) = self.queue_owners.get(&queues).copied() else {
             return self.on_resumed_removal(&done);
         };
-        let is_own = |running: &Group| running.part().queues == queues;
-        if self.running(group).is_some_and(is_own) {
-            self.call_group(group, |group, cx| group.on_disk(done, cx));
+        if let Some(Slot::Running(running)) = self.slots.get_mut(&group)
+            && running.part().queues == queues
+        {
+            let ((), next) = call(running, &mut self.cx, |it, cx| it.on_disk(done, cx));
+            self.reschedule(group, next);
         } else {
             self.on_slot_disk(group, queues, &done);
         }

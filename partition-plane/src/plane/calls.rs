@@ -7,15 +7,43 @@ use super::slots::Slot;
 use crate::group::Group;
 use crate::node::context::{Context, WorkCounts};
 
+/// When a group must be called again.
+#[must_use = "the plane must reschedule the group"]
+pub(super) struct NextCall {
+    /// The tick, unless the group is already scheduled early enough.
+    wake: Option<u64>,
+    is_idle: bool,
+}
+
+impl NextCall {
+    pub(super) fn of(group: &mut Group, cx: &mut Context) -> Self {
+        let wake = group.next_wake(cx);
+        let is_idle = group.is_idle();
+        Self { wake, is_idle }
+    }
+}
+
+/// Calls a group that the plane has already looked up. It advances the group's clock first, so
+/// every input except a tick must go through here.
+pub(super) fn call<T>(
+    group: &mut Group,
+    cx: &mut Context,
+    action: impl FnOnce(&mut Group, &mut Context) -> T,
+) -> (T, NextCall) {
+    cx.work.group_visits += 1;
+    group.advance_missed_ticks(cx);
+    group.apply_node_conditions(cx);
+    let result = action(group, cx);
+    (result, NextCall::of(group, cx))
+}
+
 impl PartitionPlane {
     /// Returns how much work the plane has done since its start.
     pub fn work_counts(&self) -> WorkCounts {
         self.cx.work
     }
 
-    /// Calls a running group. It advances the group's clock before, and schedules its next tick
-    /// afterwards, so every input except a tick must go through here. Returns `None` if the group
-    /// does not run.
+    /// Looks a group up, [calls](call) it and reschedules it. Returns `None` if it does not run.
     pub(super) fn call_group<T>(
         &mut self,
         id: GroupId,
@@ -24,16 +52,12 @@ impl PartitionPlane {
         let Some(Slot::Running(group)) = self.slots.get_mut(&id) else {
             return None;
         };
-        self.cx.work.group_visits += 1;
-        group.advance_missed_ticks(&mut self.cx);
-        group.apply_node_conditions(&self.cx);
-        let result = action(group, &mut self.cx);
-        let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
-        self.reschedule(id, wake, is_idle);
+        let (result, next) = call(group, &mut self.cx, action);
+        self.reschedule(id, next);
         Some(result)
     }
 
-    pub(super) fn reschedule(&mut self, id: GroupId, wake: Option<u64>, is_idle: bool) {
+    pub(super) fn reschedule(&mut self, id: GroupId, NextCall { wake, is_idle }: NextCall) {
         if let Some(wake) = wake {
             self.schedule.set(id, wake);
         }
@@ -58,8 +82,8 @@ impl PartitionPlane {
             }
             self.cx.work.group_visits += 1;
             group.tick(&mut self.cx);
-            let (wake, is_idle) = (group.next_wake(&mut self.cx), group.is_idle());
-            self.reschedule(id, wake, is_idle);
+            let next = NextCall::of(group, &mut self.cx);
+            self.reschedule(id, next);
         }
     }
 }

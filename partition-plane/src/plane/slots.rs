@@ -23,6 +23,7 @@ use biplane_vsr::Unready;
 use biplane_wire::{GroupId, ReplicaFrame};
 
 use super::PartitionPlane;
+use super::calls::NextCall;
 use super::shared_files::FolderCheck;
 use crate::config::options::LossCause;
 use crate::config::spec::GroupSpec;
@@ -361,9 +362,9 @@ impl PartitionPlane {
                 return self.refuse(spec, Refusal::Unusable);
             }
         };
-        let (wake, is_idle) = (running.next_wake(cx), running.is_idle());
+        let next = NextCall::of(&mut running, cx);
         self.slots.insert(group, Slot::Running(running));
-        self.reschedule(group, wake, is_idle);
+        self.reschedule(group, next);
         for replica in self.cx.peers.disconnected().iter() {
             self.call_group(group, |group, cx| group.on_link_change(replica, false, cx));
         }

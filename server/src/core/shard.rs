@@ -368,15 +368,10 @@ impl Shard {
 
     /// Whether this is a prepare for a group in which one backup completes the quorum.
     fn is_prepare_with_three_replicas(&self, input: &Input) -> bool {
-        let Input::Plane(plane::Input::Frame {
-            frame: ReplicaFrame::Prepare(prepare),
-            ..
-        }) = input
-        else {
+        let Input::Plane(plane::Input::Frame { frame, .. }) = input else {
             return false;
         };
-        self.plane.identity().replica_count == 3
-            && self.plane.replica(prepare.header().group()).is_some()
+        matches!(frame, ReplicaFrame::Prepare(_)) && self.plane.identity().replica_count == 3
     }
 
     pub(super) fn is_reading_folders(&self) -> bool {

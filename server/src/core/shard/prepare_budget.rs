@@ -281,8 +281,9 @@ impl PrepareBudget {
         self.measure_if_due(plane);
         let (group, share) = (header.group(), self.shares.pending);
         let pending = self.total().pending();
-        let admits = match plane.replica(group) {
-            Some(replica) if pending > share / 2 && !replica.leads() => {
+        let is_memory_short = pending > share / 2;
+        let admits = match is_memory_short.then(|| plane.replica(group)).flatten() {
+            Some(replica) if !replica.leads() => {
                 if self.total().unflushed > share {
                     false
                 } else if continues_log(replica, header.op()) {
