@@ -56,6 +56,7 @@ mod memory;
 mod open;
 mod position;
 pub(crate) mod preconditions;
+mod prefetch;
 pub(crate) mod recency;
 mod segment_repair;
 mod status;

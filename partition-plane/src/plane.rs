@@ -48,9 +48,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_journal::{DiskCompletion, QueueId};
 use biplane_vsr as vsr;
-use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, StateTransferTargetHeader};
+use biplane_wire::{
+    GroupId, ReplicaFrame, ReplicaId, RoutedRequestHeader, StateTransferTargetHeader,
+};
 
-use self::calls::call;
+use self::calls::{call, look_up};
 use self::coordinator::Coordinator;
 use self::handovers::Handovers;
 use self::load::Load;
@@ -311,7 +313,12 @@ impl PartitionPlane {
         let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
         // `open_ticks` is how long the request may wait for its group to open.
         let opened_by = cx.now + terms.open_ticks;
-        let deadline = match (self.slots.get_mut(&id), &request.kind) {
+        let slot = look_up(&mut self.slots, id, |group| {
+            if let Kind::Write(frame) = &request.kind {
+                group.prefetch_for_write(frame.header::<RoutedRequestHeader>().client());
+            }
+        });
+        let deadline = match (slot, &request.kind) {
             (Some(Slot::Running(group)), Kind::GetOffset(key)) => {
                 let read = group.check_preconditions(&terms, cx);
                 let read =
@@ -376,7 +383,7 @@ impl PartitionPlane {
         {
             return;
         }
-        let slot = self.slots.get_mut(&group);
+        let slot = look_up(&mut self.slots, group, |it| it.prefetch_for_frame(&frame));
         let spec = slot.as_deref().and_then(Slot::spec);
         if !self.cx.barriers.admits(from, spec) {
             return;
@@ -477,7 +484,7 @@ impl PartitionPlane {
         let Some(group) = self.queue_owners.get(&queues).copied() else {
             return self.on_resumed_removal(&done);
         };
-        if let Some(Slot::Running(running)) = self.slots.get_mut(&group)
+        if let Some(Slot::Running(running)) = look_up(&mut self.slots, group, Group::prefetch)
             && running.part().queues == queues
         {
             let ((), next) = call(running, &mut self.cx, |it, cx| it.on_disk(done, cx));

@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 
-use biplane_wire::{Checksum, Message, Op, PrepareHeader};
+use biplane_wire::{Checksum, Message, Op, PrepareHeader, prefetch};
 
 /// Whether an entry is known to belong to the log of the current view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -377,6 +377,8 @@ impl Log {
         while self.base <= op && self.slots.pop_front().is_some() {
             self.base = self.base.next();
         }
+        // A full log evicts one slot for each op, and the oldest slots have left the CPU cache.
+        prefetch::optional(self.slots.get(2));
         if self.slots.is_empty() && self.base <= op {
             self.base = op.next();
         }
@@ -392,6 +394,10 @@ impl Log {
 
     fn op_at(&self, index: usize) -> Op {
         Op(self.base.0 + index as u64)
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::back(&self.slots);
     }
 }
 

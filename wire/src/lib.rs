@@ -51,6 +51,8 @@ mod message;
 pub mod meter;
 mod operation;
 mod permissions;
+#[doc(hidden)]
+pub mod prefetch;
 pub mod prepare;
 mod primitive;
 pub mod request;

@@ -327,6 +327,11 @@ impl Message {
     pub fn storage_size(&self) -> usize {
         self.storage.size()
     }
+
+    #[inline]
+    pub(crate) fn prefetch_handle(&self) {
+        self.storage.prefetch();
+    }
 }
 
 fn set_size<H: Header>(header: &mut H, body_size: usize) {

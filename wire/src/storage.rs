@@ -158,6 +158,11 @@ impl Storage {
             blocks.resize(count, 0);
         }
     }
+
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        crate::prefetch::shared(&self.shared);
+    }
 }
 
 impl Drop for Blocks {

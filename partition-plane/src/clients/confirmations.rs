@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 
 use biplane_journal::DiskCompletion;
-use biplane_wire::{Message, Operation, RoutedRequestHeader};
+use biplane_wire::{Message, Operation, RoutedRequestHeader, prefetch};
 
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::node::context::Context;
@@ -188,5 +188,9 @@ impl PendingReplies {
     pub(super) fn take_all(&mut self) -> Vec<PendingReply> {
         let waiting = self.waiting.drain(..).map(|(_, answer)| answer);
         self.withheld.drain(..).chain(waiting).collect()
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::back(&self.waiting);
     }
 }

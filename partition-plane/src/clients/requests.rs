@@ -12,15 +12,18 @@
 //! `RoutedRequestHeader`: a request's header with its group filled in.
 
 mod auto_commit;
+mod replies;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_vsr as vsr;
 use biplane_wire::v12::{self, Producer};
 use biplane_wire::{
-    FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader,
+    FrameBuffer, Message, Op, Operation, PrepareHeader, ReplyHeader, RoutedRequestHeader, prefetch,
 };
 
+pub(crate) use self::replies::reject;
+use self::replies::{reject_as_uncertain, replica_fields};
 use super::confirmations::{AwaitedWrite, PendingReplies, PendingReply};
 use super::offset_stores::StoreDecision;
 use super::possible_duplicate::PossibleDuplicate;
@@ -33,7 +36,7 @@ use crate::format::fingerprint::ContentDigest;
 use crate::format::offset_request::OffsetRequest;
 use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::poll_reply::PollReply;
-use crate::format::reply::{self, ReplyingReplica};
+use crate::format::reply;
 use crate::format::status;
 use crate::log::admission::{self, AdmissionCheck, LogSpace};
 use crate::log::commit::Applied;
@@ -528,6 +531,11 @@ impl Clients {
             reject(token, &header, status::NOT_COMMITTED, part, cx);
         }
     }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::back(&self.admitted);
+        self.pending_replies.prefetch();
+    }
 }
 
 fn pending_reply(
@@ -558,42 +566,6 @@ fn unapplied(replica: &vsr::Replica) -> impl Iterator<Item = &Message> {
 fn applied_key(prepare: &PrepareHeader, part: &Partition) -> Option<ConsumerKey> {
     let body = part.state.resident.back()?.message.body();
     Some(OffsetRequest::decode(prepare.operation(), body).ok()?.key)
-}
-
-/// Returns the fields of a reply's header that describe this replica.
-fn replica_fields(part: &Partition, cx: &Context) -> ReplyingReplica {
-    ReplyingReplica {
-        cluster: cx.identity.cluster,
-        view: part.replica.view(),
-        replica: cx.identity.replica,
-        commit_max: part.replica.commit_max(),
-    }
-}
-
-/// Replies `NOT_COMMITTED` to requests whose ops are committed but may not survive a crash.
-fn reject_as_uncertain(
-    answers: impl IntoIterator<Item = PendingReply>,
-    part: &Partition,
-    cx: &mut Context,
-) {
-    for PendingReply { token, request, .. } in answers {
-        reject(token, &request, status::NOT_COMMITTED, part, cx);
-    }
-}
-
-/// Sends an error reply. After a `NOT_ACCEPTED`, writes that must follow this one are refused too.
-pub(crate) fn reject(
-    token: u64,
-    header: &RoutedRequestHeader,
-    status: u32,
-    part: &Partition,
-    cx: &mut Context,
-) {
-    if status == status::NOT_ACCEPTED {
-        cx.refused_writes.record(token);
-    }
-    let message = reply::refused(header, &replica_fields(part, cx), status);
-    cx.out.push(Output::reply(token, status, message));
 }
 
 #[cfg(test)]

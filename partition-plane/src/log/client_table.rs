@@ -6,7 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::ClientId;
+use biplane_wire::{ClientId, prefetch};
+
+/// A search reads only a small part of more hashes than this.
+const PREFETCHED_HASHES_MAX: usize = 256;
 
 /// The rows are in the order of their hashes, which means nothing to a caller.
 #[derive(Debug, Clone)]
@@ -97,6 +100,18 @@ impl<R> ClientTable<R> {
         let mut rows = Vec::from_iter(&self.rows);
         rows.sort_unstable_by_key(|(client, _)| *client);
         rows.into_iter()
+    }
+
+    pub(super) fn prefetch(&self) {
+        if self.len() <= PREFETCHED_HASHES_MAX {
+            prefetch::value(&self.hashes[..]);
+        }
+    }
+
+    pub(super) fn prefetch_row(&self, client: ClientId) {
+        let hash = hash_of(client);
+        let first = self.hashes.partition_point(|other| *other < hash);
+        prefetch::optional(self.rows.get(first));
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use biplane_wire::{ClientId, PrepareHeader};
+use biplane_wire::{ClientId, PrepareHeader, prefetch};
 
 use super::client_table::ClientTable;
 use super::login_window::LoginWindow;
@@ -270,6 +270,15 @@ impl Dedup {
         while self.entries.len() > self.capacity {
             self.evict_for_insert();
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        self.entries.prefetch();
+        prefetch::first(&self.in_flight);
+    }
+
+    pub(crate) fn prefetch_row(&self, client: ClientId) {
+        self.entries.prefetch_row(client);
     }
 }
 

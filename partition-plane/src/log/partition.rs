@@ -311,6 +311,7 @@ impl Partition {
             return None;
         }
         let entry = self.state.resident.pop_front()?;
+        Resident::prefetch_evictions(&self.state.resident);
         self.state.resident_bytes -= entry.message.size();
         cx.resident_total -= entry.message.size();
         Some(entry.op)

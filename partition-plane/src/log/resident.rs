@@ -1,9 +1,10 @@
 //! An applied op that is still in memory. Flushes, polls of its messages and the repair of a peer's
 //! log all use this one copy of the prepare.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
-use biplane_wire::{Message, Op, Operation, PrepareHeader};
+use biplane_wire::{Message, Op, Operation, PrepareHeader, prefetch};
 
 use crate::format::poll::BatchSource;
 use crate::format::poll_reply::BodyPart;
@@ -52,6 +53,16 @@ impl Resident {
             base_timestamp: self.timestamp,
             count: u32::try_from(self.count()).unwrap_or(u32::MAX),
             len: self.message.body().len() as u64,
+        }
+    }
+
+    /// Prefetches the oldest of `ops`, which are evicted next, and whose memory new prepares then
+    /// reuse. A frame is two pointers away from its entry, so each eviction follows one more.
+    pub(crate) fn prefetch_evictions(ops: &VecDeque<Self>) {
+        if ops.len() > 2 {
+            prefetch::value(&ops[2]);
+            prefetch::handle(&ops[1].message);
+            prefetch::frame(&ops[0].message);
         }
     }
 }

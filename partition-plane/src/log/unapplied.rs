@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use biplane_wire::Op;
+use biplane_wire::{Op, prefetch};
 
 /// One unapplied op and its offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,6 +136,10 @@ impl Unapplied {
             self.purges -= usize::from(entry.kind == Kind::Purge);
             self.entries.pop_back();
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::back(&self.entries);
     }
 }
 

@@ -1,11 +1,30 @@
 //! Calls a running group with an input or a tick, and schedules its next tick afterwards.
 
+use std::collections::BTreeMap;
+
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
 use crate::node::context::{Context, WorkCounts};
+
+/// Fewer groups stay in the CPU cache, so prefetching them would only cost time.
+const PREFETCHED_GROUPS_MIN: usize = 32;
+
+/// Looks up the slot for an input, and prefetches its group if that is unlikely to be cached.
+pub(super) fn look_up(
+    slots: &mut BTreeMap<GroupId, Slot>,
+    id: GroupId,
+    prefetch: impl FnOnce(&Group),
+) -> Option<&mut Slot> {
+    let has_many = slots.len() >= PREFETCHED_GROUPS_MIN;
+    let slot = slots.get_mut(&id)?;
+    if has_many && let Some(group) = slot.running() {
+        prefetch(group);
+    }
+    Some(slot)
+}
 
 /// When a group must be called again.
 #[must_use = "the plane must reschedule the group"]

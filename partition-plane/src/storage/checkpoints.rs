@@ -15,7 +15,7 @@ mod file;
 use std::collections::BTreeSet;
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
-use biplane_wire::{Op, PrepareHeader, View};
+use biplane_wire::{Op, PrepareHeader, View, prefetch};
 
 use self::file::{Condition, File};
 use crate::format::checkpoint::{Checkpoint, OpViews};
@@ -452,6 +452,10 @@ impl Checkpoints {
     /// Handles a disk completion that may belong to the file.
     pub(crate) fn complete(&mut self, done: &DiskCompletion, part: &Partition) {
         self.file.complete(done, part);
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::optional(self.record_views.last());
     }
 }
 

@@ -81,7 +81,7 @@
 //!   `a_host_with_a_slow_disk_lowers_the_number_of_holders`,
 //!   `slow_syncs_limit_files_and_not_bytes`.
 
-use biplane_wire::{Message, Op, Operation, PrepareHeader};
+use biplane_wire::{Message, Op, Operation, PrepareHeader, prefetch};
 
 use crate::format::marker::Marker;
 use crate::log::admission;
@@ -401,5 +401,9 @@ impl DeferredOps {
                 "all that the segments lack is held"
             );
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::optional(self.0.as_deref());
     }
 }

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use biplane_vsr::mutated;
-use biplane_wire::{Message, Op, PrepareHeader};
+use biplane_wire::{Message, Op, PrepareHeader, prefetch};
 
 use super::sync::Syncer;
 use crate::format::checkpoint::OpViews;
@@ -164,5 +164,9 @@ impl TailRecords {
         if let Some(serial) = newest_serial.or(covers.back().map(|cover| cover.serial)) {
             cx.files.tail_log.cover(part.incarnation(), serial);
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::optional(self.covers.front());
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! A replica *halts* when it cannot continue safely, and then ignores all input.
 
-use biplane_wire::{Checksum, Op, ReplicaId, View};
+use biplane_wire::{Checksum, Op, ReplicaId, View, prefetch};
 
 use super::Replica;
 use crate::config::Config;
@@ -224,6 +224,18 @@ impl Replica {
             prepares_in_flight: self.role.primary().map_or(0, |it| it.pipeline.len()),
             requests_queued: self.requests_queued(),
             halted: self.halted,
+        }
+    }
+
+    /// Asks the CPU to load the allocations that the next op will touch.
+    #[doc(hidden)]
+    pub fn prefetch(&self) {
+        self.log.prefetch();
+        prefetch::optional(self.in_memory.as_deref());
+        if let Some(primary) = self.role.primary() {
+            primary.pipeline.prefetch();
+        } else if let Some(backup) = self.role.backup() {
+            backup.prefetch();
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use biplane_wire::{HEADER_SIZE, Message, PrepareOkHeader};
+use biplane_wire::{HEADER_SIZE, Message, PrepareOkHeader, prefetch};
 
 use super::early_prepares::EarlyPrepares;
 use crate::constants::ACKNOWLEDGEMENT_FRAMES_MAX;
@@ -47,5 +47,9 @@ impl Backup {
         if !std::mem::take(&mut self.has_sent) {
             self.sent = VecDeque::new();
         }
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::optional(self.sent.front());
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use biplane_wire::{Checksum, ClientId, Op, PrepareHeader, ReplicaId};
+use biplane_wire::{Checksum, ClientId, Op, PrepareHeader, ReplicaId, prefetch};
 
 use crate::io::Output;
 use crate::quorum::ReplicaSet;
@@ -170,6 +170,10 @@ impl Pipeline {
 
     pub(crate) fn has_client(&self, client: ClientId) -> bool {
         self.entries.iter().any(|entry| entry.client == client)
+    }
+
+    pub(crate) fn prefetch(&self) {
+        prefetch::back(&self.entries);
     }
 }
 
