@@ -212,6 +212,11 @@ def access(box: Sandbox) -> None:
     box.has_fields("token delete", "biplane token delete stolen --user eve --yes --json")
     box.has_fields("user password", "echo a-third | biplane user password eve --reset --json")
     box.run("biplane token list --username eve --password a-third")
+    stolen = box.run("biplane token create stolen --username eve --password a-third").strip()
+    box.run("biplane user end-access eve", 1)
+    box.run(f"BIPLANE_TOKEN={stolen} biplane token list")
+    box.has_fields("user end-access", "biplane user end-access eve --yes --json")
+    box.run(f"BIPLANE_TOKEN={stolen} biplane token list", 1)
     box.run("echo a-third | biplane user password iggy --reset", 1)
 
     box.has_fields("login", "biplane login --json")
