@@ -77,28 +77,32 @@ fn assert_found<M: 'static>(table: impl Iterator<Item = &'static Expectation<M>>
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn each_oracle_is_needed_by_a_mutation() {
-    let all = is_all();
     let mut missed = Vec::new();
     for &(oracle, name) in NEEDED {
-        let expected = known(name);
-        if !all && !is_quick(expected) {
-            continue;
-        }
-        let by_it = Expectation {
-            found_by: &EVERYONE,
-            ..*expected
+        let is_missed = match BUGS.iter().find(|it| it.name == name) {
+            Some(bug) => no_run_needs(oracle, bug),
+            None => no_run_needs(oracle, known(name)),
         };
-        let is_found = |wanted: &Expectation, seed, settings: &[String]| {
-            let found = search(wanted, seed, 1, settings).expect("settings that fit");
-            found.seeds.is_some()
-        };
-        let silent = [format!("silent={oracle}")];
-        let needs_it = |seed| is_found(expected, seed, &[]) && !is_found(&by_it, seed, &silent);
-        if !(1..=expected.seeds).any(needs_it) {
+        if is_missed {
             missed.push(format!("no run with {name} needs {oracle}"));
         }
     }
     assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+/// Whether the bug is searched for in this tier, and no run finds it by `oracle` alone.
+fn no_run_needs<M: Copy>(oracle: &str, expected: &Expectation<M>) -> bool {
+    let by_any = Expectation {
+        found_by: &EVERYONE,
+        ..*expected
+    };
+    let is_found = |wanted: &Expectation<M>, seed, settings: &[String]| {
+        let found = search(wanted, seed, 1, settings).expect("settings that fit");
+        found.seeds.is_some()
+    };
+    let silent = [format!("silent={oracle}")];
+    let needs_it = |seed| is_found(expected, seed, &[]) && !is_found(&by_any, seed, &silent);
+    (is_all() || is_quick(expected)) && !(1..=expected.seeds).any(needs_it)
 }
 
 /// Whoever may object to a run.

@@ -162,7 +162,7 @@ pub const NEEDED: &[(&str, &str)] = &[
     ("O5", "answer-before-commit"),
     ("O7", "offset-published-early"),
     ("O8", "duplicate-executed"),
-    ("O10", "damaged-is-forgotten"),
+    ("O10", "salvage-marks-last"),
     ("O11", "damaged-is-denied"),
     ("O17", "no-retransmission"),
 ];
