@@ -43,7 +43,8 @@ pub(crate) struct Reads {
     #[command(flatten)]
     sizes: Sizes,
     /// The numbers of messages that a reader asks for at once; the best counts for each system
-    #[arg(long, value_delimiter = ',', default_value = "100,300,1000,3000,10000")]
+    #[arg(long, value_delimiter = ',')]
+    #[arg(default_value = "100,1000,3000,10000,30000,100000")]
     #[arg(value_parser = value_parser!(u32).range(1..=100_000))]
     batches: Vec<u32>,
 }
@@ -71,6 +72,9 @@ trait Source {
 
     /// Connects the workers of a new group, whose position the system stores as it delivers.
     fn group(&mut self, name: &str, workers: u32, batch: u32) -> Vec<Fetch>;
+
+    /// Removes what the system keeps for the readers of a pass, if that could hinder the next.
+    fn end_pass(&mut self) {}
 }
 
 impl Reads {
@@ -123,6 +127,7 @@ impl Reads {
                 Err(error) => return passes.failed(&format!("batches of {batch}: {error}")),
             };
             let cpu = Usage::of(&pids).since(&before).cpu_seconds() * 1e6 / delivered;
+            source.end_pass();
             passes = passes.figure(&format!("messages a second in batches of {batch}"), rate);
             if rate > best.0 {
                 best = (rate, batch, cpu);
@@ -318,12 +323,17 @@ impl Source for Nats {
     }
 
     fn reader(&mut self, name: &str, batch: u32) -> Fetch {
-        puller(self, self.create_consumer(TOPIC, name, false), name, batch)
+        let leader = self.create_consumer(TOPIC, name, false);
+        puller(self, leader, name, batch)
     }
 
     fn group(&mut self, name: &str, workers: u32, batch: u32) -> Vec<Fetch> {
         let leader = self.create_consumer(TOPIC, name, true);
         Vec::from_iter((0..workers).map(|_| puller(self, leader, name, batch)))
+    }
+
+    fn end_pass(&mut self) {
+        self.delete_consumers();
     }
 }
 
