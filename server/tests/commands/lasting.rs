@@ -187,6 +187,30 @@ fn running_commands_follow_their_topic_and_not_its_id() {
 }
 
 #[test]
+fn a_member_repeats_no_unstored_message_when_another_topic_takes_the_name() {
+    let site = Site::start(1);
+    site.produce("s t --create", "one\n");
+    let member = spawn(&site, "consume s t -f -n 2 --timeout 2m --group g");
+    // The member stores no offset for a message that is still in its pipe.
+    let wait_for_output = |bytes| {
+        wait_until("the member's output", LIMIT, || {
+            let unread = rustix::io::ioctl_fionread(member.stdout.as_ref().unwrap()).unwrap();
+            (unread >= bytes).then_some(()).ok_or(unread.to_string())
+        });
+    };
+    wait_for_output(4);
+    kill_process(Pid::from_child(&member), Signal::STOP).unwrap();
+    site.run("topic alter s t --name u");
+    site.run("topic create s t");
+    // After a second, the member checks its membership before it fetches again.
+    std::thread::sleep(Duration::from_secs(1));
+    kill_process(Pid::from_child(&member), Signal::CONT).unwrap();
+    site.produce("s u", "two\n");
+    wait_for_output(8);
+    assert_eq!(printed(member.wait_with_output().unwrap()), "one\ntwo\n");
+}
+
+#[test]
 fn a_smaller_topic_that_takes_the_name_neither_ends_nor_rewinds_a_command() {
     let site = Site::start(1);
     site.run("topic create s t0 --partitions 2");

@@ -130,21 +130,28 @@ impl<'a> Reader<'a> {
         self.group.map_or(LOOKER, |id| Consumer { kind, id })
     }
 
+    /// Returns this member's partitions, after it has joined the group if it was no member.
+    fn ensure_membership(&mut self, group: Identifier<'_>) -> Outcome<Vec<u32>> {
+        if let Some(partitions) = assignment(&mut self.session, group)? {
+            return Ok(partitions);
+        }
+        // The answer may be that of another topic, which has taken the name. The lookup notices
+        // that, and the member then keeps its position instead of repeating unstored messages.
+        self.session.partitions()?;
+        if let Some(partitions) = assignment(&mut self.session, group)? {
+            return Ok(partitions);
+        }
+        // The group's offsets may have changed while this reader was no member.
+        self.cursors.clear();
+        self.unstored = Unstored::default();
+        join(&mut self.session, group)?;
+        assignment(&mut self.session, group)?.ok_or(AGAIN)
+    }
+
     /// Follows the partitions that the group assigns, or that the topic gains and loses.
     fn review(&mut self) -> Outcome<()> {
         let partitions = match self.group {
-            Some(group) => match assignment(&mut self.session, group)? {
-                Some(partitions) => partitions,
-                None => {
-                    // The group may have been moved while this was no member.
-                    self.cursors.clear();
-                    self.unstored = Unstored::default();
-                    // This notices if the name has passed to another topic.
-                    self.session.partitions()?;
-                    join(&mut self.session, group)?;
-                    assignment(&mut self.session, group)?.ok_or(AGAIN)?
-                }
-            },
+            Some(group) => self.ensure_membership(group)?,
             None if self.args.follow && self.args.partition.is_empty() => {
                 (0..self.session.partitions()?).collect()
             }
