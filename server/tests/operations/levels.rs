@@ -123,6 +123,7 @@ fn a_single_node_has_a_level_and_refuses_a_folder_of_a_later_one() {
     cluster.start(0);
     assert_eq!(cluster.wait_exit(0).code(), Some(1));
     assert_says(&cluster.log(0), "the folder is at feature level 200");
+    assert_says(&cluster.log(0), "What to do: keep the folder");
     let told = ends_with(1, &mut program("verify", &cluster.data(0)));
     assert_says(&told, "the folder is at feature level 200");
 }

@@ -15,6 +15,9 @@ use crate::core::checked_json;
 use crate::core::level::{FILE, Level, LevelRecord};
 use crate::core::progress_counters::{self, ProgressCounters};
 
+/// The file that an error of [`check`] names.
+pub(crate) const RECORD_FILE: &str = FILE;
+
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
     let stored = LevelRecord::read(view).unwrap_or_default().level;

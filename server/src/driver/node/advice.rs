@@ -12,7 +12,7 @@ use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
-use crate::core::boot::{OrderKind, RESTORE_UNFINISHED};
+use crate::core::boot::{OrderKind, RESTORE_UNFINISHED, levels};
 use crate::driver::net::tls::TlsError;
 use crate::driver::node::BootError;
 use crate::driver::node::encryption;
@@ -154,6 +154,12 @@ fn of_folder(error: &FolderError) -> &'static str {
                 && source.kind() == ErrorKind::InvalidData =>
         {
             "delete the file, and run `biplane recover accept-damage` again if it is still needed"
+        }
+        FolderError::Unusable { path, source }
+            if path.ends_with(levels::RECORD_FILE) && source.kind() == ErrorKind::InvalidData =>
+        {
+            "keep the folder, which is not damaged, and install the newer release again. A feature \
+             level never falls"
         }
         FolderError::Unusable { source, .. }
             if source.get_ref().is_some_and(|it| it.is::<RestoredNearby>()) =>
