@@ -63,6 +63,17 @@ impl Cluster {
         self.disks.iter().map(of_disk).max().expect("three disks")
     }
 
+    /// Waits until every node has at least `bytes` in the segments below `folder`.
+    fn wait_for_segments(&self, folder: &str, bytes: u64) {
+        crate::support::wait_until("the flushes", Duration::from_secs(30), || {
+            let of_disk = |disk: &SmallDisk| bytes_below(disk.file(folder).as_ref(), ".log");
+            let least = self.disks.iter().map(of_disk).min().expect("three disks");
+            (least >= bytes)
+                .then_some(())
+                .ok_or(format!("{least} bytes"))
+        });
+    }
+
     /// Sends until every node refuses, or leaves a send without an answer.
     fn fill_with_messages(&mut self, topic: &str) {
         let body = send_body(STREAM, topic, 1, 0, &vec![7; 1_000_000]);
@@ -171,6 +182,10 @@ fn frees_full_disks(removal: Removal) {
             it.site.create_topics();
             for topic in TOPICS {
                 it.site.send((topic, 0), 12, 200_000);
+            }
+            if is_killed {
+                // A full disk and a kill of all nodes would take what is only in their memory.
+                it.wait_for_segments("streams/0/topics/1/partitions/0", 12 * 200_000);
             }
             if has_neighbour {
                 it.fill();
