@@ -152,7 +152,8 @@
 //! - A committed message that is not on disk yet is in memory.
 //! - A replica sends a frame of a view only when that view is durable. Under a `persisted` policy,
 //!   it acknowledges an op only when the op is durable.
-//! - Segment boundaries depend only on committed ops, never on the timing of flushes.
+//! - Segment boundaries depend only on committed ops, never on the timing of flushes. The exception
+//!   is retention on a full disk, which may remove the beginning of a segment before its end.
 //! - Damaged data is never served, and data that has to be discarded is quarantined.
 //!
 //! The rules are chapters 03, 04 and 06 of the protocol specification; `docs/protocol` has the

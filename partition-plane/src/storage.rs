@@ -449,7 +449,7 @@ impl Storage {
         }
         self.deferred.release();
         if part.state.has_memory_log()
-            && let Some(end) = flush::next_end(part, &cx.limits)
+            && let Some(end) = self.flusher.next_end(part, &cx.limits)
         {
             self.checkpoints.write_ahead(end, part, cx);
         }

@@ -1,7 +1,7 @@
 //! Disks with nothing but their reserve left: which deferred ops are written, and what a purge or
 //! a deletion removes while the prepare logs wait for space.
 
-use biplane_journal::{DiskOp, DiskView as _};
+use biplane_journal::{DiskErrorKind, DiskVerb, DiskView as _, Fault};
 use biplane_partition_plane::{DurabilityPolicy, Input, Limits, TopicOptions};
 
 use crate::held::{
@@ -35,7 +35,7 @@ fn purge(world: &mut World) {
     (0..3).for_each(|node| world.update(node, world.spec.clone()));
 }
 
-fn segment_bytes(world: &World, node: usize) -> usize {
+pub(crate) fn segment_bytes(world: &World, node: usize) -> usize {
     let disk = &world.nodes[node].disk;
     let entries = disk.list(&file(SEGMENT).parent().unwrap()).unwrap();
     let segments = entries.iter().filter(|entry| entry.name.ends_with(".log"));
@@ -113,9 +113,17 @@ fn a_deletion_frees_the_segments_while_a_write_of_the_prepare_log_waits() {
 #[test]
 fn a_purge_removes_the_segment_that_a_failed_flush_has_begun() {
     let mut world = start(DurabilityPolicy::Replicated, 1_000);
-    world.refused =
-        |op| matches!(op, DiskOp::Write { offset: 1.., .. }) && op.path().name() == SEGMENT;
-    for number in 1..5 {
+    let second = 1_000_u64.div_ceil(batch(&[text(0)]).len() as u64);
+    let fault = Fault {
+        verb: DiskVerb::Write,
+        path: Some(file(&format!("{second:020}.index"))),
+        kind: DiskErrorKind::Io(None),
+        after: 0,
+    };
+    for node in &mut world.nodes {
+        (0..1_000).for_each(|_| node.disk.fail(fault.clone()));
+    }
+    for number in 1..=second {
         world.send(&[text(number)]);
     }
     world.tick(SETTLE_TICKS);

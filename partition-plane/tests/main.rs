@@ -11,6 +11,7 @@ mod damage;
 mod dormant;
 mod forks;
 mod full_disks;
+mod full_flushes;
 mod gap_batches;
 mod held;
 mod hot_path;

@@ -39,6 +39,8 @@ pub(crate) enum RemovalReason {
     Diverged,
     /// They belong to an unsynced write that did not fully reach the disk.
     Torn,
+    /// Only failed flushes have written them, so the partition does not list their segment.
+    Unfinished,
     /// They were quarantined after a torn write, and have since been fetched and synced again.
     Refetched,
     /// They are not synced, and no checkpoint says which ops of the partition's log wrote them.

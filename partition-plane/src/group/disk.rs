@@ -338,7 +338,7 @@ impl Group {
         let is_flushing = storage.flusher.is_busy();
         if !is_flushing {
             // Unfinished segments are those that only failed flushes have written to.
-            storage.flusher.remove_unfinished(reason, part, cx);
+            storage.flusher.remove_unfinished(part, cx);
         }
         let count = part.segments.count() - usize::from(is_flushing);
         // This removes the oldest `count` segments, which the purge or deletion includes.
@@ -387,7 +387,7 @@ impl Group {
                 self.polls.forget_served(None);
                 self.clients.on_purged(cx);
                 let flusher = &mut self.storage.flusher;
-                flusher.remove_unfinished(RemovalReason::Purged, &self.part, cx);
+                flusher.remove_unfinished(&self.part, cx);
                 flusher.abandon();
                 // Offsets restart at 0, so repair forgets any batch that was refused for them.
                 self.repair.forget_refusal(&mut self.part);

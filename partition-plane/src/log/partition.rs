@@ -245,6 +245,14 @@ impl Partition {
             .plan_with_rolls(batches.map(Resident::meta).collect(), &rolls)
     }
 
+    /// Makes the unwritten batch at `offset` begin a segment, if there is such a batch.
+    pub(crate) fn roll_before(&mut self, offset: u64) {
+        let mut ops = self.state.resident.iter_mut();
+        if let Some(batch) = ops.find(|it| it.base_offset == offset && it.count() > 0) {
+            batch.begins_segment = true;
+        }
+    }
+
     /// Returns the last offset of each sealed segment, as it will be after all pending flushes.
     pub(crate) fn sealed_segment_ends(&self) -> Vec<u64> {
         let planned = self.plan_flush(self.unwritten_batches()).parts;

@@ -246,24 +246,22 @@ impl Checkpoints {
     /// if the segments reach that far.
     pub(super) fn write_ahead(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
         self.advance(part, cx);
-        let Some(state) = self
-            .state
-            .as_ref()
-            .filter(|_| self.file.is(Condition::Intact))
-        else {
-            return;
-        };
-        let resident = &part.state.resident;
-        let last = &resident[resident.partition_point(|it| it.next_offset <= end) - 1];
-        // Append only once for each flush: a full disk fails every retry, and the entries would use
-        // up its reserve.
-        if self
-            .written_ahead
-            .as_ref()
-            .is_some_and(|(op, _)| *op == last.op)
-        {
+        if self.state.is_none() || !self.file.is(Condition::Intact) {
             return;
         }
+        let resident = &part.state.resident;
+        let last = &resident[resident.partition_point(|it| it.next_offset <= end) - 1];
+        // A failed flush is repeated with fewer batches, so its entry must be superseded first.
+        if self.has_entry_after(last.op) {
+            self.unwritten.get_or_insert_default();
+            self.append(part, cx);
+        }
+        // Append only once for each flush: a full disk fails every retry, and the entries would use
+        // up its reserve.
+        let is_written = (self.written_ahead.as_ref()).is_some_and(|(op, _)| *op == last.op);
+        let Some(state) = self.state.as_ref().filter(|_| !is_written) else {
+            return;
+        };
         let mut next = Checkpoint {
             view: state.view,
             purge_generation: state.purge_generation,
@@ -312,10 +310,20 @@ impl Checkpoints {
         let (Some(state), Some(keys)) = (&self.state, keys) else {
             return false;
         };
-        let entry = state.encode_changes(keys.iter(), part.spec.created_revision);
+        // A restart adds up the entries. Only a full one cancels the consumer offsets of a later op.
+        let entry = if self.has_entry_after(state.op) {
+            state.encode_full(part.spec.created_revision)
+        } else {
+            state.encode_changes(keys.iter(), part.spec.created_revision)
+        };
         self.written_ahead = None;
         self.file.append(Chunk::from(entry), part, cx);
         true
+    }
+
+    /// Whether the file ends with an entry that was written ahead for a later op than `op`.
+    fn has_entry_after(&self, op: Op) -> bool {
+        (self.written_ahead.as_ref()).is_some_and(|(ahead, _)| *ahead > op)
     }
 
     /// Resets the checkpoint to `op` and the purge `generation`, after a purge or an install. The

@@ -4,7 +4,8 @@
 //! A group has one flush in flight at a time. Whatever commits meanwhile goes into the next one, so
 //! a busy disk makes flushes larger, not more frequent. A flush writes the bodies directly from the
 //! prepares in memory. The end of the segments advances only when all its writes have completed.
-//! After a failure, the same bytes are written again at the same positions.
+//! After a failure, the same bytes are written again at the same positions. If the disk lacked
+//! space, they are written in smaller flushes, so that those which fit can complete.
 //!
 //! `part.manifest` is the state of the segment manifest, whose *end file*, `segments.end`, records
 //! how far the segments reach. The manifest `has_uncertain_bytes` if bytes beyond its synced end
@@ -13,12 +14,17 @@
 //! or all. A `Resident` is an applied prepare in memory, and is *unwritten* until its flush. A
 //! segment consists of a `log` file with the batches, and an `index` file.
 
+mod requests;
+
 use std::collections::BTreeSet;
 
 use biplane_journal::retry::Backoff;
-use biplane_journal::{Chunk, DiskCompletion, DiskError, DiskOp, DiskPath, DiskVerb};
+use biplane_journal::{
+    Chunk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskVerb,
+};
 use biplane_wire::Op;
 
+use self::requests::Requests;
 use super::early_sync::SyncBeforeRoll;
 use super::sync::Unsynced;
 use crate::config::limits::Limits;
@@ -30,7 +36,6 @@ use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
 use crate::node::context::{Context, NEVER};
-use crate::node::disk::queues;
 
 /// Divides a group's cache of written prepares while all groups together exceed the memory limit.
 const MEMORY_PRESSURE_CACHE_DIVISOR: usize = 16;
@@ -57,6 +62,10 @@ pub(crate) struct Flusher {
     /// The start offsets of the segments that failed flushes may have created. The partition does
     /// not list them until a flush succeeds.
     unfinished: BTreeSet<u64>,
+    /// A lower limit on the batches of a flush, after a lack of space. It starts at 1 and doubles
+    /// with each success. Retention can remove only what a flush has completed, so a flush that
+    /// never fits would keep the space that it has taken.
+    batches_max: Option<usize>,
 }
 
 /// Caches the path of the segment that was written last, with its start offset. On a single node
@@ -80,8 +89,7 @@ enum Stage {
     Writing {
         /// Which batches and index entries go where, with one *part* for each segment.
         plan: FlushPlan,
-        /// The tokens of the disk requests that have not completed.
-        waiting: Vec<u64>,
+        requests: Requests,
         error: Option<DiskError>,
         /// Whether the flush must also sync the segment manifest (`segments.end`) after these
         /// writes, before it counts.
@@ -142,17 +150,11 @@ impl Flusher {
         };
     }
 
-    /// Removes the segments that only failed flushes have written to, and logs the `reason`. No
-    /// flush may be in flight.
-    pub(crate) fn remove_unfinished(
-        &mut self,
-        reason: RemovalReason,
-        part: &Partition,
-        cx: &mut Context,
-    ) {
+    /// Removes the segments that only failed flushes have written to. No flush may be in flight.
+    pub(crate) fn remove_unfinished(&mut self, part: &Partition, cx: &mut Context) {
         let starts = std::mem::take(&mut self.unfinished).into_iter();
         for start in starts.filter(|start| *start > part.segments.active().start) {
-            for step in reason.remove_segment(&part.paths, start) {
+            for step in RemovalReason::Unfinished.remove_segment(&part.paths, start) {
                 cx.submit(part.queues.files(), step);
             }
         }
@@ -219,9 +221,36 @@ impl Flusher {
         })
     }
 
+    /// Returns the end offset of the segments after the next flush, if that flush changes it.
+    pub(super) fn next_end(&self, part: &Partition, limits: &Limits) -> Option<u64> {
+        match part.next_jump() {
+            Some(skipped) => (part.segments.active().size == 0).then_some(skipped.end),
+            None => Some(self.next_batches(part, limits).last()?.next_offset),
+        }
+    }
+
+    /// Returns the batches in memory that the segments lack, up to the limits of one flush.
+    fn next_batches<'a>(&self, part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
+        let most = (self.batches_max.unwrap_or(usize::MAX)).min(limits.flush_batches_max);
+        let (mut bytes, mut batches) = (0, Vec::new());
+        for entry in part.unwritten_batches() {
+            if batches.len() >= most || bytes >= limits.flush_bytes_max {
+                break;
+            }
+            bytes += entry.message.body().len();
+            batches.push(entry);
+        }
+        let continues = |first: &&Resident| first.base_offset == part.segments.next_offset();
+        assert!(
+            batches.first().is_none_or(continues),
+            "a flush continues the segments without a hole"
+        );
+        batches
+    }
+
     /// Starts to write the committed batches that the segments lack.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
-        let batches = unflushed(part, &cx.limits);
+        let batches = self.next_batches(part, &cx.limits);
         // `jump` has the offsets to skip, if an offset jump comes next.
         let jump = part.next_jump();
         // A part of the plan `creates` its segment if that does not exist yet.
@@ -250,33 +279,37 @@ impl Flusher {
         self.rest_since = self.since.filter(|_| end < part.state.committed_next);
         // A topic with a prepare log syncs every flush.
         let sync = part.spec.options.needs_prepare_log();
-        let (mut waiting, queue) = (Vec::with_capacity(4), part.queues.files());
+        let mut requests = Requests::default();
         let needs_end_sync = part.syncs_end_file_on_flush(cx);
         // A flush may be a single small batch, so `thin_index` drops the index entries of most
-        // small flushes. `segments.end` or a checkpoint records each flush anyway.
-        if !sync {
+        // small flushes. `segments.end` or a checkpoint records each flush anyway. After a lack of
+        // space all entries stay, so that they overwrite every entry of the failed flush.
+        if !sync && self.batches_max.is_none() {
             plan.thin_index();
         }
         // A large write gets an index entry at each fixed distance (stride) in the file.
         plan.add_index_entry_per_stride(part.segments.active());
-        let mut submit = |op| waiting.push(cx.submit(queue, op));
         let needs_sync =
             |start| jump.is_some() || SyncBeforeRoll::of(start, part) != SyncBeforeRoll::Nothing;
         let active = part.segments.active().start;
-        // The queue runs in order, so the old segment is synced before its successor is created.
+        // The old segment is synced before its successor is created.
         if plan.parts[0].creates
             && (!sync || part.manifest.has_uncertain_bytes)
             && needs_sync(active)
         {
             let path = part.paths.log(active);
-            submit(DiskOp::Sync { path });
+            requests.push(DiskOp::Sync { path }, part, cx);
         }
         // The empty segment that marks a gap must be durable first, or a restart would mistake the
         // gap for damage.
         if jump.is_some() {
-            submit(part.paths.sync_dir());
+            requests.push(part.paths.sync_dir(), part, cx);
         }
         for (at, piece) in plan.parts.iter().enumerate() {
+            if piece.creates {
+                requests.begin_step();
+            }
+            let mut submit = |op| requests.push(op, part, cx);
             let is_full = at + 1 < plan.parts.len();
             let log = self.last_path.path(piece.start, &part.paths);
             let bodies = batches[piece.batches.clone()].iter();
@@ -301,18 +334,14 @@ impl Flusher {
         // A synced message is durable only if the name of its segment is too. `dir_synced_for` is
         // the segment that was active at the last sync of the folder.
         if sync && part.manifest.dir_synced_for != last {
-            submit(part.paths.sync_dir());
+            requests.push(part.paths.sync_dir(), part, cx);
         }
-        if !cx.is_replicated() && !needs_end_sync {
-            // This node has no peers. If the end of the segment is lost, `segments.end` still shows
-            // which offsets were used.
-            part.manifest.written_end = end;
-            let write = part.write_end_file(false, cx);
-            waiting.push(cx.submit(queue, write));
+        if !needs_end_sync {
+            write_end_file(end, &mut requests, part, cx);
         }
         self.stage = Stage::Writing {
             plan,
-            waiting,
+            requests,
             error: None,
             needs_end_sync,
         };
@@ -321,10 +350,10 @@ impl Flusher {
     /// Consumes the completion of a successful write that is not the last of its flush, and returns
     /// whether it did. The caller has nothing to do for such a completion.
     pub(crate) fn try_complete_early(&mut self, done: &DiskCompletion) -> bool {
-        let Stage::Writing { waiting, .. } = &mut self.stage else {
+        let Stage::Writing { requests, .. } = &mut self.stage else {
             return false;
         };
-        waiting.len() > 1 && done.result.is_ok() && queues::take_token(waiting, done.token)
+        requests.in_flight() > 1 && done.result.is_ok() && requests.complete(done.token)
     }
 
     /// Handles a completion of the disk queue for the partition's files. If a flush has now
@@ -337,14 +366,14 @@ impl Flusher {
     ) -> Option<Unsynced> {
         let Stage::Writing {
             plan,
-            waiting,
+            requests,
             error,
             needs_end_sync,
         } = &mut self.stage
         else {
             return None;
         };
-        if queues::take_token(waiting, done.token)
+        if requests.complete(done.token)
             && let Err(failure) = &done.result
         {
             // The failed sync also covered earlier bytes, and the retry writes only those of this
@@ -355,19 +384,31 @@ impl Flusher {
             }
             error.get_or_insert_with(|| failure.clone());
         }
-        if waiting.is_empty() && error.is_none() && std::mem::take(needs_end_sync) {
-            sync_end_file(plan, waiting, part, cx);
+        if requests.in_flight() == 0 && error.is_none() {
+            let continues = requests.submit_next_step(part, cx);
+            if continues && !*needs_end_sync {
+                let (end, _) = part.segments.summary_and_sum_after(plan);
+                write_end_file(end.next, requests, part, cx);
+            } else if !continues && std::mem::take(needs_end_sync) {
+                sync_end_file(plan, requests, part, cx);
+            }
         }
-        if !waiting.is_empty() {
+        if requests.in_flight() > 0 {
             return None;
         }
+        // Each step that has not run would have begun with the creation of one part's segment.
+        let begun = plan.parts.len() - requests.later_steps();
         let Stage::Writing { plan, error, .. } = std::mem::take(&mut self.stage) else {
             return None;
         };
         if let Some(error) = error {
             self.backoff.fail(cx.now, cx.limits.disk_pause());
-            let created = plan.parts.iter().filter(|piece| piece.creates);
+            let created = plan.parts[..begun].iter().filter(|piece| piece.creates);
             self.unfinished.extend(created.map(|piece| piece.start));
+            // If not even one batch fits, later segments must give back the space that it needs.
+            if error.kind == DiskErrorKind::NoSpace && self.batches_max.replace(1) == Some(1) {
+                self.remove_unfinished(part, cx);
+            }
             // A full disk fails every retry, so log less and less often.
             let (group, failures) = (part.id(), self.failures());
             if failures.is_power_of_two() {
@@ -383,7 +424,7 @@ impl Flusher {
         if part.spec.options.needs_prepare_log() {
             part.manifest.dir_synced_for = Some(part.segments.active().start);
         }
-        if self.failures() > 0 {
+        if !self.unfinished.is_empty() {
             let active = part.segments.active().start;
             self.unfinished.retain(|start| *start > active);
         }
@@ -392,39 +433,31 @@ impl Flusher {
         self.bytes = rest.map(|entry| entry.message.body().len() as u64).sum();
         self.since = (self.bytes > 0).then(|| self.rest_since.unwrap_or(cx.now));
         self.is_forced &= !part.is_flushed();
+        let doubled = self.batches_max.map(|most| most.saturating_mul(2));
+        self.batches_max =
+            doubled.filter(|most| self.bytes > 0 && *most <= cx.limits.flush_batches_max);
         Some(written)
     }
 }
 
-/// Returns the end offset of the segments after the next flush, if that flush changes it.
-pub(super) fn next_end(part: &Partition, limits: &Limits) -> Option<u64> {
-    match part.next_jump() {
-        Some(skipped) => (part.segments.active().size == 0).then_some(skipped.end),
-        None => Some(unflushed(part, limits).last()?.next_offset),
+/// On a single node, writes `segments.end` with the last step of a flush. If the end of the segment
+/// is lost, that file still shows which offsets were used.
+fn write_end_file(end: u64, requests: &mut Requests, part: &mut Partition, cx: &mut Context) {
+    if !cx.is_replicated() && requests.later_steps() == 0 {
+        part.manifest.written_end = end;
+        let write = part.write_end_file(false, cx);
+        requests.push(write, part, cx);
     }
-}
-
-/// Returns the batches in memory that the segments lack, up to the limits of one flush.
-fn unflushed<'a>(part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
-    let (mut bytes, mut batches) = (0, Vec::new());
-    for entry in part.unwritten_batches() {
-        if batches.len() >= limits.flush_batches_max || bytes >= limits.flush_bytes_max {
-            break;
-        }
-        bytes += entry.message.body().len();
-        batches.push(entry);
-    }
-    let continues = |first: &&Resident| first.base_offset == part.segments.next_offset();
-    assert!(
-        batches.first().is_none_or(continues),
-        "a flush continues the segments without a hole"
-    );
-    batches
 }
 
 /// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
 /// else distinguishes an acknowledged message from a torn write.
-fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition, cx: &mut Context) {
+fn sync_end_file(
+    plan: &FlushPlan,
+    requests: &mut Requests,
+    part: &mut Partition,
+    cx: &mut Context,
+) {
     // A *summary* is a copy of a segment with only its last index entry. This one shows where the
     // active segment will end after the flush.
     let (end, sum) = part.segments.summary_and_sum_after(plan);
@@ -434,7 +467,7 @@ fn sync_end_file(plan: &FlushPlan, waiting: &mut Vec<u64>, part: &mut Partition,
         part.manifest.synced_sum = sum;
     }
     let write = part.write_end_file(true, cx);
-    waiting.push(cx.submit(part.queues.files(), write));
+    requests.push(write, part, cx);
 }
 
 /// Evicts written prepares from memory, except for a cache of the newest ones for repair and for
@@ -479,7 +512,7 @@ mod tests {
     fn a_failed_flush_moves_nothing_and_is_repeated_after_a_pause() {
         let ((mut part, mut cx), mut flusher) = (partition(1), Flusher::default());
         flusher.on_committed(commit_batch(&mut part, &mut cx), 0);
-        for error in [Some(biplane_journal::DiskErrorKind::NoSpace), None] {
+        for error in [Some(DiskErrorKind::NoSpace), None] {
             assert!(flusher.wake(&part, &cx) <= 2 && flusher.is_due(&part, true, &cx));
             flusher.start(&mut part, &mut cx);
             for done in complete(&mut cx, error) {

@@ -351,6 +351,10 @@ fn remove_oldest(
     cx.transfer_provider.trim(part.id());
     let successor = (count == part.segments.count()).then(|| part.segments.next_offset());
     if let Some(start) = successor {
+        // The successor lacks the removed bytes, so its size would end it later than on the peers.
+        if let Some(end) = rule::unwritten_end(part) {
+            part.roll_before(end);
+        }
         part.segments.begin_at(start);
     }
     let removed: Vec<_> = (0..count)

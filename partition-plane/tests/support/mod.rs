@@ -6,6 +6,7 @@
 
 pub mod cost;
 pub mod host;
+pub mod space;
 pub mod world;
 
 use biplane_journal::MemoryDisk;

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_journal::{
-    Chunk, Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, Fault, MemoryDisk,
-};
+use biplane_journal::{Chunk, Disk, DiskOp, DiskPath, DiskRequest, MemoryDisk};
 use biplane_partition_plane::{
     Conditions, Coordination, GroupSpec, GroupStatus, Input, Limits, Log, Output, PartitionPlane,
     PollQuery, PollReply, RecoveryOptions, Strategy,
@@ -13,6 +11,7 @@ use biplane_vsr::Timers;
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
 use super::cost::{Cost, Metered};
+use super::space::{SegmentSpace, refuse};
 use super::{Answer, JUMP, Random, WALL, config, group, host, messages, poll_query, send_request};
 
 /// One process and its disk.
@@ -27,6 +26,7 @@ pub struct Node {
     /// How far its clock is ahead.
     pub skew_micros: i64,
     pub cost: Cost,
+    pub space: SegmentSpace,
     boots: u64,
 }
 
@@ -109,6 +109,7 @@ impl World {
             skew_micros: 0,
             refilled_revision: 0,
             cost: Cost::default(),
+            space: SegmentSpace::default(),
             boots: 0,
         });
         let mut world = Self {
@@ -253,13 +254,9 @@ impl World {
                         DiskOp::Truncate { path, len } => self.truncated.push((path.clone(), *len)),
                         _ => {}
                     }
-                    if (self.refused)(&request.op) {
-                        self.nodes[at].disk.fail(Fault {
-                            verb: request.op.verb(),
-                            path: Some(request.op.path().clone()),
-                            kind: DiskErrorKind::NoSpace,
-                            after: 0,
-                        });
+                    let Node { disk, space, .. } = &mut self.nodes[at];
+                    if (self.refused)(&request.op) || !space.take(&request.op, disk) {
+                        refuse(&request.op, disk);
                     }
                     let is_log = request.op.path().as_str().contains("prepares");
                     if let Some((is_chosen, held)) = self.held.get_mut(&at)
@@ -311,7 +308,6 @@ impl World {
         true
     }
 
-    /// Delivers and executes everything that is under way.
     /// Delivers frames and answers of the disk until none is left.
     pub fn settle(&mut self) {
         for round in 0.. {

@@ -10,6 +10,7 @@
 use crate::config::limits::{Limits, TopicOptions};
 use crate::format::segments::{Segment, Segments};
 use crate::log::partition::Partition;
+use crate::log::resident::Resident;
 use crate::node::context::Context;
 
 /// How the size limit of a topic applies to one partition.
@@ -121,26 +122,28 @@ impl RetentionPass {
 
 /// Whether the active segment has messages, and no committed batch continues it.
 pub(super) fn ends_active_segment(part: &Partition) -> bool {
-    part.segments.active().size > 0
-        && part
-            .unwritten_batches()
-            .next()
-            .is_none_or(|batch| batch.begins_segment)
+    part.segments.active().size > 0 && continuing_batches(part).next().is_none()
 }
 
-/// Returns the end offset of the unwritten batches that continue the active segment, unless they
-/// would fill it.
+/// Returns the end offset of the unwritten batches that continue the active segment, if that has
+/// messages.
 ///
 /// Those batches cannot be written to a full disk. If they are due too, the segment is removed
 /// first, and they get a segment of their own until the next removal.
 pub(super) fn unwritten_end(part: &Partition) -> Option<u64> {
-    let batches = part
-        .unwritten_batches()
-        .take_while(|batch| !batch.begins_segment);
-    let bytes: u64 = batches.clone().map(|batch| batch.meta().len).sum();
-    let size = part.segments.active().size;
-    let fits = size > 0 && size + bytes < part.spec.options.segment_size;
-    Some(batches.last().filter(|_| fits)?.next_offset)
+    let last = continuing_batches(part).last()?;
+    (part.segments.active().size > 0).then_some(last.next_offset)
+}
+
+/// Returns the unwritten batches that belong in the active segment: those before it is full, and
+/// before a roll marker.
+fn continuing_batches(part: &Partition) -> impl Iterator<Item = &Resident> {
+    let mut size = part.segments.active().size;
+    part.unwritten_batches().take_while(move |batch| {
+        let has_room = size < part.spec.options.segment_size;
+        size += batch.meta().len;
+        has_room && !batch.begins_segment
+    })
 }
 
 /// Returns the value of a topic option, or `None` for the two values that mean "unlimited".
