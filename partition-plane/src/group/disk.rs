@@ -311,12 +311,14 @@ impl Group {
         } else {
             PurgeGeneration::Changing
         };
-        if self
-            .storage
-            .retention
-            .advance(generation, &mut self.part, cx)
-        {
-            self.storage.syncer.schedule_now(cx);
+        let (part, storage) = (&mut self.part, &mut self.storage);
+        let active = part.segments.active().start;
+        if storage.retention.advance(generation, part, cx) {
+            storage.syncer.schedule_now(cx);
+        }
+        // The new active segment may grow past the start of one that a failed flush has begun.
+        if part.segments.active().start != active {
+            storage.flusher.free_unfinished(part, cx);
         }
     }
 

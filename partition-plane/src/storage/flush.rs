@@ -62,7 +62,7 @@ pub(crate) struct Flusher {
     /// The start offsets of the segments that failed flushes may have created. The partition does
     /// not list them until a flush succeeds.
     unfinished: BTreeSet<u64>,
-    /// A lower limit on the batches of a flush, after a lack of space. It starts at 1 and doubles
+    /// A tighter limit on the batches of a flush, after a lack of space. It starts at 1 and doubles
     /// with each success. Retention can remove only what a flush has completed, so a flush that
     /// never fits would keep the space that it has taken.
     batches_max: Option<usize>,
@@ -157,6 +157,14 @@ impl Flusher {
             for step in RemovalReason::Unfinished.remove_segment(&part.paths, start) {
                 cx.submit(part.queues.files(), step);
             }
+        }
+    }
+
+    /// Works like [`Self::remove_unfinished`], for a partition whose messages stay. A flush that
+    /// syncs `segments.end` may have recorded its segments there before it failed, so those remain.
+    pub(crate) fn free_unfinished(&mut self, part: &Partition, cx: &mut Context) {
+        if !part.syncs_end_file_on_flush(cx) {
+            self.remove_unfinished(part, cx);
         }
     }
 
@@ -407,7 +415,7 @@ impl Flusher {
             self.unfinished.extend(created.map(|piece| piece.start));
             // If not even one batch fits, later segments must give back the space that it needs.
             if error.kind == DiskErrorKind::NoSpace && self.batches_max.replace(1) == Some(1) {
-                self.remove_unfinished(part, cx);
+                self.free_unfinished(part, cx);
             }
             // A full disk fails every retry, so log less and less often.
             let (group, failures) = (part.id(), self.failures());
