@@ -310,7 +310,7 @@ impl Checkpoints {
         let (Some(state), Some(keys)) = (&self.state, keys) else {
             return false;
         };
-        // A restart adds up the entries. Only a full one cancels the consumer offsets of a later op.
+        // A restart adds up the entries. Only a full one cancels a later op's consumer offsets.
         let entry = if self.has_entry_after(state.op) {
             state.encode_full(part.spec.created_revision)
         } else {
