@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use biplane_journal::{DiskOp, DiskView as _};
-use biplane_partition_plane::{DurabilityPolicy, Limits, TopicOptions};
+use biplane_journal::{DiskErrorKind, DiskOp, DiskVerb, DiskView as _, Fault};
+use biplane_partition_plane::{DurabilityPolicy, Input, Limits, TopicOptions};
 
 use crate::full_disks::segment_bytes;
 use crate::held::{KEY, SEGMENT, SETTLE_TICKS, file, flushed, plane, restart_all, text};
@@ -189,5 +189,36 @@ fn a_restart_does_not_skip_the_messages_of_a_segment_that_stayed_empty() {
         world.tick(300);
         let all = Vec::from_iter((0..end).map(|number| (number, text(number))));
         (0..3).for_each(|node| assert_eq!(world.all_messages(node), all, "after {ticks} ticks"));
+    }
+}
+
+#[test]
+fn a_single_node_that_is_killed_after_a_failed_flush_skips_no_offset() {
+    // The second batch leaves space in its segment, or fills it.
+    for (durability, batches) in POLICIES.into_iter().flat_map(|it| [(it, 3), (it, 2)]) {
+        let topic = spec(TopicOptions {
+            durability,
+            segment_size: batches * batch_bytes(),
+            ..TopicOptions::default()
+        });
+        let mut single = Single::new(Limits::tiny());
+        single.open(topic.clone());
+        assert_eq!(single.send(0x77, 1, &[text(0)]).base_offset(), Some(0));
+        single.disk.fail(Fault {
+            verb: DiskVerb::Write,
+            path: Some(file(SEGMENT)),
+            kind: DiskErrorKind::NoSpace,
+            after: 0,
+        });
+        single.step(Input::Submit {
+            token: 1_000,
+            group: group(),
+            request: send_request(0x77, 2, &[text(1)]),
+        });
+        single.settle();
+        single.crash(Limits::tiny());
+        single.open(topic);
+        let answer = single.send(0x78, 1, &[text(1)]);
+        assert_eq!(answer.base_offset(), Some(1), "{durability:?}, {batches}");
     }
 }

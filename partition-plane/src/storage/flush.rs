@@ -410,18 +410,9 @@ impl Flusher {
             return None;
         };
         if let Some(error) = error {
-            self.backoff.fail(cx.now, cx.limits.disk_pause());
             let created = plan.parts[..begun].iter().filter(|piece| piece.creates);
             self.unfinished.extend(created.map(|piece| piece.start));
-            // If not even one batch fits, later segments must give back the space that it needs.
-            if error.kind == DiskErrorKind::NoSpace && self.batches_max.replace(1) == Some(1) {
-                self.free_unfinished(part, cx);
-            }
-            // A full disk fails every retry, so log less and less often.
-            let (group, failures) = (part.id(), self.failures());
-            if failures.is_power_of_two() {
-                tracing::warn!(%group, %error, failures, "flush failed, will retry");
-            }
+            self.on_failure(&error, part, cx);
             return None;
         }
         let written = Unsynced {
@@ -445,6 +436,27 @@ impl Flusher {
         self.batches_max =
             doubled.filter(|most| self.bytes > 0 && *most <= cx.limits.flush_batches_max);
         Some(written)
+    }
+
+    /// Prepares the retry of a failed flush.
+    fn on_failure(&mut self, error: &DiskError, part: &mut Partition, cx: &mut Context) {
+        self.backoff.fail(cx.now, cx.limits.disk_pause());
+        // If not even one batch fits, later segments must give back the space that it needs.
+        if error.kind == DiskErrorKind::NoSpace && self.batches_max.replace(1) == Some(1) {
+            self.free_unfinished(part, cx);
+        }
+        // A single node may have recorded the messages in `segments.end` already. A restart would
+        // report them as lost, although no client has seen them.
+        if !cx.is_replicated() && !part.syncs_end_file_on_flush(cx) {
+            part.manifest.written_end = part.segments.next_offset();
+            let write = part.write_end_file(false, cx);
+            cx.submit(part.queues.files(), write);
+        }
+        // A full disk fails every retry, so log less and less often.
+        let (group, failures) = (part.id(), self.failures());
+        if failures.is_power_of_two() {
+            tracing::warn!(%group, %error, failures, "flush failed, will retry");
+        }
     }
 }
 
