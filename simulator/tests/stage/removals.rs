@@ -114,6 +114,7 @@ impl Case {
             stage.play.run(STALLED);
 
             nodes.clone().for_each(|node| stage.play.crash(node, mode));
+            expected.has_torn_writes = mode == CrashMode::Torn;
             nodes.clone().for_each(|node| stage.play.start(node));
             stage.logins.clear();
             stage.settle();

@@ -23,8 +23,10 @@ pub(super) const VICTIMS: [Partition; 2] = [(0, 0), (0, 1)];
 pub(super) const SURVIVOR: Partition = (1, 0);
 /// Each payload is this text, and then the id of its message in eight digits.
 pub(super) const PAYLOAD: &str = "payload ";
-/// Milliseconds for which a request waits for a disk that may have stalled.
-const TIMEOUT: u64 = 150;
+/// Milliseconds for which a request waits if a disk may stall.
+pub(super) const STALL_TIMEOUT: u64 = 150;
+/// The same if all disks work. The first send to a new partition can take almost 200 ms.
+pub(super) const TIMEOUT: u64 = 500;
 
 pub(super) fn group_of((stream, partition): Partition) -> GroupId {
     GroupId::partition(stream, 0, partition).expect("small ids")
@@ -187,9 +189,15 @@ impl Request {
     }
 
     /// Sends the request, again only while it is refused without effect; whether it has succeeded.
-    pub(super) fn submit(self, stage: &mut Stage, durability: &str, message: u128) -> bool {
+    pub(super) fn submit(
+        self,
+        stage: &mut Stage,
+        durability: &str,
+        message: u128,
+        timeout: u64,
+    ) -> bool {
         let (operation, body) = self.encode(durability, message);
-        for _ in 0..TIMEOUT / 10 {
+        for _ in 0..timeout / 10 {
             if let Some(node) = stage.leader(self.group())
                 && let Some(mut call) = stage.call(node, operation, body.clone())
             {
@@ -197,7 +205,7 @@ impl Request {
                     *group = self.group();
                 }
                 let token = stage.play.call(node, call);
-                (stage.play).run_while_not(TIMEOUT, |play| play.answer(token).is_some());
+                (stage.play).run_while_not(timeout, |play| play.answer(token).is_some());
                 match stage.play.answer(token) {
                     Some(Answer::Replied { code: 0, .. }) => return true,
                     None | Some(Answer::Transient { maybe: true, .. }) => return false,

@@ -6,7 +6,7 @@ use biplane_journal::{DiskPath, read_file};
 use biplane_partition_plane::ConsumerKey;
 use biplane_wire::{GroupId, xxh3};
 
-use super::client::{self, PAYLOAD, Partition, Request, VICTIMS, group_of};
+use super::client::{self, PAYLOAD, Partition, Request, STALL_TIMEOUT, TIMEOUT, VICTIMS, group_of};
 use crate::stage::{PATIENCE, Stage};
 
 /// Messages in a full segment, with tiny limits.
@@ -38,6 +38,8 @@ pub(super) struct Expected {
     removed: BTreeSet<u128>,
     /// Retention takes effect a while after its request, and every other removal at once.
     has_retention: bool,
+    /// A crash has torn the unsynced writes, so an offset file may be half written.
+    pub(super) has_torn_writes: bool,
 }
 
 impl Expected {
@@ -48,6 +50,7 @@ impl Expected {
             earlier: Vec::new(),
             removed: BTreeSet::new(),
             has_retention: false,
+            has_torn_writes: false,
         }
     }
 
@@ -57,7 +60,7 @@ impl Expected {
 
     #[track_caller]
     pub(super) fn carry_out(&mut self, stage: &mut Stage, request: Request) {
-        let is_done = self.attempt(stage, request).is_ok();
+        let is_done = self.attempt_within(stage, request, TIMEOUT).is_ok();
         stage.expect(is_done, &format!("{request:?} succeeds"));
     }
 
@@ -66,8 +69,17 @@ impl Expected {
         stage: &mut Stage,
         request: Request,
     ) -> Result<(), Unanswered> {
+        self.attempt_within(stage, request, STALL_TIMEOUT)
+    }
+
+    fn attempt_within(
+        &mut self,
+        stage: &mut Stage,
+        request: Request,
+        timeout: u64,
+    ) -> Result<(), Unanswered> {
         let (message, metadata_before) = (stage.next().into(), metadata_digest(stage));
-        if !request.submit(stage, self.durability, message) {
+        if !request.submit(stage, self.durability, message, timeout) {
             return Err(Unanswered {
                 request,
                 message,
@@ -223,10 +235,13 @@ impl Expected {
                 ["offsets", "groups", id] => id.parse().ok().map(ConsumerKey::Group),
                 _ => None,
             };
-            // A start keeps the bytes that it cuts from a torn write, under the file's position.
-            let is_torn_end = folder.contains(".fenced.") && rest[0].contains(".log.");
+            // A start quarantines the bytes that it cuts from a torn segment, and a copy of a torn
+            // offset file.
+            let is_torn_copy = folder.contains(".fenced.")
+                && (rest[0].contains(".log.")
+                    || self.has_torn_writes && rest[0].starts_with("offsets-"));
             match content {
-                None if !is_torn_end => return Err("belongs to no partition"),
+                None if !is_torn_copy => return Err("belongs to no partition"),
                 Some(content) if key.is_some_and(|key| !content.offsets.contains_key(&key)) => {
                     return Err("is of a deleted offset");
                 }
