@@ -16,9 +16,10 @@ use std::time::{Duration, Instant};
 use clap::{ArgMatches, Args, FromArgMatches as _};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::deadline::parse_timeout;
+use super::terminal::Format;
 use super::words;
 use crate::config::{Config, Identity, KeyVariables, RosterNode, Variables};
 use crate::core::boot::formats::CURRENT_CONFIG;
@@ -54,6 +55,8 @@ struct MayStopArgs {
     /// Wait this long for the other nodes, such as 10m; without it, ask once
     #[arg(long, value_parser = parse_timeout)]
     timeout: Option<Duration>,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// The subcommand, for the binary's parser.
@@ -68,32 +71,30 @@ pub fn command() -> clap::Command {
 /// Runs the command to its end.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = MayStopArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    match runtime::block_on(check(&args)) {
-        Ok(StopDecision::MayStop) => {
-            words::say("The node may stop: a majority is ready without it.");
-            ExitCode::SUCCESS
-        }
-        Ok(StopDecision::BadCertificate) => {
-            words::complain("the node must not stop: renew the certificates first");
-            ExitCode::from(NEEDED)
-        }
-        Ok(StopDecision::BadKeys) => {
-            words::complain(
-                "the node must not stop: its next start would refuse these encryption keys. \
-                 Correct them, or run this command with all of the node's IGGY_ENCRYPTION_ \
-                 variables",
-            );
-            ExitCode::from(NEEDED)
-        }
-        Ok(StopDecision::Needed) => {
-            words::complain("the node must not stop: no majority is ready without it");
-            ExitCode::from(NEEDED)
-        }
+    let mut notes = Notes::default();
+    let decision = match runtime::block_on(check(&args, &mut notes)) {
+        Ok(decision) => decision,
         Err(error) => {
             words::complain(error);
-            ExitCode::FAILURE
+            return ExitCode::FAILURE;
         }
+    };
+    for subject in &notes.unchecked {
+        words::complain(format_args!("warning: not checked: {subject}"));
     }
+    let refusal = decision.refusal();
+    let json = json!({
+        "may_stop": refusal.is_none(), "reason": refusal.map(|(reason, _)| reason),
+        "problems": notes.problems, "unchecked": notes.unchecked,
+    });
+    let Some((_, explanation)) = refusal else {
+        let text = "The node may stop: a majority is ready without it.";
+        args.format.show(&json, [text]);
+        return ExitCode::SUCCESS;
+    };
+    words::complain(format_args!("the node must not stop: {explanation}"));
+    args.format.show(&json, None::<&str>);
+    ExitCode::from(NEEDED)
 }
 
 #[derive(Clone, Copy)]
@@ -102,6 +103,40 @@ enum StopDecision {
     Needed,
     BadCertificate,
     BadKeys,
+}
+
+impl StopDecision {
+    /// Why the node must not stop: the `reason` of `--json`, and the explanation for people.
+    fn refusal(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::MayStop => None,
+            Self::Needed => Some(("no_majority", "no majority is ready without it")),
+            Self::BadCertificate => Some(("certificates", "renew the certificates first")),
+            Self::BadKeys => Some((
+                "encryption_keys",
+                "its next start would refuse these encryption keys. Correct them, or run this \
+                 command with all of the node's IGGY_ENCRYPTION_ variables",
+            )),
+        }
+    }
+}
+
+/// The details of a decision.
+#[derive(Default)]
+struct Notes {
+    /// What kept the node from stopping in the last round.
+    problems: Vec<String>,
+    /// What the command could not check before it agreed.
+    unchecked: Vec<String>,
+}
+
+impl Notes {
+    /// Prints the new problems at once, because the command may go on waiting.
+    fn set_problems(&mut self, problems: Vec<String>) {
+        let news = problems.iter().filter(|it| !self.problems.contains(it));
+        news.for_each(words::complain);
+        self.problems = problems;
+    }
 }
 
 /// What the node's next start would make of its encryption keys.
@@ -141,7 +176,10 @@ impl Way {
     }
 }
 
-async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::Error>> {
+async fn check(
+    args: &MayStopArgs,
+    notes: &mut Notes,
+) -> Result<StopDecision, Box<dyn std::error::Error>> {
     let variables = Variables::of_process()?;
     let config = Config::without_secrets(args.config.as_deref(), &variables)?;
     let edited = Way::of(&config, args)
@@ -161,12 +199,11 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
             hidden.join(", ")
         )),
         KeyCheck::Refused(error) => {
-            words::complain(error);
+            notes.set_problems(vec![error]);
             return Ok(StopDecision::BadKeys);
         }
     };
     let mut verdict = StopDecision::Needed;
-    let mut shown = Vec::new();
     let began = Instant::now();
     let time_left = || {
         args.timeout
@@ -192,14 +229,11 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
                     .partition(|problem| is_out_of_reach(problem, running.is_some()));
                 obstacles.extend(problems.iter().map(TlsError::to_string));
                 if obstacles.is_empty() {
-                    for file in unchecked {
-                        words::complain(format_args!("warning: not checked: {file}"));
-                    }
-                    if let Some(reason) = &unchecked_keys {
-                        words::complain(format_args!(
-                            "warning: not checked: the encryption keys, because {reason}"
-                        ));
-                    }
+                    let files = unchecked.iter().map(TlsError::to_string);
+                    let keys =
+                        unchecked_keys.map(|why| format!("the encryption keys, because {why}"));
+                    notes.unchecked.extend(files.chain(keys));
+                    notes.problems.clear();
                     return Ok(StopDecision::MayStop);
                 }
                 verdict = StopDecision::BadCertificate;
@@ -210,9 +244,7 @@ async fn check(args: &MayStopArgs) -> Result<StopDecision, Box<dyn std::error::E
                 troubles
             }
         };
-        let news = troubles.iter().filter(|trouble| !shown.contains(*trouble));
-        news.for_each(words::complain);
-        shown = troubles;
+        notes.set_problems(troubles);
         match time_left() {
             Some(left) if !left.is_zero() => runtime::sleep(PAUSE.min(left)).await,
             _ => return Ok(verdict),

@@ -1,14 +1,15 @@
 //! What a command asks the person at the terminal, and how it shows them text that others chose.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
 
 use serde::Serialize;
 use serde_json::Value;
 
 use super::connect::{Cluster, Outcome};
 use super::status::table::items;
+use super::words;
 use crate::driver::observe::{is_unprintable, printable};
 
 /// Standard input may be a pipe of messages, so prompts use the terminal itself.
@@ -86,6 +87,26 @@ impl Consent {
 
     pub(super) fn can_be_asked() -> bool {
         has_person() && io::stdin().is_terminal()
+    }
+}
+
+// The flag `--json`. A doc comment would become the help of each command that has this.
+#[derive(clap::Args)]
+pub(super) struct Format {
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+impl Format {
+    /// Prints a result as one JSON object, or as lines for people. A closed pipe does not change
+    /// the exit code.
+    pub(super) fn show(&self, result: &Value, lines: impl IntoIterator<Item = impl Display>) {
+        if self.json {
+            let _ = writeln!(io::stdout(), "{}", json(result));
+        } else {
+            lines.into_iter().for_each(words::say);
+        }
     }
 }
 
