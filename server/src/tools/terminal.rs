@@ -91,7 +91,7 @@ impl Consent {
 }
 
 // The flag `--json`. A doc comment would become the help of each command that has this.
-#[derive(clap::Args)]
+#[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Format {
     /// Print JSON
     #[arg(long)]
@@ -106,6 +106,16 @@ impl Format {
             let _ = writeln!(io::stdout(), "{}", json(result));
         } else {
             lines.into_iter().for_each(words::say);
+        }
+    }
+
+    /// Prints a line about the work in progress. With `--json` it goes to standard error, so that
+    /// standard output has only JSON.
+    pub(super) fn note(&self, line: impl Display) {
+        if self.json {
+            words::complain(line);
+        } else {
+            words::say(line);
         }
     }
 }
