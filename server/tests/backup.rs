@@ -17,6 +17,7 @@ mod full_stores;
 mod generations;
 mod held;
 mod histories;
+mod json;
 mod key_changes;
 mod later_runs;
 mod losses;

@@ -37,6 +37,7 @@ use super::archive::{Archive, ArchiveError};
 use super::connect;
 use super::deadline::parse_timeout;
 use super::store::{Access, Location, StoreError};
+use super::terminal::Format;
 use super::words;
 use crate::core::export::Incarnation;
 use crate::driver::net::tls::TlsError;
@@ -65,10 +66,11 @@ struct BackupArgs {
     #[arg(long, conflicts_with = "quick")]
     check_all: bool,
     /// Replace a backup of another cluster, of this one before it was restored or lost data, or
-    /// one that is too damaged to tell
+    /// one that is too damaged to tell. What only that backup has is lost
     #[arg(long)]
     replace: bool,
-    /// Keep this many generations, the new one included [default: as in the last run, at first 1]
+    /// Keep this many generations, the new one included, and delete the older ones [default: as in
+    /// the last run, at first 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=KEEP_MAX))]
     keep: Option<u16>,
     /// Run again at this interval, such as 10s, and at once at a freeze, until a generation is
@@ -78,6 +80,8 @@ struct BackupArgs {
     /// Show the generations, the newest first, and copy nothing
     #[arg(long, conflicts_with_all = ["keep", "quick", "check_all", "replace", "every"])]
     list: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -131,7 +135,8 @@ pub fn command() -> clap::Command {
     let help = "User who may manage servers, users and streams";
     command.mut_arg("username", |it| it.help(help)).about(
         "Copy a running cluster into a directory or an S3 bucket; a later run copies only what is \
-         new. Exit code 0: the backup is complete; 1: it is not, and an earlier one is intact",
+         new, and deletes the generations beyond --keep. Exit code 0: the backup is complete; 1: \
+         it is not, and an earlier one is intact",
     )
 }
 
@@ -144,7 +149,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let location = Location::parse(&args.directory)?;
     if args.list {
-        return list::list(&location, args.timeout);
+        return list::list(&location, args.timeout, args.format);
     }
     if let Some(interval) = args.every {
         return feed::feed(args, &location, interval);
@@ -155,7 +160,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let watch = FreezeWatch::new(&client);
     let outcome = run::run(&client, &archive, &plan, &watch)?;
     outcome.tidy(&archive, Sweep::InTurn, &watch);
-    report::in_full(&outcome, &location);
+    report::in_full(&outcome, &location, args.format);
     Ok(())
 }
 

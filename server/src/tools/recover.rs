@@ -12,11 +12,12 @@ use biplane_journal::{Identity, decode_superblock};
 use biplane_metadata_plane::state::users::{ROOT_USER_ID, UserStatus};
 use biplane_wire::GroupId;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
+use serde_json::{Value, json};
 
 use super::connect::random_text;
 use super::files::partition_folder;
 use super::source::{Foreign, Severity, Source, SourceError};
-use super::terminal;
+use super::terminal::{self, Format};
 use crate::config::{Config, ConfigError, Variables, read_file};
 use crate::core::boot::operator_commands::parse_group;
 use crate::core::boot::{self, Order, OrderKind};
@@ -58,7 +59,7 @@ enum Action {
         location: Location,
     },
     /// At its next start, make this node give up the damaged messages that no connected replica
-    /// can repair. Polls then skip their offsets
+    /// can repair. Those messages are lost, and polls skip their offsets
     AcceptDamage {
         /// STREAM/TOPIC/PARTITION by number, as `biplane status` and `biplane verify` print it;
         /// without any, every partition
@@ -67,9 +68,9 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Give root a new password, and print it. After its next start this node takes the lead and
-    /// commits the change, unless root's password has changed meanwhile. A deactivated root loses
-    /// its sessions and tokens, and is activated
+    /// Replace root's password, and print the new one. After its next start this node takes the
+    /// lead and commits the change, unless root's password has changed meanwhile. A deactivated
+    /// root is activated, and its sessions and tokens are deleted
     RootPassword {
         /// Take the password from the first line of standard input
         #[arg(long)]
@@ -95,6 +96,8 @@ struct Location {
     /// Refuse unless the data folder belongs to this replica
     #[arg(long)]
     replica_id: Option<u8>,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -169,14 +172,21 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
         } => root_password(&location, password_stdin),
     };
     match outcome {
-        Ok(text) => {
-            println!("{text}");
-            ExitCode::SUCCESS
-        }
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("biplane: {error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+impl Location {
+    /// Prints the result of a command on `folder`. In JSON, `text` is the field `effect` beside the
+    /// command's own `fields`.
+    fn show(&self, folder: &Path, mut fields: Value, text: &str) {
+        fields["data"] = json!(folder.to_string_lossy());
+        fields["effect"] = json!(text.replace('\n', " "));
+        self.format.show(&fields, text.lines());
     }
 }
 
@@ -227,14 +237,26 @@ impl Stopped {
         Ok(Self { folder, identity })
     }
 
-    /// Adds to an order, and lists the groups that it covers now, or says `all`.
-    fn order(&self, kind: OrderKind, groups: &[GroupId], all: &str) -> Result<String, FolderError> {
+    /// Adds to an order. Returns the groups that it covers now, as text and as fields of JSON. The
+    /// text is `all` if it covers every group.
+    fn order(
+        &self,
+        kind: OrderKind,
+        groups: &[GroupId],
+        all: &str,
+    ) -> Result<(String, Value), FolderError> {
         let order = BootFolder::of(self.folder.path()).run(|it| Order::give(it, kind, groups))?;
-        Ok(if order.all {
-            all.to_owned()
+        let (text, names) = if order.all {
+            (all.to_owned(), Vec::new())
         } else {
-            order.names().join(", ")
-        })
+            (order.names().join(", "), order.names())
+        };
+        let file = self.folder.path().join(kind.file());
+        let fields = json!({
+            "all": order.all, "groups": names,
+            "order_file": file.to_string_lossy(), "may_lose_data": true,
+        });
+        Ok((text, fields))
     }
 
     fn is_single_node(&self) -> bool {
@@ -251,17 +273,20 @@ fn stored_identity(folder: &Path) -> Option<Identity> {
     })
 }
 
-fn rejoin(location: &Location) -> Result<String, RecoverError> {
+fn rejoin(location: &Location) -> Result<(), RecoverError> {
     let node = Stopped::open(location)?;
     if node.is_single_node() {
         return Err(RecoverError::SingleNode);
     }
     BootFolder::of(node.folder.path()).run(boot::rejoin)?;
-    Ok(format!(
+    let text = format!(
         "{} is marked as restored from a copy.\n\
          Start the node. It neither votes nor leads until it has caught up with the others.",
         node.folder.path().display()
-    ))
+    );
+    let fields = json!({ "may_lose_data": false });
+    location.show(node.folder.path(), fields, &text);
+    Ok(())
 }
 
 /// A missing directory proves nothing: it may be lost, or not made yet. Where the metadata is
@@ -297,7 +322,7 @@ fn adopt(
     location: &Location,
     partitions: &[GroupId],
     accept_loss: bool,
-) -> Result<String, RecoverError> {
+) -> Result<(), RecoverError> {
     let mut found = foreign_folders(location)?;
     for group in partitions {
         let why = match found.get(group) {
@@ -314,10 +339,14 @@ fn adopt(
     if let Some((group, _)) = after_crash.filter(|_| !accept_loss) {
         return Err(RecoverError::CopyAfterCrash(group_number(*group)));
     }
-    if found.is_empty() {
-        return Ok("No directory is a copy from another history; nothing was changed.".to_owned());
-    }
     let node = Stopped::open(location)?;
+    let names = Vec::from_iter(found.keys().copied().map(group_number));
+    let fields = json!({ "groups": names, "may_lose_data": after_crash.is_some() });
+    if found.is_empty() {
+        let text = "No directory is a copy from another history; nothing was changed.";
+        location.show(node.folder.path(), fields, text);
+        return Ok(());
+    }
     for group in found.keys() {
         BootFolder::of(node.folder.path())
             .run(|files| boot::remove_folder_owner(files, &partition_folder(*group)))?;
@@ -331,13 +360,19 @@ fn adopt(
              files streams/*.tail, these directories LACK its newest messages:\nstart and stop \
              that cluster, then copy and adopt them again."
     };
-    let names = Vec::from_iter(found.into_keys().map(group_number)).join(", ");
-    Ok(format!(
-        "The next start opens: {names}.\nMessages and offsets are those of the copy.{peers}"
-    ))
+    let loss = match after_crash {
+        Some(_) => "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG IS LOST.",
+        None => "",
+    };
+    let text = format!(
+        "The next start opens: {}.\nMessages and offsets are those of the copy.{loss}{peers}",
+        names.join(", ")
+    );
+    location.show(node.folder.path(), fields, &text);
+    Ok(())
 }
 
-fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, RecoverError> {
+fn force_lead(location: &Location, group: Option<GroupId>) -> Result<(), RecoverError> {
     if let Some(group) = group.filter(|it| *it != GroupId::METADATA) {
         // Reading takes a lock of its own.
         let folder = Stopped::open(location)?.folder.path().to_owned();
@@ -356,7 +391,7 @@ fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, Rec
     }
     let node = Stopped::open(location)?;
     let kind = OrderKind::ForceLead;
-    let groups = node.order(kind, group.as_slice(), "every group")?;
+    let (groups, fields) = node.order(kind, group.as_slice(), "every group")?;
     let effect = if node.is_single_node() {
         "A partition whose directory is missing starts empty, and its offsets continue above all \
          earlier ones.\nITS MESSAGES ARE LOST."
@@ -377,14 +412,16 @@ fn force_lead(location: &Location, group: Option<GroupId>) -> Result<String, Rec
             messages.display()
         );
     }
-    Ok(format!(
+    let text = format!(
         "The next start of this node, and only that one, forces: {groups}.\n{effect}\n\
          To withdraw the order, delete {}.",
         node.folder.path().join(kind.file()).display()
-    ))
+    );
+    location.show(node.folder.path(), fields, &text);
+    Ok(())
 }
 
-fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, RecoverError> {
+fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<(), RecoverError> {
     let node = Stopped::open(location)?;
     for &group in partitions.iter().filter(|it| it.unpack().is_some()) {
         if !node.folder.path().join(partition_folder(group)).is_dir() {
@@ -392,22 +429,24 @@ fn accept_damage(location: &Location, partitions: &[GroupId]) -> Result<String, 
         }
     }
     let kind = OrderKind::AcceptDamage;
-    let groups = node.order(kind, partitions, "every partition")?;
+    let (groups, fields) = node.order(kind, partitions, "every partition")?;
     let peers = if node.is_single_node() {
         ""
     } else {
         "It first asks the other nodes for a good copy, so they should all be running.\n"
     };
-    Ok(format!(
+    let text = format!(
         "The next start of this node, and only that one, verifies and accepts damage in: \
          {groups}.\n{peers}DAMAGED MESSAGES WITHOUT A GOOD COPY ARE LOST, and polls skip their \
          offsets.\nTheir bytes are kept in a .fenced directory. To withdraw the order, delete {}.",
         node.folder.path().join(kind.file()).display()
-    ))
+    );
+    location.show(node.folder.path(), fields, &text);
+    Ok(())
 }
 
-/// Only a generated password goes to standard output.
-fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverError> {
+/// Without `--json`, a generated password is all that goes to standard output.
+fn root_password(location: &Location, is_given: bool) -> Result<(), RecoverError> {
     // Reading takes a lock of its own.
     let folder = Stopped::open(location)?.folder.path().to_owned();
     let root = Source::with_node(&folder, |source| {
@@ -449,16 +488,23 @@ fn root_password(location: &Location, is_given: bool) -> Result<String, RecoverE
         UserStatus::Inactive => "That user is deactivated, so the node also",
         UserStatus::Active => "If that user has been deactivated, the node also",
     };
+    let order_file = folder.join(RootPasswordReset::FILE);
     let text = format!(
         "Start the node. It sets the password of {:?}, and logs recover_root_password.\n\
          {status} ends its sessions, deletes its tokens, and reactivates it.\n{lead}\
          To withdraw the order, delete {}.",
         root.username,
-        folder.join(RootPasswordReset::FILE).display()
+        order_file.display()
     );
-    if is_given {
-        return Ok(text);
+    if is_given || location.format.json {
+        let fields = json!({
+            "username": root.username.to_string(), "password": (!is_given).then_some(password),
+            "order_file": order_file.to_string_lossy(), "may_lose_data": false,
+        });
+        location.show(&folder, fields, &text);
+    } else {
+        eprintln!("{text}\nThis password is shown only once:");
+        println!("{password}");
     }
-    eprintln!("{text}\nThis password is shown only once:");
-    Ok(password)
+    Ok(())
 }

@@ -17,6 +17,7 @@ mod keys;
 mod metadata;
 mod pursuit;
 mod record;
+mod report;
 mod round;
 mod scrub;
 mod segments;
@@ -31,11 +32,11 @@ use std::process::ExitCode;
 use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
-use self::cuts::Piece;
 use self::held::{Finished, StandbyReadError, StandbyReader};
 use self::history::Direction;
 use self::pursuit::Pursuit;
 use self::record::Record;
+use self::report::Report;
 use self::round::{Run, Standby};
 use self::space::Budget;
 use self::target::{State, Target};
@@ -45,6 +46,7 @@ use super::files::FileError;
 use super::progress::Progress;
 use super::source::{Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::{Access, Location, StoreError};
+use super::terminal::Format;
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
 
@@ -71,11 +73,12 @@ struct RestoreArgs {
     /// leaves those too
     #[arg(long)]
     drop_damaged_tails: bool,
-    /// Leave out the messages in damaged or missing files of a backup, and list their offsets
+    /// Leave out the messages in damaged or missing files of a backup, and list their offsets.
+    /// Those messages are lost
     #[arg(long)]
     accept_damage: bool,
-    /// Keep the folder up to date with the backup, as a standby. A run with --generation ends
-    /// this one, and makes the folder ready to serve
+    /// Keep the folder up to date with the backup, as a standby, and delete from it what the backup
+    /// no longer has. A run with --generation ends this one, and makes the folder ready to serve
     #[arg(long, conflicts_with_all = ["generation", "accept_damage", "drop_damaged_tails"])]
     follow: bool,
     /// Where a standby writes its age for Prometheus, besides standby.prom in the data folder
@@ -83,6 +86,8 @@ struct RestoreArgs {
     metrics_file: Option<PathBuf>,
     #[command(flatten)]
     choice: Choice,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -155,6 +160,8 @@ struct Node {
     identity: NodeIdentity,
     cluster_name: String,
     data: PathBuf,
+    /// How the command reports on this node.
+    format: Format,
 }
 
 impl RestoreError {
@@ -182,8 +189,9 @@ impl RestoreError {
 pub fn command() -> clap::Command {
     RestoreArgs::augment_args(clap::Command::new(NAME)).about(
         "Build a node's data folder from a backup, or from the copy of a stopped node. Run it for \
-         every node of the new cluster, with the arguments of `serve`. With --follow the folder \
-         is a standby, which a last run with --generation finishes in seconds",
+         every node of the new cluster, with the arguments of `serve`. It overwrites no node's \
+         data. With --follow the folder is a standby, which a last run with --generation finishes \
+         in seconds",
     )
 }
 
@@ -212,6 +220,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         data: data.to_owned(),
         config_file: args.config.clone(),
         config,
+        format: args.format,
     };
     if args.follow {
         let metrics = args.metrics_file.as_deref();
@@ -240,7 +249,8 @@ fn from_source(node: &Node, location: &Location, args: &RestoreArgs) -> Result<(
                     && pursuit.goes_on(u64::MAX) => {}
             Err(error) => return Err(error),
         }
-        words::say("A run has removed the generation meanwhile. Going on with the latest.");
+        args.format
+            .note("A run has removed the generation meanwhile. Going on with the latest.");
     }
 }
 
@@ -358,16 +368,16 @@ fn complete(
         checked => checked?,
     }
     standby.target.begin(node)?;
-    let mut gaps = 0;
+    let mut left_out = Vec::new();
     let mut accept = |finding: &Finding| {
         let is_accepted = match finding.severity {
             Severity::Tail => args.drop_damaged_tails,
             _ => args.accept_damage,
         };
         if is_accepted {
-            gaps += 1;
             let gap = finding.describe(&source.metadata.state);
-            words::say(format_args!("left out: {gap}"));
+            args.format.note(format_args!("left out: {gap}"));
+            left_out.push(finding.clone());
         }
         is_accepted
     };
@@ -392,68 +402,14 @@ fn complete(
         };
     }
     let (copied_bytes, forecast) = finished?;
-    let partitions = words::counted(standby.record.partitions.len() as u64, "partition");
-    let messages = words::messages(standby.record.all_pieces().map(Piece::messages).sum());
-    let key = match source.key_fingerprint()? {
-        _ if source.used_keys().required().count() > 1 => {
-            ", encrypted with the encryption.key and encryption.previous_keys of the source"
-        }
-        Some(_) => ", encrypted with the encryption.key of the source",
-        None => "",
+    let report = Report {
+        node,
+        source,
+        record: &standby.record,
+        copied_bytes,
+        left_out,
+        forecast,
     };
-    let gaps = match gaps {
-        0 => String::new(),
-        count => format!(
-            ", with {} that all nodes must list alike",
-            words::counted(count, "gap")
-        ),
-    };
-    words::say(format_args!(
-        "Restored the {} into {}: {partitions}, {messages}{key}{gaps}. Copied in this run: {}.",
-        source.title,
-        node.data.display(),
-        words::bytes(copied_bytes),
-    ));
-    forecast.tell();
-    if let Some(warning) = keys::warning(node, &source.used_keys()) {
-        words::complain(warning);
-    }
-    tell_next_steps(node, source);
+    report.show()?;
     Ok(Attempt::Finished)
-}
-
-fn tell_next_steps(node: &Node, source: &Source<'_>) {
-    const RESTART: &str = "Its offsets are given out again, so restart every consumer that has \
-                           read beyond it, before producers send.";
-    let later = match &source.origin {
-        Origin::Backup { later, .. } => later.as_ref(),
-        Origin::Node(_) => None,
-    };
-    if let Some((name, _)) = later {
-        words::say(format_args!("The backup has a later generation, {name}."));
-    }
-    // Under one freeze nothing changes, so any other run has followed its end.
-    let is_undone =
-        |manifest: &Manifest| later.is_some_and(|(_, freeze)| *freeze != manifest.freeze);
-    words::say(match source.manifest() {
-        Some(manifest) if manifest.is_final() && !is_undone(manifest) => format!(
-            "The generation is final: unless its freeze was undone, {} has all that the old \
-             cluster has acknowledged, and running clients carry on.",
-            manifest.generation()
-        ),
-        Some(manifest) => format!(
-            "The generation is not final: {} lacks what was acknowledged after {}. {RESTART}",
-            manifest.generation(),
-            words::time(manifest.began_at)
-        ),
-        None => format!("The copy lacks what its node had not received. {RESTART}"),
-    });
-    words::say(match node.identity.replica_count {
-        1 => "It is the data folder of a single node. Start it.".to_owned(),
-        count => format!(
-            "It is the data folder of node {} of {count} in cluster {:?}. Restore the other nodes \
-             from the same source, then start all of them.",
-            node.identity.replica, node.cluster_name
-        ),
-    });
 }

@@ -14,6 +14,7 @@ use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
+use serde_json::{Value, json};
 
 pub(super) use self::backup::Checked;
 pub(super) use self::foreign::Foreign;
@@ -25,6 +26,7 @@ use super::progress::Progress;
 use super::store::{Access, Location, StoreError};
 use super::words;
 use crate::core::group_specs;
+use crate::core::monitor::group_number;
 use crate::core::used_keys::UsedKeys;
 use crate::driver::storage::boot_folder::FINGERPRINT;
 use crate::driver::storage::file_disk::FileView;
@@ -96,6 +98,18 @@ pub(super) enum Severity {
     Removed,
 }
 
+impl Severity {
+    /// The word that precedes a finding in the output of `verify`, and its `kind` in JSON.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Data | Self::Tail | Self::Bookkeeping => "damaged",
+            Self::Misplaced => "misplaced",
+            Self::Incomplete => "incomplete",
+            Self::Unread | Self::Removed => "unreadable",
+        }
+    }
+}
+
 /// Something that is wrong in a directory.
 #[derive(Debug, Clone)]
 pub(super) struct Finding {
@@ -108,7 +122,7 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    fn new(severity: Severity, group: Option<GroupId>, text: impl ToString) -> Self {
+    pub(super) fn new(severity: Severity, group: Option<GroupId>, text: impl ToString) -> Self {
         Self {
             severity,
             group,
@@ -126,6 +140,25 @@ impl Finding {
         } else {
             format!("{}: {}", place.join(", "), self.text)
         }
+    }
+
+    /// Without `state`, the names of stream and topic are null.
+    pub(super) fn to_json(&self, state: Option<&MetadataState>) -> Value {
+        let key = self.group.and_then(|group| group.unpack());
+        let stream = key.and_then(|key| state?.streams().by_id().get(&key.stream));
+        let topic = key.and_then(|key| stream?.topics().get(&key.topic));
+        let offsets = self.offsets.as_ref();
+        let bounded = offsets.filter(|offsets| offsets.end != u64::MAX);
+        json!({
+            "kind": self.severity.label(),
+            "group": self.group.map(group_number),
+            "stream": stream.map(|stream| stream.name.to_string()),
+            "topic": topic.map(|topic| topic.name.to_string()),
+            "partition": key.map(|key| key.partition),
+            "first_offset": offsets.map(|offsets| offsets.start),
+            "last_offset": bounded.map(|offsets| offsets.end.saturating_sub(1).max(offsets.start)),
+            "text": self.text,
+        })
     }
 }
 

@@ -1,16 +1,20 @@
 //! `biplane verify`: reads every byte of a stopped node's data folder, a standby or a backup, and
 //! lists the damage. It changes nothing.
 
+mod report;
+
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
+use self::report::{Report, Summary};
 use super::progress::Progress;
 use super::restore::held::{Finished, StandbyReadError, StandbyReader};
 use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
+use super::terminal::Format;
 use super::words;
 
 /// Name of the subcommand.
@@ -49,6 +53,8 @@ struct VerifyArgs {
     directory: PathBuf,
     #[command(flatten)]
     choice: Choice,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// The subcommand, to be added to [`crate::tools::cli::Cli`].
@@ -62,13 +68,18 @@ pub fn command() -> clap::Command {
 /// Runs the subcommand that [`command`] parsed.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = VerifyArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    ExitCode::from(verify_all(&args).unwrap_or_else(refuse))
+    let mut report = Report::new(args.format);
+    let code = verify_all(&args, &mut report).unwrap_or_else(|error| refuse(error, &mut report));
+    if code != FAILED {
+        report.finish(code == INTACT);
+    }
+    ExitCode::from(code)
 }
 
 /// Damage in any generation decides the exit code.
-fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
+fn verify_all(args: &VerifyArgs, report: &mut Report) -> Result<u8, SourceError> {
     let location = Location::parse(&args.directory)?;
-    if let Some(code) = verify_standby(&location, &args.choice) {
+    if let Some(code) = verify_standby(&location, &args.choice, report) {
         return Ok(code);
     }
     let checked = Checked::default();
@@ -82,9 +93,9 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
         let mut is_outlasted = false;
         Source::with_each(&location, &args.choice, &checked, |source| {
             let code = match source {
-                Ok(source) => verify(source, REPAIR_BACKUP, at_removal),
+                Ok(source) => verify(source, REPAIR_BACKUP, at_removal, report),
                 Err(error) if error.is_removal() => None,
-                Err(error) => Some(refuse(error)),
+                Err(error) => Some(refuse(error, report)),
             };
             is_outlasted |= code.is_none();
             worst = worst.max(code);
@@ -96,7 +107,8 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
         if !is_outlasted || worst > Some(INTACT) || pass == PASSES_MAX {
             break;
         }
-        words::say("A run has removed a generation meanwhile. Going on with the latest.");
+        args.format
+            .note("A run has removed a generation meanwhile. Going on with the latest.");
     }
     Ok(worst.unwrap_or_else(|| {
         words::complain("runs have removed each generation before it could be opened");
@@ -105,99 +117,84 @@ fn verify_all(args: &VerifyArgs) -> Result<u8, SourceError> {
 }
 
 /// `None` unless the place is a standby.
-fn verify_standby(location: &Location, choice: &Choice) -> Option<u8> {
+fn verify_standby(location: &Location, choice: &Choice, report: &mut Report) -> Option<u8> {
     let held =
         StandbyReader::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;
     let code = held.and_then(|held| {
-        Ok(verify(held.source()?, REPAIR_STANDBY, AtRemoval::Fail).unwrap_or(FAILED))
+        Ok(verify(held.source()?, REPAIR_STANDBY, AtRemoval::Fail, report).unwrap_or(FAILED))
     });
     Some(code.unwrap_or_else(|error: StandbyReadError| {
-        words::complain(&error);
+        report.error(&error, error.is_damage());
         if error.is_damage() { DAMAGED } else { FAILED }
     }))
 }
 
-fn refuse(error: SourceError) -> u8 {
-    words::complain(&error);
+fn refuse(error: SourceError, report: &mut Report) -> u8 {
+    report.error(&error, error.is_damage());
     if error.is_damage() { DAMAGED } else { FAILED }
 }
 
 /// `repair` is the advice for a damaged generation. `None` means [`AtRemoval::Leave`].
-fn verify(source: Source<'_>, repair: &str, at_removal: AtRemoval) -> Option<u8> {
+fn verify(
+    source: Source<'_>,
+    repair: &str,
+    at_removal: AtRemoval,
+    report: &mut Report,
+) -> Option<u8> {
     let specs = source.specs();
-    let total = specs.iter().map(|it| source.partitions.bytes(it)).sum();
-    let progress = Progress::start("Verifying", total, words::bytes);
-    let mut damaged = 0;
-    let mut incomplete = 0;
-    let mut misplaced = 0;
-    let mut report = |finding: &Finding| {
-        let (label, count) = match finding.severity {
-            Severity::Data | Severity::Tail | Severity::Bookkeeping => ("damaged", &mut damaged),
-            Severity::Misplaced => ("misplaced", &mut misplaced),
-            Severity::Incomplete | Severity::Unread | Severity::Removed => {
-                ("incomplete", &mut incomplete)
-            }
-        };
-        *count += 1;
+    let bytes = specs.iter().map(|it| source.partitions.bytes(it)).sum();
+    let progress = Progress::start("Verifying", bytes, words::bytes);
+    let mut problems = Vec::new();
+    let mut found = |finding: Finding| {
         progress.clear();
-        let text = finding.describe(&source.metadata.state);
-        words::say(format_args!("{label}: {text}"));
+        report.announce(&source, &finding);
+        problems.push(finding);
     };
-    source.findings.iter().for_each(&mut report);
-    let mut skipped = 0;
+    source.findings.iter().cloned().for_each(&mut found);
+    let mut skipped_files = 0;
     for spec in &specs {
         for finding in source.partitions.check(spec, &progress) {
             match (finding.severity, at_removal) {
-                (Severity::Removed, AtRemoval::Skip) => skipped += 1,
+                (Severity::Removed, AtRemoval::Skip) => skipped_files += 1,
                 (Severity::Removed, AtRemoval::Leave) => {
                     progress.clear();
                     return None;
                 }
                 (Severity::Removed | Severity::Unread, _) => {
                     progress.clear();
-                    words::complain(format_args!("{}. The rest is not checked", finding.text));
+                    let text = format!("{}. The rest is not checked", finding.text);
+                    report.error(text, false);
                     return Some(FAILED);
                 }
-                _ => report(&finding),
+                _ => found(finding),
             }
         }
     }
     progress.finish();
-    if skipped > 0 {
-        let files = words::counted(skipped, "file");
-        words::say(format_args!(
-            "Left out {files} that later runs have removed."
-        ));
-    }
+    let is_intact = problems.is_empty();
+    let summary = Summary {
+        partitions: specs.len() as u64,
+        bytes,
+        skipped_files,
+        advice: (!is_intact).then(|| advice(&source, &problems, repair)),
+        problems,
+    };
+    report.add(&source, &summary);
+    Some(if is_intact { INTACT } else { DAMAGED })
+}
 
-    let (title, total) = (&source.title, words::bytes(total));
-    let partitions = words::counted(specs.len() as u64, "partition");
-    let problems = damaged + incomplete + misplaced;
-    if problems == 0 {
-        words::say(format_args!(
-            "The {title} is intact: {partitions}, {total}."
-        ));
-        return Some(INTACT);
+fn advice<'a>(source: &Source<'_>, problems: &[Finding], repair: &'a str) -> &'a str {
+    let has = |severity| problems.iter().any(|problem| problem.severity == severity);
+    if matches!(source.origin, Origin::Backup { .. }) {
+        repair
+    } else if has(Severity::Data) || has(Severity::Tail) || has(Severity::Bookkeeping) {
+        "In a cluster, start the node: it repairs itself from its peers when a poll or the scrub \
+         meets the damage. To scrub now, set IGGY_PARTITION_SCRUB_INTERVAL=1s for that start. If \
+         no node has a good copy, restore a backup, or accept the loss with `biplane recover \
+         accept-damage STREAM/TOPIC/PARTITION`."
+    } else if has(Severity::Misplaced) {
+        "No file is damaged. Follow the advice for each directory before you start the node."
+    } else {
+        "Start the node: it fetches the rest from its peers."
     }
-    let problems = words::counted(problems, "problem");
-    words::say(format_args!(
-        "The {title} has {problems}; checked {partitions}, {total}."
-    ));
-    if (source.findings.iter()).any(|it| it.severity != Severity::Bookkeeping) {
-        words::say("Only the partitions that the readable metadata names were checked.");
-    }
-    words::say(match (&source.origin, damaged) {
-        (Origin::Backup { .. }, _) => repair,
-        (Origin::Node(_), 0) if misplaced > 0 => {
-            "No file is damaged. Follow the advice for each directory before you start the node."
-        }
-        (Origin::Node(_), 0) => "Start the node: it fetches the rest from its peers.",
-        (Origin::Node(_), _) => {
-            "In a cluster, start the node: it repairs itself from its peers when a poll or the \
-             scrub meets the damage. To scrub now, set IGGY_PARTITION_SCRUB_INTERVAL=1s for that \
-             start. If no node has a good copy, restore a backup, or accept the loss with \
-             `biplane recover accept-damage STREAM/TOPIC/PARTITION`."
-        }
-    });
-    Some(DAMAGED)
 }

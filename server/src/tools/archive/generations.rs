@@ -86,6 +86,14 @@ impl Archive {
         Ok(self.earlier.len() + 1)
     }
 
+    /// The generations that are no longer kept once `next` is committed, the newest first.
+    pub(in crate::tools) fn replaced_by(&self, next: &Manifest) -> Vec<Generation> {
+        let mut known = self.latest_name.iter().chain(&self.earlier).cloned();
+        let interim = self.is_latest_interim().then(|| known.next()).flatten();
+        let surplus = known.skip(next.keep.saturating_sub(1));
+        interim.into_iter().chain(surplus).collect()
+    }
+
     /// Makes this the latest generation. Its chunks must be durable, and its snapshot too unless
     /// that is given.
     pub(in crate::tools) fn commit(

@@ -5,34 +5,56 @@ use std::collections::BTreeMap;
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::streams::{Stream, Topic};
 use biplane_metadata_plane::state::users::{User, Users};
+use serde::Serialize;
 
 use crate::tools::archive::Part;
 
 /// The metadata and the partitions of one run.
 pub(super) type Content<'a> = (&'a MetadataState, &'a BTreeMap<u64, Part>);
 
-/// The kinds of things that differ, in words. What retention has removed is no change: it goes on
-/// without clients.
+/// A kind of thing that differs between two runs.
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Change {
+    Messages,
+    ConsumerOffsets,
+    Streams,
+    Users,
+}
+
+impl Change {
+    pub(super) fn words(self) -> &'static str {
+        match self {
+            Self::Messages => "messages",
+            Self::ConsumerOffsets => "consumer offsets",
+            Self::Streams => "streams, topics or consumer groups",
+            Self::Users => "users or access tokens",
+        }
+    }
+}
+
+/// The kinds of things that differ. What retention has removed is no change: it goes on without
+/// clients.
 pub(super) fn between(
     then: Content<'_>,
     now: Content<'_>,
     is_first_root_hash: impl Fn(&str) -> bool,
-) -> Vec<&'static str> {
+) -> Vec<Change> {
     let (old_state, old_parts) = then;
     let (new_state, new_parts) = now;
     let (old_streams, new_streams) = (old_state.streams(), new_state.streams());
     let kinds = [
-        ("messages", ends(old_parts).eq(ends(new_parts))),
+        (Change::Messages, ends(old_parts).eq(ends(new_parts))),
         (
-            "consumer offsets",
+            Change::ConsumerOffsets,
             consumer_offsets(old_parts).eq(consumer_offsets(new_parts)),
         ),
         (
-            "streams, topics or consumer groups",
+            Change::Streams,
             agree(old_streams.by_id(), new_streams.by_id(), is_same_stream),
         ),
         (
-            "users or access tokens",
+            Change::Users,
             are_same_users(old_state.users(), new_state.users(), is_first_root_hash),
         ),
     ];

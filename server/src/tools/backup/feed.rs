@@ -51,7 +51,8 @@ pub(super) fn feed(
     stop::listen()?;
     match repeat(args, location, interval) {
         Err(BackupError::Stopped) => {
-            words::say("Stopped by a signal, without a final generation.");
+            args.format
+                .note("Stopped by a signal, without a final generation.");
             stop::end()
         }
         ended => ended,
@@ -81,7 +82,7 @@ fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<
         match turn {
             Ok(client) => {
                 if complained_at.take().is_some() {
-                    words::say("The backup is up to date again.");
+                    args.format.note("The backup is up to date again.");
                 }
                 pause = pause.max(interval.saturating_sub(began.elapsed()));
                 connected = Some(client);
@@ -126,9 +127,9 @@ impl Feed<'_> {
         let watch = FreezeWatch::new(client);
         let outcome = run::run(client, &archive, &self.plan(effort), &watch)?;
         if self.last.is_none() || outcome.manifest.is_final() {
-            report::in_full(&outcome, self.location)
+            report::in_full(&outcome, self.location, self.args.format)
         } else {
-            report::in_brief(&outcome)
+            report::in_brief(&outcome, self.location, self.args.format)
         }
         outcome.tidy(&archive, self.sweep_after(&outcome, effort), &watch);
         if effort == Effort::Thorough {

@@ -2,16 +2,43 @@
 
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 use super::BackupError;
 use crate::tools::archive::{Archive, ArchiveError, Manifest};
 use crate::tools::restore::held::{Finished, StandbyReader};
 use crate::tools::store::{Access, Location};
+use crate::tools::terminal::Format;
 use crate::tools::words;
 
 /// Shows all that can be read, and then fails if one cannot.
-pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupError> {
+pub(super) fn list(
+    location: &Location,
+    timeout: Duration,
+    format: Format,
+) -> Result<(), BackupError> {
+    let mut rows = Vec::new();
+    let listed = for_each(location, timeout, &mut |manifest, is_still_frozen| {
+        if format.json {
+            rows.push(to_json(manifest, is_still_frozen));
+        } else {
+            show(manifest, is_still_frozen);
+        }
+    });
+    if listed.is_ok() || !rows.is_empty() {
+        format.show(&json!({ "generations": rows }), None::<&str>);
+    }
+    listed
+}
+
+/// Calls `visit` with each readable generation, and with whether its freeze still holds.
+fn for_each(
+    location: &Location,
+    timeout: Duration,
+    visit: &mut dyn FnMut(&Manifest, bool),
+) -> Result<(), BackupError> {
     if let Some(standby) = StandbyReader::open(location, None, Finished::AsGeneration)? {
-        show(standby.manifest(), standby.is_final());
+        visit(standby.manifest(), standby.is_final());
         return Ok(());
     }
     let archive = Archive::open(location, Access::List, timeout)?;
@@ -22,7 +49,7 @@ pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupE
         match archive.manifest(generation) {
             Ok(manifest) => {
                 let last = last_freeze.get_or_insert_with(|| manifest.freeze.clone());
-                show(&manifest, manifest.freeze == *last);
+                visit(&manifest, manifest.freeze == *last);
             }
             Err(ArchiveError::Removed(..)) => {}
             Err(error) if error.is_damage() => {
@@ -34,6 +61,18 @@ pub(super) fn list(location: &Location, timeout: Duration) -> Result<(), BackupE
         }
     }
     failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
+fn to_json(manifest: &Manifest, is_still_frozen: bool) -> Value {
+    json!({
+        "cluster": manifest.cluster,
+        "generation": manifest.generation().to_string(),
+        "began_at": manifest.began_at,
+        "final": manifest.is_final() && is_still_frozen,
+        "freeze_undone": manifest.is_final() && !is_still_frozen,
+        "messages": manifest.messages(),
+        "bytes": manifest.bytes(),
+    })
 }
 
 fn show(manifest: &Manifest, is_still_frozen: bool) {

@@ -1,46 +1,77 @@
 //! What a run says when it is complete.
 
+use serde_json::{Value, json};
+
 use super::run::Outcome;
 use crate::tools::store::Location;
+use crate::tools::terminal::Format;
 use crate::tools::words;
 
-pub(super) fn in_full(outcome: &Outcome, location: &Location) {
+pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
     let manifest = &outcome.manifest;
-    words::say(format_args!(
+    let mut lines = vec![format!(
         "The backup of cluster {:?} in {location} is complete: {}. Copied in this run: {}.",
         manifest.cluster,
         content(outcome),
         copied(outcome),
-    ));
+    )];
     match outcome.changes.as_deref() {
         None => {}
-        Some([]) => words::say("Nothing has changed since the last run."),
-        Some(kinds) => words::say(format_args!(
-            "Changed since the last run: {}.",
-            kinds.join("; ")
-        )),
+        Some([]) => lines.push("Nothing has changed since the last run.".to_owned()),
+        Some(kinds) => {
+            let kinds = Vec::from_iter(kinds.iter().map(|kind| kind.words())).join("; ");
+            lines.push(format!("Changed since the last run: {kinds}."));
+        }
+    }
+    if !outcome.replaced.is_empty() {
+        let names = replaced(outcome).join(", ");
+        lines.push(format!("Deleted from the backup: {names}."));
     }
     let name = manifest.generation();
-    words::say(match manifest.keep {
+    lines.push(match manifest.keep {
         0 | 1 => format!("It is generation {name}; no other is kept."),
         keep => format!("It is generation {name}; the newest {keep} are kept."),
     });
     if manifest.is_final() {
-        words::say(format_args!(
+        lines.push(format!(
             "It is final: the cluster was frozen throughout. Finish each new node with \
              `biplane restore {location} --generation {name}`."
         ));
     }
+    format.show(&to_json(outcome, location), lines);
 }
 
 /// For the many runs of `--every`.
-pub(super) fn in_brief(outcome: &Outcome) {
-    words::say(format_args!(
+pub(super) fn in_brief(outcome: &Outcome, location: &Location, format: Format) {
+    let line = format!(
         "Generation {}: {}; copied {}.",
         outcome.manifest.generation(),
         content(outcome),
         copied(outcome)
-    ));
+    );
+    format.show(&to_json(outcome, location), [line]);
+}
+
+fn to_json(outcome: &Outcome, location: &Location) -> Value {
+    let manifest = &outcome.manifest;
+    json!({
+        "location": location.to_string(),
+        "cluster": manifest.cluster,
+        "generation": manifest.generation().to_string(),
+        "began_at": manifest.began_at,
+        "final": manifest.is_final(),
+        "partitions": outcome.state.topology().count(),
+        "messages": manifest.messages(),
+        "bytes": manifest.bytes(),
+        "copied_bytes": outcome.message_bytes_copied,
+        "changes": outcome.changes,
+        "keep": manifest.keep.max(1),
+        "deleted_generations": replaced(outcome),
+    })
+}
+
+fn replaced(outcome: &Outcome) -> Vec<String> {
+    outcome.replaced.iter().map(ToString::to_string).collect()
 }
 
 fn content(outcome: &Outcome) -> String {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use biplane_metadata_plane::snapshot::Snapshot;
 use biplane_metadata_plane::state::MetadataState;
 
+use super::changes::Change;
 use super::checks::{Checks, Share};
 use super::client::Client;
 use super::copy::{Copier, Effort};
@@ -14,6 +15,7 @@ use super::{BackupArgs, BackupError, changes, incarnations, space, stop};
 use crate::core::export::Incarnation;
 use crate::core::freeze::UNREADABLE_ID;
 use crate::driver::os::clock;
+use crate::tools::archive::generations::Generation;
 use crate::tools::archive::superseded::Superseded;
 use crate::tools::archive::sweep::Sweep;
 use crate::tools::archive::{Archive, Manifest, Part};
@@ -64,7 +66,9 @@ pub(super) struct Outcome {
     pub(super) message_bytes_copied: u64,
     pub(super) snapshot_bytes: u64,
     /// Since the last run, if there was one.
-    pub(super) changes: Option<Vec<&'static str>>,
+    pub(super) changes: Option<Vec<Change>>,
+    /// The generations that the backup had before this run, and no longer keeps.
+    pub(super) replaced: Vec<Generation>,
     /// Files that the last generation named, and this one does not.
     pub(super) files_dropped: usize,
 }
@@ -194,13 +198,17 @@ fn attempt(
         && plan.checks != Checks::All
         && !plan.replace;
     let same_freeze = may_stay.then(|| latest_of_same_freeze(archive, &manifest));
-    match same_freeze.flatten() {
+    let replaced = match same_freeze.flatten() {
         Some(latest) => {
             manifest = latest;
             changes = Some(Vec::new());
+            Vec::new()
         }
-        None => archive.commit(&manifest, same_snapshot.is_none().then_some(&payload[..]))?,
-    }
+        None => {
+            archive.commit(&manifest, same_snapshot.is_none().then_some(&payload[..]))?;
+            archive.replaced_by(&manifest)
+        }
+    };
     client.announce_completion();
     Ok(Outcome {
         files_dropped: dropped(&earlier, &manifest),
@@ -209,6 +217,7 @@ fn attempt(
         state: snapshot.state,
         manifest,
         changes,
+        replaced,
     })
 }
 

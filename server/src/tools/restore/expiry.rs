@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use biplane_metadata_plane::state::MetadataState;
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::Contents;
+use serde_json::{Value, json};
 
 use super::cuts::Piece;
 use super::segments::Folder;
@@ -90,18 +91,32 @@ impl Forecast {
         Ok(())
     }
 
+    fn expired_topics(&self) -> impl Iterator<Item = (&(String, String), &Counts)> {
+        self.topics.iter().filter(|(_, counts)| counts.expired > 0)
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let rows = self.expired_topics().map(|((stream, topic), counts)| {
+            json!({
+                "stream": stream, "topic": topic,
+                "messages": counts.all, "expired": counts.expired, "due": counts.due,
+            })
+        });
+        rows.collect()
+    }
+
     /// Names the topics with expired messages, and how to keep those.
-    pub(super) fn tell(mut self) {
-        self.topics.retain(|_, counts| counts.expired > 0);
-        if self.topics.is_empty() {
-            return;
-        }
-        for ((stream, topic), Counts { all, expired, due }) in &self.topics {
-            words::say(format_args!(
+    pub(super) fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for ((stream, topic), Counts { all, expired, due }) in self.expired_topics() {
+            lines.push(format!(
                 "expired: stream {stream:?}, topic {topic:?}: {expired} of {}; retention deletes \
                  {due} at once",
                 words::messages(*all)
             ));
+        }
+        if lines.is_empty() {
+            return lines;
         }
         let hold = if self.is_cleaner_enabled {
             "To keep them, start every node with \
@@ -109,9 +124,10 @@ impl Forecast {
         } else {
             "Retention is off here, so they stay if it is off on every node"
         };
-        words::say(format_args!(
+        lines.push(format!(
             "{hold}. Run `biplane topic alter STREAM TOPIC --retention forever`, or name a longer \
              time, before you turn it on again."
         ));
+        lines
     }
 }

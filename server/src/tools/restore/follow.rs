@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
+use serde_json::json;
+
 use super::gauges::Gauges;
 use super::history::{self, Direction};
 use super::round::{Outcome, Run, Standby};
@@ -19,6 +21,7 @@ use crate::tools::files::{self, At as _, FileError};
 use crate::tools::progress::Progress;
 use crate::tools::source::{Source, SourceError};
 use crate::tools::store::{Access, Location, StoreError};
+use crate::tools::terminal::Format;
 use crate::tools::words;
 
 /// The shortest pause between two polls of the backup.
@@ -45,10 +48,11 @@ pub(super) fn follow(
     let target = Target::lock(node, location.folder(), None)?;
     if target.state == State::Unused {
         let path = node.data.display();
-        words::say(format_args!("{path} is finished, so it follows no more."));
+        let line = format!("{path} is finished, so it follows no more.");
+        tell_event(node.format, "finished", &line);
         return Ok(());
     }
-    end_on_request(node.data.clone(), interruption);
+    end_on_request(node.data.clone(), interruption, node.format);
     let mut standby = Standby::open(target, Budget::beside_node(node))?;
     standby.target.begin(node)?;
     standby.record.is_followed = true;
@@ -97,18 +101,24 @@ pub(super) fn follow(
 }
 
 /// A round may be cut short anywhere, so nothing has to wait for it.
-fn end_on_request(root: PathBuf, interruption: Interruption) {
+fn end_on_request(root: PathBuf, interruption: Interruption, format: Format) {
     thread::spawn(move || {
         while !interruption.has_come() && !target::is_wanted(&root) {
             thread::sleep(HANDOVER_PERIOD);
         }
-        words::say(if interruption.has_come() {
-            "The standby stops, and keeps what it has copied."
+        if interruption.has_come() {
+            let line = "The standby stops, and keeps what it has copied.";
+            tell_event(format, "stopped", line);
         } else {
-            "The standby stops, because another `biplane restore` finishes it."
-        });
+            let line = "The standby stops, because another `biplane restore` finishes it.";
+            tell_event(format, "handed_over", line);
+        }
         process::exit(0);
     });
+}
+
+fn tell_event(format: Format, event: &str, line: &str) {
+    format.show(&json!({ "event": event }), [line]);
 }
 
 /// Whether the backup may only be starting at the same time.
@@ -147,7 +157,7 @@ impl Follower<'_> {
         self.gauges.confirm(current_at);
         if let Some(bytes) = copied {
             self.gauges.publish_or_complain(&self.standby.record);
-            self.tell(&format!(" Copied: {}.", words::bytes(bytes)));
+            self.tell(Some(bytes));
         }
         Ok(())
     }
@@ -176,9 +186,8 @@ impl Follower<'_> {
             if was_final && !whole.is_final() {
                 standby.commit()?;
                 self.gauges.publish_or_complain(&standby.record);
-                words::say(
-                    "The freeze was undone, so the standby's generation is no longer final.",
-                );
+                let line = "The freeze was undone, so the standby's generation is no longer final.";
+                tell_event(self.node.format, "freeze_undone", line);
             }
         }
         let progress = |total| Progress::start_quietly("Copying", total, words::bytes);
@@ -233,17 +242,20 @@ impl Follower<'_> {
             self.gauges.publish_or_complain(&self.standby.record);
         }
         if self.told_at.elapsed() >= REMINDER {
-            self.tell("");
+            self.tell(None);
         }
     }
 
-    fn tell(&mut self, more: &str) {
+    /// `copied_bytes` is `None` for a reminder, which follows no round.
+    fn tell(&mut self, copied_bytes: Option<u64>) {
         self.told_at = Instant::now();
         let record = &self.standby.record;
         let Some(whole) = record.intact() else {
-            return words::say("The standby has no complete generation yet.");
+            let line = "The standby has no complete generation yet.";
+            return tell_event(self.node.format, "waiting", line);
         };
-        let age = clock::wall_micros().saturating_sub(self.gauges.current_at(whole)) / 1_000_000;
+        let current_at = self.gauges.current_at(whole);
+        let age = clock::wall_micros().saturating_sub(current_at) / 1_000_000;
         let pieces = record
             .settled()
             .values()
@@ -251,8 +263,21 @@ impl Follower<'_> {
         let (messages, bytes) = pieces.fold((0, 0), |sum, piece| {
             (sum.0 + piece.messages(), sum.1 + piece.size)
         });
-        words::say(format_args!(
-            "The standby has generation {}, which is {age} s old: {}, {}.{more}{}",
+        let status = json!({
+            "event": "status",
+            "generation": whole.manifest.generation().to_string(),
+            "final": whole.is_final(),
+            "current_at": current_at,
+            "age_seconds": age,
+            "messages": messages,
+            "bytes": bytes,
+            "copied_bytes": copied_bytes.unwrap_or(0),
+        });
+        let copied = copied_bytes.map_or(String::new(), |bytes| {
+            format!(" Copied: {}.", words::bytes(bytes))
+        });
+        let line = format!(
+            "The standby has generation {}, which is {age} s old: {}, {}.{copied}{}",
             whole.manifest.generation(),
             words::messages(messages),
             words::bytes(bytes),
@@ -261,6 +286,7 @@ impl Follower<'_> {
             } else {
                 ""
             },
-        ));
+        );
+        self.node.format.show(&status, [line]);
     }
 }

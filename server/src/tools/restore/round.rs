@@ -169,7 +169,7 @@ impl Standby {
             if existing.is_some_and(|existing| existing.cuts != cuts && !existing.pieces.is_empty())
             {
                 let name = words::partition(&metadata.state, spec.group);
-                words::say(format_args!(
+                node.format.note(format_args!(
                     "{name} has another retention, and is copied again."
                 ));
             }

@@ -1,0 +1,137 @@
+//! What a restore says when it has finished a folder.
+
+use serde_json::{Value, json};
+
+use super::cuts::Piece;
+use super::expiry::Forecast;
+use super::record::Record;
+use super::{Node, keys};
+use crate::tools::archive::generations::Generation;
+use crate::tools::files::FileError;
+use crate::tools::source::{Finding, Origin, Source};
+use crate::tools::words;
+
+const RESTART: &str = "Its offsets are given out again, so restart every consumer that has read \
+                       beyond it, before producers send.";
+
+pub(super) struct Report<'a> {
+    pub(super) node: &'a Node,
+    pub(super) source: &'a Source<'a>,
+    pub(super) record: &'a Record,
+    pub(super) copied_bytes: u64,
+    /// The damage that the operator has accepted.
+    pub(super) left_out: Vec<Finding>,
+    pub(super) forecast: Forecast,
+}
+
+impl Report<'_> {
+    pub(super) fn show(&self) -> Result<(), FileError> {
+        let is_encrypted = self.source.key_fingerprint()?.is_some();
+        let mut lines = vec![self.summary(is_encrypted)];
+        lines.extend(self.forecast.lines());
+        lines.extend(self.next_steps());
+        self.node.format.show(&self.to_json(is_encrypted), lines);
+        if let Some(warning) = keys::warning(self.node, &self.source.used_keys()) {
+            words::complain(warning);
+        }
+        Ok(())
+    }
+
+    fn to_json(&self, is_encrypted: bool) -> Value {
+        let manifest = self.source.manifest();
+        let state = Some(&self.source.metadata.state);
+        let left_out = Vec::from_iter(self.left_out.iter().map(|gap| gap.to_json(state)));
+        json!({
+            "source": self.source.title,
+            "generation": manifest.map(|manifest| manifest.generation().to_string()),
+            "began_at": manifest.map(|manifest| manifest.began_at),
+            "final": self.is_final(),
+            "later_generation": self.later().map(|(name, _)| name.to_string()),
+            "data": self.node.data.to_string_lossy(),
+            "cluster": self.node.cluster_name,
+            "replica_id": self.node.identity.replica.0,
+            "replica_count": self.node.identity.replica_count,
+            "partitions": self.record.partitions.len(),
+            "messages": self.messages(),
+            "bytes": self.record.all_pieces().map(|piece| piece.size).sum::<u64>(),
+            "copied_bytes": self.copied_bytes,
+            "encrypted": is_encrypted,
+            "left_out": left_out,
+            "expired": self.forecast.to_json(),
+        })
+    }
+
+    fn summary(&self, is_encrypted: bool) -> String {
+        let partitions = words::counted(self.record.partitions.len() as u64, "partition");
+        let messages = words::messages(self.messages());
+        let key = if self.source.used_keys().required().count() > 1 {
+            ", encrypted with the encryption.key and encryption.previous_keys of the source"
+        } else if is_encrypted {
+            ", encrypted with the encryption.key of the source"
+        } else {
+            ""
+        };
+        let gaps = match self.left_out.len() as u64 {
+            0 => String::new(),
+            count => format!(
+                ", with {} that all nodes must list alike",
+                words::counted(count, "gap")
+            ),
+        };
+        format!(
+            "Restored the {} into {}: {partitions}, {messages}{key}{gaps}. Copied in this run: {}.",
+            self.source.title,
+            self.node.data.display(),
+            words::bytes(self.copied_bytes),
+        )
+    }
+
+    fn next_steps(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if let Some((name, _)) = self.later() {
+            lines.push(format!("The backup has a later generation, {name}."));
+        }
+        lines.push(match self.source.manifest() {
+            Some(manifest) if self.is_final() => format!(
+                "The generation is final: unless its freeze was undone, {} has all that the old \
+                 cluster has acknowledged, and running clients carry on.",
+                manifest.generation()
+            ),
+            Some(manifest) => format!(
+                "The generation is not final: {} lacks what was acknowledged after {}. {RESTART}",
+                manifest.generation(),
+                words::time(manifest.began_at)
+            ),
+            None => format!("The copy lacks what its node had not received. {RESTART}"),
+        });
+        lines.push(match self.node.identity.replica_count {
+            1 => "It is the data folder of a single node. Start it.".to_owned(),
+            count => format!(
+                "It is the data folder of node {} of {count} in cluster {:?}. Restore the other \
+                 nodes from the same source, then start all of them.",
+                self.node.identity.replica, self.node.cluster_name
+            ),
+        });
+        lines
+    }
+
+    fn messages(&self) -> u64 {
+        self.record.all_pieces().map(Piece::messages).sum()
+    }
+
+    /// Name and freeze of the backup's latest generation, if another one was restored.
+    fn later(&self) -> Option<&(Generation, Option<String>)> {
+        match &self.source.origin {
+            Origin::Backup { later, .. } => later.as_ref(),
+            Origin::Node(_) => None,
+        }
+    }
+
+    fn is_final(&self) -> bool {
+        // Under one freeze nothing changes, so any other run has followed its end.
+        self.source.manifest().is_some_and(|manifest| {
+            let is_same_freeze = |(_, freeze): &(_, Option<String>)| *freeze == manifest.freeze;
+            manifest.is_final() && self.later().is_none_or(is_same_freeze)
+        })
+    }
+}
