@@ -89,7 +89,7 @@ impl BlockingDisk {
             }
             DiskOp::Rename { to, .. } => fs::rename(path, self.locate(to))?,
             DiskOp::Remove { .. } => or_absent(fs::remove_file(path))?,
-            DiskOp::RemoveTree { .. } => or_absent(fs::remove_dir_all(path))?,
+            DiskOp::RemoveTree { .. } => or_absent(remove_tree(&path))?,
             DiskOp::CreateDirs { .. } => {
                 fs::create_dir_all(&path)?;
                 // Also those that existed: an earlier attempt may have failed before its syncs.
@@ -138,6 +138,14 @@ impl DiskView for BlockingDisk {
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         or_absent(list(&self.locate(path))).map_err(failure(DiskVerb::List, path))
+    }
+}
+
+fn remove_tree(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
+        // Only a mount point is left.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy && list(dir)?.is_empty() => sync(dir),
+        removed => removed,
     }
 }
 

@@ -96,6 +96,7 @@ pub enum DiskOp {
     },
     /// Removes a directory with everything in it; its absence is not an error. Durable after
     /// [`DiskOp::SyncDir`] of its parent. A crash before that can leave any subset of the entries.
+    /// A mount point cannot be removed, so it is emptied, durably.
     RemoveTree {
         /// The directory.
         path: DiskPath,

@@ -133,7 +133,7 @@ struct Folder<'a> {
 
 impl Folder<'_> {
     fn recover(&self) -> Recovered {
-        let entries = match self.disk.list(self.paths.dir()) {
+        let entries = match scan::list(self.disk, self.paths.dir()) {
             Ok(entries) => entries,
             Err(error) => return self.unavailable(error.to_string()),
         };
@@ -162,8 +162,14 @@ impl Folder<'_> {
             Ok(owner) => owner,
             Err(error) => return self.unavailable(error.to_string()),
         };
-        if let Some(stale) = self.stale_if_foreign(&found) {
+        let is_marked = orphan_folders::has_removal_marker(&self.paths, self.disk);
+        if let Some(stale) = self.stale_if_foreign(&found, is_marked) {
             return stale;
+        }
+        if is_marked {
+            // The marker must not condemn a folder that is put here later.
+            let discard = removal::discard_removal_marker(self.paths.dir());
+            found.fixups.extend(discard);
         }
         // A damaged copy may have had a later view, so a replica with peers becomes amnesic.
         found.is_amnesic = is_damaged && self.node.replica_count > 1;

@@ -9,6 +9,7 @@ mod contract;
 mod crowd;
 mod damage;
 mod dormant;
+mod fixed_folders;
 mod forks;
 mod full_disks;
 mod full_flushes;

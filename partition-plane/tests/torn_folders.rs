@@ -1,7 +1,7 @@
 //! The segments behind a torn write leave their quarantine once the replica has their messages
 //! again. Nothing else does.
 
-use biplane_journal::{DiskOp, DiskPath, DiskView};
+use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fault};
 use biplane_partition_plane::{Limits, TopicOptions};
 
 use crate::support::world::World;
@@ -137,4 +137,60 @@ fn the_last_copy_of_lost_messages_stays() {
         world.tick(ROUND_TICKS);
         assert_eq!(fenced(&world), ["3.fenced.1"], "jumps: {has_jumps}");
     }
+}
+
+/// Makes the move of each entry of the partition's folder fail once, as on another file system.
+fn refuse_moves(world: &mut World) {
+    let disk = &mut world.nodes[NODE].disk;
+    for entry in disk.list(&path("3")).unwrap() {
+        if entry.name.starts_with('0') || entry.name.starts_with("prepares") {
+            disk.fail(Fault {
+                verb: DiskVerb::Rename,
+                path: Some(path(&format!("3/{}", entry.name))),
+                kind: DiskErrorKind::Io(Some(18)),
+                after: 0,
+            });
+        }
+    }
+}
+
+#[test]
+fn segments_that_cannot_leave_their_folder_are_quarantined_in_it() {
+    let mut world = torn(&[NODE], 0);
+    let segment = "3/00000000000000000003.log";
+    let bytes = world.nodes[NODE].disk.get(&path(segment));
+    refuse_moves(&mut world);
+    for _start in 0..2 {
+        world.boot(NODE);
+        world.tick(ROUND_TICKS);
+        assert_eq!(world.all_messages(NODE).len(), MESSAGES.into());
+        let kept = path(&format!("{segment}.1.fenced"));
+        assert_eq!(world.nodes[NODE].disk.get(&kept), bytes);
+        world.crash(NODE, true);
+    }
+}
+
+#[test]
+fn a_prepare_log_that_cannot_leave_its_folder_is_quarantined_in_it() {
+    let options = TopicOptions {
+        durability: biplane_partition_plane::DurabilityPolicy::Persisted,
+        ..TopicOptions::default()
+    };
+    let mut world = World::new(3, Limits::tiny(), spec(options), 1);
+    world.send(&[vec![1; 100]]);
+    world.converge(ROUND_TICKS);
+    world.crash(NODE, false);
+    for copy in ["3/superblock.a", "3/superblock.b"] {
+        world.nodes[NODE].disk.put(&path(copy), b"damaged");
+    }
+    let log = world.nodes[NODE]
+        .disk
+        .get(&path("3/prepares-7/prepares.wal"));
+    refuse_moves(&mut world);
+    world.boot(NODE);
+    world.send(&[vec![2; 100]]);
+    world.tick(ROUND_TICKS);
+    assert_eq!(world.all_messages(NODE).len(), 2, "{}", world.picture());
+    let kept = path("3/prepares-7/prepares.wal.1.fenced");
+    assert!(log.is_some() && world.nodes[NODE].disk.get(&kept) == log);
 }

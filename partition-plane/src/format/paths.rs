@@ -31,6 +31,9 @@ pub(crate) const STAGING: &str = ".staging";
 /// Suffix of a deleted offset file that `segments.table` may still list.
 pub(crate) const TOMBSTONE: &str = ".deleted";
 
+/// Suffix of a quarantined file that could not be moved to a quarantine folder.
+pub(crate) const QUARANTINED_IN_PLACE: &str = ".fenced";
+
 /// A file that exists while transferred state is being installed. It tells a restart that the
 /// install did not finish.
 pub(crate) const INSTALL_BEGUN_FILE: &str = "install.begun";
@@ -216,6 +219,11 @@ pub(crate) const KEPT_WRITES_FLAG_SUFFIX: &str = ".kept";
 pub(crate) fn kept_writes_flag_file(kept_writes: &DiskPath) -> DiskPath {
     let name = format!("{}{KEPT_WRITES_FLAG_SUFFIX}", kept_writes.name());
     DiskPath::new(&name).expect("a part of a path")
+}
+
+/// Returns the number of a quarantine folder, or `None` for any other path.
+pub(crate) fn quarantine_number(folder: &DiskPath) -> Option<u64> {
+    folder.name().split_once(".fenced.")?.1.parse().ok()
 }
 
 /// Whether `path` is the log of a segment in a quarantine folder.

@@ -6,7 +6,7 @@
 //! needs. Files without messages use the free functions, which reject a path that can contain
 //! messages.
 
-use biplane_journal::{Chunk, DiskOp, DiskPath};
+use biplane_journal::{Chunk, DiskErrorKind, DiskOp, DiskPath};
 
 use super::paths::{self, Paths, STAGING};
 use super::tail_log;
@@ -16,6 +16,11 @@ const NEVER_WRITTEN: &str = "refused-rename";
 
 /// The text between the partition id and a number, in the name of a folder that is being removed.
 const DELETED: &str = ".deleted.";
+
+/// The error of a rename to another file system, or of a folder in a lower layer of an overlay.
+const EXDEV: i32 = 18;
+/// The error of a rename of a mount point.
+const EBUSY: i32 = 16;
 
 /// Why messages may be removed. The names of the variants appear in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,8 +77,8 @@ impl RemovalReason {
     /// such as a segment without the files that name its partition. So the folder is first renamed,
     /// durably, to a name that no partition opens. `number` makes that name unique.
     pub(crate) fn remove_folder(self, paths: &Paths, number: u64) -> [DiskOp; 3] {
-        let deleted = paths.dir().with_suffix(&format!("{DELETED}{number}"));
-        let deleted = deleted.expect("a suffix of allowed characters");
+        // The number 0 is that of the removal marker.
+        let deleted = deleted_name(paths.dir(), number.max(1));
         [
             self.move_away(paths.dir().clone(), deleted.clone()),
             paths::sync_dir(paths.parent()),
@@ -184,14 +189,87 @@ pub(crate) fn deleted_partition(name: &str) -> Option<u32> {
     number.parse::<u64>().ok().and(partition.parse().ok())
 }
 
-/// Whether `op` is the rename with which [`RemovalReason::remove_folder`] begins.
-pub(crate) fn begins_folder_removal(op: &DiskOp) -> bool {
-    matches!(op, DiskOp::Rename { to, .. } if deleted_partition(to.name()).is_some())
+fn deleted_name(folder: &DiskPath, number: u64) -> DiskPath {
+    let name = folder.with_suffix(&format!("{DELETED}{number}"));
+    name.expect("a suffix of allowed characters")
 }
 
-/// Whether `op` moves a segment into a quarantine folder.
-pub(crate) fn quarantines_segment(op: &DiskOp) -> bool {
-    matches!(op, DiskOp::Rename { to, .. } if paths::is_quarantined_segment(to))
+/// Returns the *removal marker* of a partition's folder: an empty folder beside it, which exists
+/// while it is being removed in place. It has the name of a deleted folder, so that a release that
+/// does not know it removes it.
+pub(crate) fn removal_marker(folder: &DiskPath) -> DiskPath {
+    deleted_name(folder, 0)
+}
+
+/// Returns the ops that durably remove the removal marker of a partition's folder.
+pub(crate) fn discard_removal_marker(folder: &DiskPath) -> [DiskOp; 2] {
+    let path = removal_marker(folder);
+    [DiskOp::RemoveTree { path }, sync_parent(folder)]
+}
+
+fn sync_parent(path: &DiskPath) -> DiskOp {
+    paths::sync_dir(path.parent().unwrap_or_else(DiskPath::root))
+}
+
+/// Returns the ops that take the place of `op` after it has failed with `error`, or `None` if it
+/// must be retried. Some renames can never succeed, such as that of a mount point.
+pub(crate) fn fallback(op: &DiskOp, error: DiskErrorKind) -> Option<Vec<DiskOp>> {
+    let is_deleted = |path: &DiskPath| deleted_partition(path.name()).is_some();
+    match (op, error) {
+        // A partition may be deleted before its folder was created.
+        (DiskOp::Rename { to, .. }, DiskErrorKind::NotFound) if is_deleted(to) => Some(Vec::new()),
+        (DiskOp::Rename { from, to }, _) if is_deleted(to) => Some(remove_in_place(from)),
+        // A deletion must work on a full disk, so it does without the marker there.
+        (DiskOp::CreateDirs { path }, DiskErrorKind::NoSpace) if is_deleted(path) => {
+            Some(Vec::new())
+        }
+        // Recovery also quarantines the segments that it has found missing.
+        (DiskOp::Rename { from, to }, DiskErrorKind::NotFound)
+            if paths::is_quarantined_segment(to)
+                || to.name().ends_with(paths::QUARANTINED_IN_PLACE)
+                    && from.parent() == to.parent() =>
+        {
+            Some(Vec::new())
+        }
+        (DiskOp::Rename { from, to }, DiskErrorKind::Io(Some(EXDEV | EBUSY))) => {
+            quarantine_in_place(from, paths::quarantine_number(&to.parent()?)?)
+        }
+        _ => None,
+    }
+}
+
+/// Removes a partition's folder without renaming it. A crash can leave any subset of its files, so
+/// the removal marker is durable first, and stays until their removal is durable.
+fn remove_in_place(folder: &DiskPath) -> Vec<DiskOp> {
+    let path = removal_marker(folder);
+    let mut steps = vec![
+        DiskOp::CreateDirs { path },
+        RemovalReason::Deleted.remove_tree(folder.clone()),
+        sync_parent(folder),
+    ];
+    steps.extend(discard_removal_marker(folder));
+    steps
+}
+
+/// Quarantines a file, or the folder of a prepare log, that cannot move to the quarantine folder
+/// with this number. Each file stays in its folder, under a name that no partition reads.
+fn quarantine_in_place(path: &DiskPath, number: u64) -> Option<Vec<DiskOp>> {
+    let files = if path.name().starts_with("prepares-") {
+        // The log goes first, because a log without its witness would count as intact.
+        let names = ["prepares.wal", "prepares.witness"];
+        names.iter().flat_map(|name| path.join(name)).collect()
+    } else {
+        vec![path.clone()]
+    };
+    let suffix = format!(".{number}{}", paths::QUARANTINED_IN_PLACE);
+    let mut steps = Vec::new();
+    for from in files {
+        let to = from.with_suffix(&suffix).ok()?;
+        tracing::warn!(%to, "a file cannot leave its folder, and is quarantined there");
+        let sync = sync_parent(&from);
+        steps.extend([DiskOp::Rename { from, to }, sync]);
+    }
+    Some(steps)
 }
 
 #[cfg(test)]

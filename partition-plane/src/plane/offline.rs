@@ -167,7 +167,8 @@ impl<'a> StoppedNode<'a> {
         {
             return Some(Lack::TailLog);
         }
-        let is_empty = |path: &DiskPath| self.view.list(path).is_ok_and(|it| it.is_empty());
+        let is_empty =
+            |path: &DiskPath| recovery::scan::list(self.view, path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
         // The replacement folder is the one that takes the place of a quarantined one.
         let is_gone = is_empty(paths.dir()) && is_empty(&paths.replacement_dir());

@@ -2,14 +2,16 @@
 //! quarantine them. They appear when a node misses or does not finish a deletion, and partition ids
 //! are reused.
 //!
-//! A folder is removed only if metadata proves that its partition was deleted, or if it has no
-//! data. The folder's `owner` file (`OwnerRecord`) names its *owner*: it has the revision and time
-//! at which the partition was created, and the history id.
+//! A folder is removed only if metadata or a removal marker proves that its partition was deleted,
+//! or if it has no data. The folder's `owner` file (`OwnerRecord`) names its *owner*: it has the
+//! revision and time at which the partition was created, and the history id.
 //!
 //! `Folder` has the inputs for the recovery of one partition's folder, and `Recovered` is the
 //! result. A `DiskView` is read-only access to the disk.
 
-use biplane_journal::{DiskError, DiskPath, DiskView, SuperblockRecord, load_superblock};
+use biplane_journal::{
+    DiskError, DiskErrorKind, DiskPath, DiskView, SuperblockRecord, load_superblock,
+};
 use biplane_wire::GroupId;
 
 use super::quarantine::quarantine_number;
@@ -54,8 +56,9 @@ impl OrphanFolder {
         let recorded_revision = superblock
             .ok()
             .and_then(|loaded| superblock_revision(loaded.record));
-        let is_empty = disk.list(paths.dir()).ok()?.is_empty();
+        let is_empty = scan::list(disk, paths.dir()).ok()?.is_empty();
         let may_remove = was_deleted(owner, history_id, revision)
+            || has_removal_marker(&paths, disk) && !is_of_other_history(owner, history_id)
             || owner.is_none() && !may_have_data(paths.dir(), disk);
         (!is_empty).then(|| Self {
             group,
@@ -78,6 +81,25 @@ fn was_deleted(owner: Option<OwnerRecord>, history_id: Option<u64>, revision: u6
     })
 }
 
+fn is_of_other_history(owner: Option<OwnerRecord>, history_id: Option<u64>) -> bool {
+    owner.is_some_and(|owner| owner.compare_history(history_id) == Kinship::Other)
+}
+
+/// Whether the removal of the partition's folder in place has begun and not finished.
+pub(super) fn has_removal_marker(paths: &Paths, disk: &dyn DiskView) -> bool {
+    // The marker is an empty folder. Only its lack of a length tells it from a missing one.
+    let len = disk.len(&removal::removal_marker(paths.dir()));
+    len.is_err_and(|error| error.kind == DiskErrorKind::WrongKind)
+}
+
+/// Whether `path` is a removal marker whose folder still has files.
+fn is_marker_in_use(group: GroupId, path: &DiskPath, disk: &dyn DiskView) -> bool {
+    group.unpack().map(Paths::new).is_some_and(|paths| {
+        *path == removal::removal_marker(paths.dir())
+            && !scan::list(disk, paths.dir()).is_ok_and(|entries| entries.is_empty())
+    })
+}
+
 /// Returns `false` if each file below `folder` is empty, or only describes other files.
 fn may_have_data(folder: &DiskPath, disk: &dyn DiskView) -> bool {
     const DESCRIPTIONS: [&str; 6] = [
@@ -88,7 +110,7 @@ fn may_have_data(folder: &DiskPath, disk: &dyn DiskView) -> bool {
         ".index",
         ".tmp",
     ];
-    let Ok(entries) = disk.list(folder) else {
+    let Ok(entries) = scan::list(disk, folder) else {
         return true;
     };
     entries.iter().any(|entry| match folder.join(&entry.name) {
@@ -136,7 +158,7 @@ pub(crate) struct Listing {
     pub(crate) groups: Vec<GroupId>,
     /// The quarantine folders.
     pub(crate) quarantined: Vec<(GroupId, DiskPath)>,
-    /// The folders whose removal has begun.
+    /// The renamed folders whose removal has begun, and the removal markers that are obsolete.
     pub(crate) deleted: Vec<(GroupId, DiskPath)>,
 }
 
@@ -165,7 +187,9 @@ pub(crate) fn list(disk: &dyn DiskView) -> Listing {
                     // `partition_of` returns the partition id if the name is that of a quarantine
                     // folder, whether or not a torn write caused it.
                     .extend(entry(torn_folders::partition_of(&name)));
-                (listing.deleted).extend(entry(removal::deleted_partition(&name)));
+                let deleted = entry(removal::deleted_partition(&name));
+                let deleted = deleted.filter(|(group, path)| !is_marker_in_use(*group, path, disk));
+                listing.deleted.extend(deleted);
             }
         }
     }
@@ -190,7 +214,11 @@ pub(super) fn superblock_revision(record: Option<SuperblockRecord>) -> Option<u6
 impl Folder<'_> {
     /// Returns the result that replaces `found`, what recovery has read, if the folder belongs to
     /// another partition. Such a folder is called *foreign*, and its outcome is `Stale`.
-    pub(super) fn stale_if_foreign(&self, found: &Recovered) -> Option<Recovered> {
+    /// `is_marked` says whether it has a removal marker.
+    pub(super) fn stale_if_foreign(&self, found: &Recovered, is_marked: bool) -> Option<Recovered> {
+        if is_marked && found.owner.is_none() && found.superblock.record.is_none() {
+            return Some(Recovered::stale(&self.paths, Disposal::Remove));
+        }
         let revision = self.spec.created_revision;
         let recorded_revision = superblock_revision(found.superblock.record);
         let predates_owners = || self.disk.len(&self.paths.file(owner::FILE_NAME)) == Ok(None);
@@ -212,7 +240,9 @@ impl Folder<'_> {
             Some(own) => was_deleted(found.owner, own.history_id, revision),
             None => recorded_revision.or(found.owner.map(|owner| owner.revision)) < Some(revision),
         };
-        Some(Recovered::stale(&self.paths, self.disposal(is_deleted)))
+        let history_id = self.owner.and_then(|own| own.history_id);
+        let may_remove = is_deleted || is_marked && !is_of_other_history(found.owner, history_id);
+        Some(Recovered::stale(&self.paths, self.disposal(may_remove)))
     }
 
     /// For an *unnamed* folder, which has neither an `owner` file nor a superblock, returns the
@@ -227,7 +257,7 @@ impl Folder<'_> {
             )
             && SUPERBLOCKS.iter().all(is_absent)
             && read_owner(&self.paths, self.disk) == Ok(None)
-            && (self.disk.list(self.paths.dir())).is_ok_and(|entries| !entries.is_empty());
+            && scan::list(self.disk, self.paths.dir()).is_ok_and(|entries| !entries.is_empty());
         is_unnamed.then(|| self.disposal(!may_have_data(self.paths.dir(), self.disk)))
     }
 

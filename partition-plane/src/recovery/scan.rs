@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use biplane_journal::{DiskError, DiskErrorKind, DiskPath, DiskView};
+use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskView};
 
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::walk::Walk;
@@ -46,6 +46,13 @@ pub(crate) fn is_medium_error(error: &DiskError) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
     matches!(error.kind, DiskErrorKind::Io(Some(EIO | EBADMSG)))
+}
+
+/// Lists a folder without `lost+found`, which belongs to a file system that is mounted there.
+pub(crate) fn list(disk: &dyn DiskView, folder: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
+    let mut entries = disk.list(folder)?;
+    entries.retain(|entry| entry.name != "lost+found");
+    Ok(entries)
 }
 
 /// Reads up to `len` bytes at position `at`. A missing file reads as empty, and unreadable blocks

@@ -1,4 +1,5 @@
-//! A crash while the folders of a deleted topic are being removed brings no message back.
+//! The folders of a deleted topic are removed wherever they are, and a crash meanwhile brings no
+//! message back.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -103,4 +104,74 @@ fn segments_that_an_older_release_left_in_place_are_quarantined() {
         kept.len() == count && kept.iter().all(is_fenced),
         "{kept:?}"
     );
+}
+
+/// Deletes the topics and creates them again. Returns once they have taken one message each.
+fn replace_topics(site: &mut Site) {
+    for topic in TOPICS {
+        site.call("DELETE", &topic_path(topic), Value::Null);
+    }
+    TOPICS.iter().for_each(|topic| site.create_topic(topic));
+    for topic in TOPICS {
+        site.send((topic, 0), 1, 5);
+        assert_all_serve(site, (topic, 0), 1, 5);
+    }
+}
+
+#[test]
+fn folders_that_cannot_be_renamed_are_removed_in_place() {
+    let shim = Shim::new();
+    for mode in ["layer", "mounted"] {
+        let mut site = filled(1);
+        for (name, value) in shim.variables() {
+            site.cluster.set_all(name, &value);
+        }
+        site.cluster.set_all("SHIM_FOLDERS", mode);
+        for folder in folders(&site) {
+            fs::create_dir(folder.join("lost+found")).unwrap();
+        }
+        site.start();
+        replace_topics(&mut site);
+        // These partitions have no files of their own yet, and the start must accept their folders.
+        site.cluster.stop_all();
+        site.start();
+        for topic in TOPICS {
+            site.send((topic, 1), 1, 5);
+            assert_all_serve(&mut site, (topic, 1), 1, 5);
+        }
+        for folder in folders(&site) {
+            assert_eq!(folder.extension(), None, "{folder:?}");
+        }
+        let first = site.cluster.data(0).join("streams/0/topics/0/partitions/0");
+        assert_eq!(first.join("lost+found").exists(), mode == "mounted");
+    }
+}
+
+#[test]
+fn only_the_files_of_the_partition_are_removed_behind_a_symbolic_link() {
+    const FOREIGN: [&str; 2] = ["notes.tmp", "other.log"];
+    let mut site = filled(1);
+    let mut targets = Vec::new();
+    for folder in folders(&site) {
+        let target = site.path(&format!("disk-{}", targets.len()));
+        fs::rename(&folder, &target).unwrap();
+        std::os::unix::fs::symlink(&target, folder).unwrap();
+        targets.push(target);
+    }
+    site.start();
+    for target in &targets {
+        for name in FOREIGN {
+            fs::write(target.join(name), "of another program").unwrap();
+        }
+    }
+    replace_topics(&mut site);
+    wait_until("only the foreign files to be left", LIMIT / 4, || {
+        let has_others = |target: &&PathBuf| {
+            let mut left = entries(target);
+            left.sort();
+            left != FOREIGN.map(|name| target.join(name))
+        };
+        let wrong = targets.iter().find(has_others);
+        wrong.map_or(Ok(()), |target| Err(format!("{:?}", entries(target))))
+    });
 }

@@ -84,6 +84,27 @@ int unlinkat(int folder, const char *name, int flags) {
     return result;
 }
 
+// With $SHIM_FOLDERS, no partition's folder can be renamed. The value "mounted" makes each look
+// like a mount point, and any other like a folder in a layer of an image.
+static int error_of_folder(const char *path) {
+    const char *mode = getenv("SHIM_FOLDERS"), *name = strstr(path, "/partitions/");
+    if (!mode || !name || strpbrk(name + strlen("/partitions/"), "./") || access(path, F_OK)) return 0;
+    return strcmp(mode, "mounted") ? EXDEV : EBUSY;
+}
+
+int rename(const char *from, const char *to) {
+    int error = error_of_folder(from);
+    if (!error) return syscall(SYS_renameat2, AT_FDCWD, from, AT_FDCWD, to, 0);
+    errno = error;
+    return -1;
+}
+
+int rmdir(const char *path) {
+    if (error_of_folder(path) != EBUSY) return syscall(SYS_unlinkat, AT_FDCWD, path, AT_REMOVEDIR);
+    errno = EBUSY;
+    return -1;
+}
+
 // As its unused second argument, this lets a call of syncfs pass the filter.
 #define HAS_WAITED 0x5ca1ab1e
 

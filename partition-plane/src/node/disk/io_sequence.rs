@@ -8,7 +8,7 @@ use biplane_journal::retry::Steps;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskOp, QueueId};
 
 use super::queues::Queues;
-use crate::format::removal::{self, RemovalReason};
+use crate::format::removal;
 use crate::format::{owner, purge_record};
 use crate::node::context::Context;
 use crate::node::io::Output;
@@ -86,26 +86,8 @@ impl IoSequence {
         if !self.awaits(done) {
             return Progress::NotMine;
         }
-        // A segment that is to be quarantined may be one that recovery found missing.
-        let is_quarantine = self
-            .steps
-            .current()
-            .is_some_and(removal::quarantines_segment);
-        // The removal of a folder begins with a rename, so that a crash leaves no partial
-        // partition.
-        let renamed = (self.steps.current()).filter(|op| removal::begins_folder_removal(op));
-        let may_be_missing = self.is_removal || is_quarantine || renamed.is_some();
-        if let (Some(rename), Err(error)) = (renamed, &done.result)
-            && error.kind == DiskErrorKind::NoSpace
-        {
-            // A rename can need space, but a deletion must work on a full disk. So drop the rename,
-            // and make the next step the removal of the folder in place.
-            let in_place = RemovalReason::Deleted.remove_tree(rename.path().clone());
-            self.steps.succeed();
-            self.steps.precede(in_place);
-            self.tick(cx);
-            return Progress::Running;
-        }
+        let failed = self.steps.current().zip(done.result.as_ref().err());
+        let fallback = failed.and_then(|(op, error)| removal::fallback(op, error.kind));
         // Two writes are optional, so that a full disk blocks neither a start nor a purge: the
         // `owner` file, which says which incarnation the folder belongs to, and the record that a
         // purge has finished.
@@ -113,7 +95,8 @@ impl IoSequence {
             .is_some_and(|op| owner::is_write(op) || purge_record::is_finished_write(op));
         if let Err(error) = &done.result
             && !may_fail
-            && !(may_be_missing && error.kind == DiskErrorKind::NotFound)
+            && fallback.is_none()
+            && !(self.is_removal && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");
             // `disk_pause` is the backoff before the retry.
@@ -121,6 +104,10 @@ impl IoSequence {
             return Progress::Running;
         }
         self.steps.succeed();
+        // A sync follows every step that has a fallback, so the sequence is not done yet.
+        for op in fallback.into_iter().flatten().rev() {
+            self.steps.precede(op);
+        }
         self.tick(cx);
         if self.steps.is_done() {
             Progress::Done

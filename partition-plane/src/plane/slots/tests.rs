@@ -37,8 +37,10 @@ fn a_folder_that_cannot_be_renamed_on_a_full_disk_is_removed_in_place() {
         .remove_folder(&part.paths, 1)
         .to_vec();
     let mut sequence = IoSequence::start(part.queues, steps, &mut cx);
-    let done = complete(&mut cx, Some(DiskErrorKind::NoSpace)).remove(0);
-    sequence.complete(&done, "a test", &mut cx);
+    for _refused in ["the rename", "the removal marker"] {
+        let done = complete(&mut cx, Some(DiskErrorKind::NoSpace)).remove(0);
+        sequence.complete(&done, "a test", &mut cx);
+    }
     let [Output::Disk(request)] = &cx.out[..] else {
         panic!("one request follows");
     };

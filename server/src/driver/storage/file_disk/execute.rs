@@ -1,6 +1,8 @@
 //! One disk request on the file system. Each operation keeps the promise written at its
 //! [`DiskOp`] variant before it returns.
 
+mod remove_tree;
+
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -204,7 +206,8 @@ impl Worker {
                 files.handles.close_beside(path);
             }
             DiskOp::RemoveTree { path } => {
-                absent_is_fine(retrying(|| fs::remove_dir_all(files.real(path))))?;
+                let sync = |folder: &Path| files.sync_dir(folder, of);
+                absent_is_fine(retrying(|| remove_tree::run(&files.real(path), sync)))?;
                 files.handles.close_all();
             }
             DiskOp::CreateDirs { path } => {
