@@ -3,6 +3,7 @@
 mod absences;
 mod deletions;
 mod folders;
+mod foreign_files;
 mod healed;
 mod interface;
 mod mounts;

@@ -45,6 +45,8 @@ pub(crate) const RESTORE_UNFINISHED: &str = "restore.unfinished";
 /// The name of that marker from the end of the restore until the first start, during which the
 /// restore can be repeated.
 pub(crate) const RESTORE_UNUSED: &str = "restore.unused";
+/// The marker that exists while `--fresh` deletes the data.
+pub(crate) const FRESH_UNFINISHED: &str = "fresh.unfinished";
 
 impl Core {
     /// Opens the core like [`Core::open`], after applying the markers and operator commands in the
@@ -179,14 +181,27 @@ fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
     Err(FileError { path, source })
 }
 
-/// Refuses a folder in which a restore was interrupted.
-pub(crate) fn check_restored(folder: &dyn Folder) -> Result<(), FileError> {
-    let path = folder::path(RESTORE_UNFINISHED);
-    folder.view().len(&path)?.map_or(Ok(()), |_| {
-        let text = "a restore was interrupted, or this is a standby that is not finished";
-        let source = io::Error::new(io::ErrorKind::InvalidData, text);
-        Err(FileError { path, source })
-    })
+/// Refuses a folder that has only a part of its data, because its deletion or a restore was
+/// interrupted.
+pub(crate) fn check_complete(folder: &dyn Folder) -> Result<(), FileError> {
+    let unfinished = [
+        (
+            FRESH_UNFINISHED,
+            "a start with --fresh was interrupted, and has deleted a part of the data",
+        ),
+        (
+            RESTORE_UNFINISHED,
+            "a restore was interrupted, or this is a standby that is not finished",
+        ),
+    ];
+    for (marker, text) in unfinished {
+        let path = folder::path(marker);
+        if folder.view().len(&path)?.is_some() {
+            let source = io::Error::new(io::ErrorKind::InvalidData, text);
+            return Err(FileError { path, source });
+        }
+    }
+    Ok(())
 }
 
 /// Removes the markers that are valid for one start only. It must succeed before the core gets its

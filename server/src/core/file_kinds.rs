@@ -2,10 +2,13 @@
 //! detected, and how the content is recovered, so that no file is added without such a plan.
 //!
 //! Tests fail when a real or simulated folder has a file that this table lacks, and when
-//! docs/protocol/storage.md differs from it. The simulator chooses its damage by [`Role`].
+//! docs/protocol/storage.md differs from it. The simulator chooses its damage by [`Role`], and
+//! `--fresh` deletes only what the table names.
 //!
 //! The files whose names do not explain them are:
 //!
+//! - `fresh.unfinished`: exists while `--fresh` deletes the data.
+//! - `runtime/shared-with-other-files`: the runtime folder had a user's files before the first start.
 //! - `*.order`: an *order*, which is an operator's command that waits for the next start.
 //! - `disk.probe`: the target of the writes that test the disk.
 //! - `reserve.*`: the disk space and the inodes of the reserve.
@@ -29,8 +32,21 @@
 //! - `refills`: how often the node has replaced a lost folder of the partition.
 //! - `install.begun`: exists while an install is unfinished.
 
+use std::sync::LazyLock;
+
 /// Stands for the folder of any partition in a [`FileKind::pattern`].
 const PARTITION: &str = "P/";
+/// The pattern of that folder.
+const PARTITION_FOLDER: &str = "streams/#/topics/#/partitions/#/";
+/// The table's name for the folder of the log files, wherever the configuration puts it.
+pub(crate) const LOGS: &str = "logs";
+/// What else belongs to a node: a file of Apache Iggy, the temporary file of a restore's record, and
+/// anything in the folder of a partition, whichever server or release wrote it.
+const ALSO_OWN: [&str; 3] = [
+    "state/log",
+    "restore.tmp",
+    "streams/#/topics/#/partitions/**",
+];
 
 /// What a node loses with a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +76,7 @@ pub enum Role {
 #[non_exhaustive]
 pub struct FileKind {
     /// Paths below the data folder, separated by spaces. `*` stands for any part of a name, `**`
-    /// for any part of a path, and `P/` for the folder of a partition.
+    /// for any part of a path, `#` for a number, and `P/` for the folder of a partition.
     pub pattern: &'static str,
     /// What a node loses with it.
     pub role: Role,
@@ -90,18 +106,50 @@ impl FileKind {
     }
 }
 
+/// The patterns that name a place. Those that begin with `**` would match a user's files too.
+static OWN_PATTERNS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let listed = FILE_KINDS.iter().flat_map(|kind| kind.pattern.split(' '));
+    let anchored = listed.filter(|pattern| !pattern.starts_with("**"));
+    let all = ALSO_OWN.into_iter().chain(anchored);
+    all.map(|it| it.replace(PARTITION, PARTITION_FOLDER))
+        .collect()
+});
+
+/// Whether Biplane or Apache Iggy writes a file at this path below a data folder.
+pub(crate) fn is_own_file(path: &str) -> bool {
+    let is_listed = |path: &str| OWN_PATTERNS.iter().any(|it| matches(it, path));
+    // A temporary or quarantined file has the name of its original, and a suffix.
+    let mut originals = path.match_indices('.').map(|(dot, _)| &path[..dot]);
+    is_listed(path) || FileKind::of(path).is_some() && originals.any(is_listed)
+}
+
+/// Whether such a file can lie below this folder.
+pub(crate) fn is_own_folder(path: &str) -> bool {
+    OWN_PATTERNS.iter().any(|pattern| {
+        let mut folders = pattern.match_indices('/').map(|(end, _)| &pattern[..end]);
+        folders.any(|folder| matches(folder, path))
+    })
+}
+
 fn matches(pattern: &str, path: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else {
+    let Some(wildcard) = pattern.find(['*', '#']) else {
         return pattern == path;
     };
+    let (prefix, rest) = pattern.split_at(wildcard);
     let Some(path) = path.strip_prefix(prefix) else {
         return false;
     };
-    let (rest, reach) = match rest.strip_prefix('*') {
-        Some(rest) => (rest, path.len()),
-        None => (rest, path.find('/').unwrap_or(path.len())),
+    let (rest, mut lengths) = if let Some(rest) = rest.strip_prefix("**") {
+        (rest, 0..=path.len())
+    } else if let Some(rest) = rest.strip_prefix('#') {
+        (
+            rest,
+            1..=path.bytes().take_while(u8::is_ascii_digit).count(),
+        )
+    } else {
+        (&rest[1..], 0..=path.find('/').unwrap_or(path.len()))
     };
-    (0..=reach).any(|skipped| path.get(skipped..).is_some_and(|left| matches(rest, left)))
+    lengths.any(|skipped| path.get(skipped..).is_some_and(|left| matches(rest, left)))
 }
 
 const fn kind(
@@ -129,22 +177,28 @@ const PEERS: &str = "the peers";
 #[rustfmt::skip]
 pub static FILE_KINDS: &[FileKind] = &[
     kind("**.fenced **.fenced.*/**", Role::Scratch, UNREAD),
-    kind("**.tmp streams/*/topics/*/partitions/*.deleted.*/**", Role::Scratch, UNREAD),
-    kind("biplane.lock disk.probe logs/* reserve.space reserve.inodes/* standby.prom \
-          runtime/current_config.toml", Role::Scratch,
+    kind("**.tmp streams/#/topics/#/partitions/*.deleted.*/**", Role::Scratch, UNREAD),
+    kind("biplane.lock disk.probe logs/iggy-server.log* reserve.space reserve.inodes/* \
+          standby.prom restore.handover restore.readers runtime/current_config.toml", Role::Scratch,
         ["nothing relies on its content", "not needed", "created again"]),
-    kind("runtime/format.* runtime/levels", Role::Derived,
+    kind("runtime/format.# runtime/levels", Role::Derived,
         [EMPTY, ANY_START, "written again; see [older builds](#older-builds)"]),
+    kind("runtime/shared-with-other-files", Role::Setting,
+        [EMPTY, NORMAL, "none: the next start empties the runtime folder"]),
+    kind("fresh.unfinished", Role::State,
+        ["only its name counts", NORMAL, "another start with `--fresh`"]),
     kind("stopped.cleanly", Role::State,
         [EMPTY, NORMAL, "the node starts as after a crash"]),
     kind("roster.level roster.jumps roster.history roster.progress partitions.view", Role::Setting,
         [CHECKSUM, NORMAL, "the reports of the peers"]),
     kind("roster.freeze", Role::Setting,
         ["checksum; the node then counts as frozen", NORMAL, "the peers, or `biplane freeze`"]),
-    kind("*.order", Role::Setting,
+    kind("force-lead.order accept-damage.order root-password.order", Role::Setting,
         ["its syntax, or a checksum", NORMAL, "the operator gives the order again"]),
     kind("restore.id restore.origin restore.unfinished restore.unused", Role::Setting,
         ["comparison with the peers or the backup", NORMAL, "a copy from a peer, or a restore"]),
+    kind("streams/restore.aside/**", Role::Scratch,
+        ["the record of the restore", "the record of the restore", "copied again from the backup"]),
     kind("encryption.fingerprint encryption.keys", Role::Setting,
         ["comparison with the keys", "a start with a key", "written again from the keys"]),
     kind("quic-reset.key", Role::Derived,
@@ -155,7 +209,7 @@ pub static FILE_KINDS: &[FileKind] = &[
         ["checksums, and the length in its first block", "`redo.in-use`", PEERS]),
     kind("kept-writes/*", Role::State,
         [CHECKSUM, "its `.kept` marker", PEERS]),
-    kind("redo.in-use *.kept streams/tail.manifest", Role::Derived,
+    kind("redo.in-use streams-*.kept streams/tail.manifest", Role::Derived,
         ["a checksum, where it has entries", NORMAL, "written again"]),
     kind("metadata/root.user", Role::Setting,
         ["only its form", ANY_START, "the snapshot, a copy from a peer, or the environment"]),

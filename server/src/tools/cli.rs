@@ -92,8 +92,8 @@ pub struct ServeArgs {
     /// Data folder; wins over the `path` key
     #[arg(long)]
     pub data: Option<PathBuf>,
-    /// Delete everything in the data folder first; in a cluster the node recovers its data from its
-    /// peers
+    /// Delete the node's data first, and leave other files in the folder; in a cluster the node
+    /// recovers its data from its peers
     #[arg(long, short)]
     pub fresh: bool,
     /// Create the root user as iggy/iggy where IGGY_ROOT_USERNAME and IGGY_ROOT_PASSWORD are unset

@@ -154,7 +154,10 @@ impl Lock {
 
     /// Keeps all others out. `None` while another process has the lock.
     pub(super) fn exclusive(path: &Path) -> Result<Option<Self>, FileError> {
-        Self::take(create(path)?, File::try_lock).at(path)
+        // A user's file of that name keeps its content.
+        let mut options = File::options();
+        let options = options.write(true).create(true).truncate(false).mode(0o600);
+        Self::take(options.open(path).at(path)?, File::try_lock).at(path)
     }
 
     fn take(file: File, lock: fn(&File) -> Result<(), TryLockError>) -> io::Result<Option<Self>> {

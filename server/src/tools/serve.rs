@@ -19,6 +19,7 @@ use crate::driver::node::{BootError, Node, NodeEnd, Settings, StopHandle};
 use crate::driver::observe;
 use crate::driver::observe::{LogFiles, LoggingError};
 use crate::driver::os::{runtime, signals};
+use crate::driver::storage::clearing::ConfiguredFolders;
 use crate::driver::storage::file_disk::DataFolder;
 use crate::driver::threads::cpus;
 use crate::tools::cli::ServeArgs;
@@ -119,15 +120,19 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
         .clone()
         .unwrap_or_else(|| PathBuf::from(&config.path));
     let folder = DataFolder::open(&path).map_err(BootError::Folder)?;
-    if args.fresh {
-        folder.empty().map_err(BootError::Folder)?;
-    }
+    let deleted = args
+        .fresh
+        .then(|| folder.delete_data(ConfiguredFolders::of(&config)));
+    let leftovers = deleted.transpose().map_err(BootError::Folder)?;
     let min_free = config.safety().min_free_space.map(|size| size.0);
     let logs = LogFiles::of(&config.logging, folder.path()).map(|it| it.with_min_free(min_free));
     let (level, export) = (&config.logging.level, config.export(&identity));
     observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
     let _level = observe::follow_level(args.config.clone(), &variables);
     exit_at_panics();
+    if let Some(leftovers) = leftovers {
+        leftovers.log("--fresh");
+    }
     for warning in &config.warnings {
         warn!("{warning}");
     }

@@ -52,7 +52,7 @@ fn set_mode(site: &Site, file: &str, mode: u32) {
 }
 
 /// Starts all nodes as a user whom the mode of a file can stop.
-fn start_unprivileged(site: &mut Site, flags: &[&str]) {
+pub(super) fn start_unprivileged(site: &mut Site, flags: &[&str]) {
     let is_root = rustix::process::geteuid().is_root();
     // That user may not reach the build.
     let program = site.path("biplane");

@@ -12,7 +12,7 @@ use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
 
 use crate::config::ConfigError;
-use crate::core::boot::{OrderKind, RESTORE_UNFINISHED, levels};
+use crate::core::boot::{FRESH_UNFINISHED, OrderKind, RESTORE_UNFINISHED, levels};
 use crate::driver::net::tls::TlsError;
 use crate::driver::node::BootError;
 use crate::driver::node::encryption;
@@ -145,6 +145,11 @@ fn of_folder(error: &FolderError) -> &'static str {
                 && source.kind() == ErrorKind::InvalidData =>
         {
             "delete the file, and run `biplane recover force-lead` again if it is still needed"
+        }
+        FolderError::Unusable { path, source }
+            if path.ends_with(FRESH_UNFINISHED) && source.kind() == ErrorKind::InvalidData =>
+        {
+            "start with --fresh again, which deletes the rest"
         }
         FolderError::Unusable { path, .. } if path.ends_with(RESTORE_UNFINISHED) => {
             "run `biplane restore` into this folder again; a standby is finished with --generation"

@@ -45,6 +45,7 @@ use crate::driver::peer::{
     self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
 };
 use crate::driver::storage::boot_folder::{self, BootFolder};
+use crate::driver::storage::clearing::ConfiguredFolders;
 use crate::driver::storage::file_disk::space::{self, SpaceWatch};
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
 use crate::driver::threads::bulk::BulkThread;
@@ -148,14 +149,13 @@ impl Node {
         settings.config.forget_secrets();
         let doors = Doors::open(&settings.config, &identity)?;
         let folder = settings.folder;
-        BootFolder::of(folder.path()).run(|files| boot::check_restored(files))?;
+        BootFolder::of(folder.path()).run(|files| boot::check_complete(files))?;
         boot_folder::check_restored_nearby(folder.path(), &settings.config.runtime.path)?;
         let shares = limits::shares(&settings.config);
         let frames = Arc::new(FramePool::new(shares.recycled));
         let memory: Arc<dyn Recycler> = frames.clone();
         let encryption = Encryption::open(&settings.config, &settings.variables, &folder, &memory)?;
-        let runtime_folder =
-            folder.renew(&settings.config.runtime.path, &formats::files_to_keep())?;
+        let runtime_folder = folder.renew_runtime(ConfiguredFolders::of(&settings.config))?;
         let root = root::resolve(
             folder.path(),
             identity.clustered,

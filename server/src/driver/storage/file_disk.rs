@@ -130,50 +130,6 @@ impl DataFolder {
         platform::cache_id(&self.lock)
     }
 
-    /// Deletes everything in the folder. The lock stays, so no other process runs on it meanwhile.
-    ///
-    /// # Errors
-    /// [`FolderError::Unusable`] for what cannot be deleted.
-    pub fn empty(&self) -> Result<(), FolderError> {
-        let unusable = |path: PathBuf| |source| FolderError::Unusable { path, source };
-        let entries = fs::read_dir(&self.root).map_err(unusable(self.root.clone()))?;
-        for entry in entries {
-            let entry = entry.map_err(unusable(self.root.clone()))?;
-            if entry.file_name() != LOCK {
-                clear(&entry.path()).map_err(unusable(entry.path()))?;
-            }
-        }
-        let synced = File::open(&self.root).and_then(|root| root.sync_all());
-        synced.map_err(unusable(self.root.clone()))
-    }
-
-    /// Empties a folder below this one, if it exists, except for the files `keep`.
-    ///
-    /// # Errors
-    /// [`FolderError::Unusable`].
-    pub(crate) fn renew(&self, name: &str, keep: &[&str]) -> Result<PathBuf, FolderError> {
-        let path = self.root.join(name);
-        let renew = || -> io::Result<()> {
-            match path.symlink_metadata() {
-                Ok(found) if found.is_dir() => {}
-                Ok(_) => return remove(&path),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-                Err(error) => return Err(error),
-            }
-            for entry in fs::read_dir(&path)? {
-                let entry = entry?;
-                if keep.iter().all(|name| entry.file_name() != *name) {
-                    remove(&entry.path())?;
-                }
-            }
-            Ok(())
-        };
-        match renew() {
-            Ok(()) => Ok(path),
-            Err(source) => Err(FolderError::Unusable { path, source }),
-        }
-    }
-
     /// Absolute path.
     pub(crate) fn path(&self) -> &Path {
         &self.root
@@ -189,33 +145,6 @@ impl DataFolder {
 pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
     let sync = |parent: &Path| File::open(parent)?.sync_all();
     execute::create_dirs(&std::path::absolute(path)?, sync)
-}
-
-/// Deletes a file, a link, or a folder with what is in it.
-fn remove(path: &Path) -> io::Result<()> {
-    if path.symlink_metadata()?.is_dir() {
-        fs::remove_dir_all(path)
-    } else {
-        fs::remove_file(path)
-    }
-}
-
-/// Removes an entry of the data folder, but for what belongs to a file system: `lost+found`, and a
-/// folder that is a mount point.
-fn clear(path: &Path) -> io::Result<()> {
-    if path.ends_with("lost+found") {
-        return Ok(());
-    }
-    if !path.symlink_metadata()?.is_dir() {
-        return fs::remove_file(path);
-    }
-    for entry in fs::read_dir(path)? {
-        clear(&entry?.path())?;
-    }
-    fs::remove_dir(path).or_else(|error| match error.kind() {
-        io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy => Ok(()),
-        _ => Err(error),
-    })
 }
 
 /// Which replica the disk belongs to.

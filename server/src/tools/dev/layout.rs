@@ -18,6 +18,10 @@ pub(super) const HTTP: u16 = 200;
 pub(super) const QUIC: u16 = 300;
 pub(super) const REPLICA: u16 = 1000;
 
+const CONFIG: &str = "cluster.toml";
+/// The first line of that file in every release, by which `dev` recognizes its own.
+const CONFIG_HEADER: &str = "# Written by `biplane dev` at each start; edits are lost.";
+
 /// Why a development cluster cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum LayoutError {
@@ -94,6 +98,7 @@ impl Layout {
         };
         crate::driver::storage::file_disk::create_durably(&args.data).map_err(unusable)?;
         let folder = fs::canonicalize(&args.data).map_err(unusable)?;
+        check_config_is_own(&folder.join(CONFIG)).map_err(unusable)?;
         let lock = Lock::exclusive(&folder.join("lock")).map_err(|error| LayoutError::Folder {
             path: folder.clone(),
             source: error.source,
@@ -103,7 +108,7 @@ impl Layout {
         })?;
         check_size(&folder, args.nodes)?;
         let layout = Self {
-            config: folder.join("cluster.toml"),
+            config: folder.join(CONFIG),
             folder,
             nodes: args.nodes,
             base_port: args.base_port,
@@ -165,8 +170,8 @@ impl Layout {
     }
 
     fn config_text(&self) -> String {
-        let mut text = String::from(
-            "# Written by `biplane dev` at each start; edits are lost.\n\
+        let mut text = format!(
+            "{CONFIG_HEADER}\n\
              # One node alone: biplane serve --config FILE --replica-id N --data DIR\n",
         );
         let enabled = self.nodes > 1;
@@ -217,6 +222,20 @@ fn protection() -> std::io::Result<String> {
          [cluster.auth]\nenabled = true\nshared_secret = \"{secret}\"\n\n\
          [cluster.tls]\nenabled = true\nself_signed = true\n"
     ))
+}
+
+/// Refuses a configuration file that `dev` has not written, since each start overwrites it.
+fn check_config_is_own(path: &Path) -> std::io::Result<()> {
+    let text = files::read(path).map_err(|error| error.source)?;
+    let text = text.unwrap_or_default();
+    // A crash may leave the file empty, or full of zeros.
+    if text.starts_with(CONFIG_HEADER.as_bytes()) || text.iter().all(|byte| *byte == 0) {
+        return Ok(());
+    }
+    Err(std::io::Error::other(format!(
+        "it has a {CONFIG} that `biplane dev` has not written; choose another --data folder, or \
+         move that file away"
+    )))
 }
 
 /// Data written by a cluster of another size can never be opened again by this one (the superblock

@@ -19,7 +19,7 @@ use super::record::Record;
 use super::segments::Folder;
 use super::{Node, RestoreError};
 use crate::core::boot::formats::LEVELS_MARKER;
-use crate::core::boot::{CLEAN_STOP, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED};
+use crate::core::boot::{CLEAN_STOP, FRESH_UNFINISHED, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED};
 use crate::core::used_keys::UsedKeys;
 use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
@@ -74,7 +74,9 @@ impl State {
         let runtime = &node.config.runtime.path;
         let is_older = !has(&format!("{runtime}/{LEVELS_MARKER}"));
         let has_run = is_older && (has(runtime) || has(REGISTRY_FILE)) || has_served(&node.data);
-        Ok(if has(RESTORE_UNFINISHED) {
+        Ok(if has(FRESH_UNFINISHED) {
+            Self::Taken
+        } else if has(RESTORE_UNFINISHED) {
             Self::Unfinished
         } else if has(RESTORE_UNUSED) && !has_run {
             Self::Unused
