@@ -9,6 +9,7 @@ mod golden;
 mod group_commit;
 mod no_room;
 mod paired;
+mod recovery_decisions;
 mod recovery_table;
 mod redo_damage;
 mod snapshot;

@@ -13,6 +13,9 @@
 //! records a `Loss` for the operator. If a folder is missing, that partition waits for the
 //! operator's `force_lead` option, which accepts the loss.
 
+#[cfg(test)]
+mod tests;
+
 use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{Op, View};
 
