@@ -5,20 +5,20 @@
 //! that have run on this node, so it shows the difference. A replica that may have lost data is
 //! durably marked as amnesic before it opens, and does not vote until its peers have refilled it.
 //!
-//! `recovered` is what recovery has found in a partition's folder. Its outcome is `Refused` if the
-//! folder must not be used, and `Unavailable` if it cannot be read now. A spec `is_new` if its
-//! partition is being created right now. A *row* is a partition's entry in a shared file.
-//!
 //! A single node has no peer that could refill it. It skips the offsets that it may have lost, and
 //! records a `Loss` for the operator. If a folder is missing, that partition waits for the
 //! operator's `force_lead` option, which accepts the loss.
+//!
+//! `shared_files/decision.rs` has the table of all cases.
 
+mod decision;
 #[cfg(test)]
 mod tests;
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskView};
 use biplane_wire::{Op, View};
 
+use self::decision::{Decision, Facts, Folder, Registration, decide};
 use super::PartitionPlane;
 use crate::config::options::{ForceLead, Loss, LossCause};
 use crate::config::spec::GroupSpec;
@@ -68,7 +68,6 @@ impl LossDetector {
         if cx.files.is_loaded() {
             return;
         }
-        // The context stores what was read, and the tail log reports its damaged files.
         cx.files.take_over(files);
         cx.files.tail_log.report(&mut cx.findings);
         if let Some(reason) = cx.files.registry.discard_damage() {
@@ -76,8 +75,6 @@ impl LossDetector {
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");
             self.may_lack_rows = true;
         }
-        // `is_replicated`, here and below, says that the node has peers. It is unrelated to the
-        // durability policy.
         if let Some(reason) = cx.files.views.discard_damage() {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
             self.may_lack_rows = true;
@@ -126,101 +123,107 @@ impl LossDetector {
         recovered: &mut Recovered,
         cx: &mut Context,
     ) -> FolderCheck {
-        let (group, revision) = (spec.group, spec.created_revision);
-        let has_superblock = recovered.superblock.record.is_some();
         if let RecoveryOutcome::Refused { .. } | RecoveryOutcome::Unavailable { .. } =
             recovered.outcome
         {
             return FolderCheck::MayOpen;
         }
-        // The tail log from before this start cannot be read, and may have ops of this partition.
-        if let Some(reason) = cx
-            .files
-            .tail_log
-            .recovered_records
-            .unavailable()
-            .filter(|_| has_superblock)
-        {
+        if let Some(reason) = unusable_shared_file(spec, recovered, &cx.files) {
             let reason = reason.to_owned();
             *recovered = Recovered::empty(RecoveryOutcome::Refused { reason });
             return FolderCheck::MayOpen;
         }
-        // A partition without files may have persisted a view in the damaged shared file. One that
-        // is being created right now has not.
-        if let Some(reason) = cx
-            .files
-            .dormant
-            .damage()
-            .filter(|_| !spec.is_new && !has_superblock)
-        {
-            let reason = reason.to_owned();
-            *recovered = Recovered::empty(RecoveryOutcome::Refused { reason });
-            return FolderCheck::MayOpen;
-        }
-        let registry_row = cx.files.registry.row(group, revision);
-        let lacks_state = !has_superblock && cx.files.dormant.row(group, revision).is_none();
-        let is_missing = lacks_state && recovered.segments.is_empty();
-        if cx.is_replicated() {
-            if let Some(registry_row) = registry_row.filter(|registry_row| !registry_row.is_amnesic)
-            {
-                let is_forced = cx.options.force_lead.includes(group);
-                // The mutation lets a partition whose folder is missing start empty.
-                if is_missing && !is_forced && !biplane_vsr::mutated!(MissingStartsEmpty) {
-                    return FolderCheck::DirectoryMissing;
-                }
-                // The registry and the folder both count how often a lost folder was replaced. If
-                // they differ, an earlier folder has reappeared.
-                if is_missing
-                    || registry_row.folder_replacements() != 0
-                        && registry_row.folder_replacements() != recovered.folder_replacements
-                {
-                    cx.files
-                        .registry
-                        .put(group, registry_row.replacing_folder());
-                    return FolderCheck::MarkingAmnesic;
-                }
+        let group = spec.group;
+        let listed_row = cx.files.registry.row(group, spec.created_revision);
+        let facts = self.facts(spec, recovered, listed_row, cx);
+        let mut row = listed_row.unwrap_or(RegistryRow::for_member(spec, None, &cx.options));
+        match decide(&facts) {
+            Decision::Open => {}
+            Decision::WaitForFolder => return FolderCheck::DirectoryMissing,
+            Decision::ReplaceFolder => {
+                cx.files.registry.put(group, row.replacing_folder());
+                return FolderCheck::MarkingAmnesic;
             }
-            // `data_loss_revision` is `may_have_run_through` as of when the folder's read was
-            // queued.
-            let may_have_run_through = recovered
-                .data_loss_revision
-                .unwrap_or(self.may_have_run_through);
-            let may_have_run =
-                !spec.is_new && (self.may_lack_row(revision) || revision <= may_have_run_through);
-            let has_forgotten =
-                registry_row.map_or(may_have_run, |_| lacks_state) || recovered.has_lost_log();
-            let must_become_amnesic = match registry_row {
-                Some(registry_row) if registry_row.is_amnesic => self.has_unsynced_amnesia,
-                _ => has_forgotten,
-            };
-            if must_become_amnesic {
-                if registry_row.is_some() && lacks_state && !is_missing && !recovered.has_lost_log()
+            Decision::BecomeAmnesic => {
+                // Recovery has already logged the reason for a lost log.
+                if listed_row.is_some()
+                    && facts.folder == Folder::SegmentsOnly
+                    && !facts.has_lost_log
                 {
                     tracing::warn!(%group, "superblock.a and superblock.b are missing");
                 }
-                let mut registry_row =
-                    registry_row.unwrap_or(RegistryRow::for_member(spec, None, &cx.options));
-                registry_row.is_amnesic = true;
-                cx.files.registry.put(group, registry_row);
+                row.is_amnesic = true;
+                cx.files.registry.put(group, row);
                 return FolderCheck::MarkingAmnesic;
             }
-        } else if let Some(registry_row) = registry_row.filter(|_| is_missing) {
-            if !cx.options.force_lead.includes(group) {
-                return FolderCheck::DirectoryMissing;
+            Decision::AcceptLostFolder => {
+                // A single node reserves offsets in the registry before it assigns them.
+                recovered.offset_floor = row.reserved_until;
+                cx.findings.record_loss(Loss {
+                    group,
+                    cause: LossCause::DirectoryLost,
+                    next_offset: row.reserved_until,
+                    file: None,
+                });
             }
-            // A single node reserves offsets in the registry before it assigns them.
-            recovered.offset_floor = registry_row.reserved_until;
-            cx.findings.record_loss(Loss {
-                group,
-                cause: LossCause::DirectoryLost,
-                next_offset: registry_row.reserved_until,
-                file: None,
-            });
-        } else if recovered.outcome == RecoveryOutcome::Usable {
-            skip_lost_offsets(spec, registry_row, recovered, cx);
+            Decision::SkipLostOffsets => skip_lost_offsets(spec, listed_row, recovered, cx),
         }
         add_views(spec, recovered, cx);
         FolderCheck::MayOpen
+    }
+
+    fn facts(
+        &self,
+        spec: &GroupSpec,
+        recovered: &Recovered,
+        row: Option<RegistryRow>,
+        cx: &Context,
+    ) -> Facts {
+        let revision = spec.created_revision;
+        let has_views = recovered.superblock.record.is_some()
+            || cx.files.dormant.row(spec.group, revision).is_some();
+        let replacements = row.map_or(0, RegistryRow::folder_replacements);
+        // The bound counts as it was when the folder's read was queued.
+        let may_have_run_through = recovered
+            .data_loss_revision
+            .unwrap_or(self.may_have_run_through);
+        Facts {
+            has_peers: cx.is_replicated(),
+            registration: match row {
+                None => Registration::Unlisted,
+                Some(row) if row.is_amnesic => Registration::Amnesic,
+                Some(_) => Registration::Member,
+            },
+            folder: match (has_views, recovered.segments.is_empty()) {
+                (true, _) => Folder::WithViews,
+                (false, false) => Folder::SegmentsOnly,
+                (false, true) => Folder::Missing,
+            },
+            is_loss_accepted: cx.options.force_lead.includes(spec.group),
+            is_earlier_folder: replacements != 0 && replacements != recovered.folder_replacements,
+            has_lost_log: recovered.has_lost_log(),
+            may_have_run: !spec.is_new
+                && (self.may_lack_row(revision) || revision <= may_have_run_through),
+            has_unsynced_amnesia: self.has_unsynced_amnesia,
+            is_usable: recovered.outcome == RecoveryOutcome::Usable,
+        }
+    }
+}
+
+/// Returns what is wrong with a shared file that may have state of this partition.
+fn unusable_shared_file<'a>(
+    spec: &GroupSpec,
+    recovered: &Recovered,
+    files: &'a SharedFiles,
+) -> Option<&'a str> {
+    if recovered.superblock.record.is_some() {
+        // Only a partition with files can have ops in the tail log.
+        files.tail_log.recovered_records.unavailable()
+    } else if spec.is_new {
+        None
+    } else {
+        // A partition without files may have persisted a view in this file.
+        files.dormant.damage()
     }
 }
 
@@ -239,8 +242,6 @@ fn skip_lost_offsets(
             || recovered.segments.iter().any(|it| it.size > 0))
         && registry_row.is_some_and(|registry_row| registry_row.may_have_lost_writes(&cx.options));
     let end = recovered.segments.last().map_or(0, |segment| segment.next);
-    // `end` is the offset after the last stored message. `lost_messages_end` is set if the files
-    // show that messages up to that offset are gone.
     if is_uncertain || recovered.lost_messages_end.is_some() {
         // The node skips to the end of its lease if the registry has it, or else by the configured
         // length of a lease.
@@ -248,7 +249,6 @@ fn skip_lost_offsets(
         let leased = leased.unwrap_or(end.saturating_add(cx.options.offset_lease));
         recovered.offset_floor = leased.max(recovered.lost_messages_end.unwrap_or(0));
     }
-    // `skipped_from` is the first offset of messages that recovery has already given up.
     if let Some(next_offset) = recovered
         .skipped_from
         .or((recovered.offset_floor > end).then_some(end))
@@ -258,7 +258,10 @@ fn skip_lost_offsets(
             cause: LossCause::WritesLost,
             next_offset,
             // Damage to the end of the last segment looks the same as a lost write.
-            file: (recovered.segments.last()).map(|it| segments::log_name(it.start)),
+            file: recovered
+                .segments
+                .last()
+                .map(|it| segments::log_name(it.start)),
         });
     }
 }
@@ -274,7 +277,9 @@ fn add_views(spec: &GroupSpec, recovered: &mut Recovered, cx: &mut Context) {
         // The replica keeps its view, but claims no log view or commit point for a log that it has
         // lost.
         record.view = record.view.max(row.view);
-        (row.view, row.log_view, row.commit_max) = (record.view, View(0), Op::ZERO);
+        row.view = record.view;
+        row.log_view = View(0);
+        row.commit_max = Op::ZERO;
         cx.files.views.put(spec.group, row);
     } else if row > Views::of(row.revision, record) && row.log_view >= record.log_view {
         recovered.views = Some(row);
