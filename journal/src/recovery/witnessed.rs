@@ -18,7 +18,8 @@ use std::ops::Range;
 
 use biplane_wire::{Checksum, HEADER_SIZE, Message, Op, PrepareHeader, xxh3};
 
-use super::{OpenError, Recovered, conclude, cut_torn_tail, failure};
+use super::decision::{TailRule, cut_torn_tail};
+use super::{OpenError, Recovered, conclude, failure};
 use crate::disk::{Chunk, DiskError, DiskView};
 use crate::path::DiskPath;
 use crate::record::{RecordForm, is_marker};
@@ -218,19 +219,13 @@ impl Testimony {
         found: &mut Vec<Found>,
         file_len: u64,
     ) -> Result<u64, ScanError> {
-        if self.rows_lost > 0 {
-            return Ok(file_len);
-        }
-        let mut tail = found.split_off(found.partition_point(|it| it.offset < self.durable_len));
-        let kept_len = if is_strict {
-            // Sectors reach the disk in any order, so whole records may follow the first bad one.
-
-            let kept = tail.iter().take_while(|it| intact(it).is_some()).count();
-            let torn = tail.split_off(kept);
-            torn.first().map_or(file_len, |first| first.offset)
-        } else {
-            cut_torn_tail(scanner, &mut tail, file_len)?
+        let rule = match (self.rows_lost, is_strict) {
+            (1.., _) => TailRule::CutNothing,
+            (0, true) => TailRule::CutFromFirstInvalid,
+            (0, false) => TailRule::CutWithEvidence,
         };
+        let mut tail = found.split_off(found.partition_point(|it| it.offset < self.durable_len));
+        let kept_len = cut_torn_tail(rule, scanner, &mut tail, file_len)?;
         found.append(&mut tail);
         Ok(kept_len)
     }

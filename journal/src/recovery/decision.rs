@@ -1,0 +1,89 @@
+//! The decision table of recovery: whether a finding is a torn write or damage, and which ops it
+//! puts in doubt.
+//!
+//! A finding is *at the tail* if only torn findings follow it, and it begins within
+//! [`TORN_TAIL_BYTES_MAX`] of the end. *Evidence* is a sector of it that was never written
+//! (`scan/evidence.rs`). The first row that matches applies, and an empty cell matches anything.
+//!
+//! | Finding | At the tail | Evidence | Decision |
+//! |---|---|---|---|
+//! | intact | | | intact |
+//! | misdirected | | | damage to unknown ops |
+//! | cut off by the end of the file | yes | | torn |
+//! | damaged body, or garbage | yes | yes | torn |
+//! | damaged body that contains other headers | | | damage to its op, and to unknown ops |
+//! | damaged body | | | damage to its op |
+//! | shorter than a header | | | damage to no op |
+//! | cut off, or garbage | | | damage to unknown ops |
+//!
+//! A witness knows more about the tail, and then selects another [`TailRule`].
+
+use biplane_wire::HEADER_SIZE;
+
+use super::TORN_TAIL_BYTES_MAX;
+use crate::scan::{Finding, Found, ScanError, Scanner};
+
+/// How to treat the findings that are not known to have been durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TailRule {
+    /// Some of them were durable, and it is unknown which.
+    CutNothing,
+    /// None of them was acknowledged. Sectors reach the disk in any order, so intact records after
+    /// the first invalid one are cut too.
+    CutFromFirstInvalid,
+    /// Nothing is known, so the table decides.
+    CutWithEvidence,
+}
+
+/// Removes the torn findings from the end of `found`. Returns the length of the file without them.
+pub(super) fn cut_torn_tail(
+    rule: TailRule,
+    scanner: &mut Scanner<'_>,
+    found: &mut Vec<Found>,
+    file_len: u64,
+) -> Result<u64, ScanError> {
+    let is_intact = |each: &&Found| matches!(each.finding, Finding::Intact(_));
+    let kept = match rule {
+        TailRule::CutNothing => found.len(),
+        TailRule::CutFromFirstInvalid => found.iter().take_while(is_intact).count(),
+        TailRule::CutWithEvidence => {
+            let mut kept = found.len();
+            while kept > 0 && is_torn(scanner, found, kept - 1, file_len)? {
+                kept -= 1;
+            }
+            kept
+        }
+    };
+    let kept_len = found.get(kept).map_or(file_len, |first| first.offset);
+    found.truncate(kept);
+    Ok(kept_len)
+}
+
+/// The first four rows of the table, for a finding after which only torn ones follow.
+fn is_torn(
+    scanner: &mut Scanner<'_>,
+    found: &[Found],
+    index: usize,
+    file_len: u64,
+) -> Result<bool, ScanError> {
+    let is_at_tail = file_len - found[index].offset <= TORN_TAIL_BYTES_MAX;
+    Ok(match found[index].finding {
+        Finding::Intact(_) | Finding::Astray { .. } => false,
+        Finding::CutOff => is_at_tail,
+        Finding::BodyDamaged { .. } | Finding::Garbage { .. } => {
+            scanner.was_interrupted(found, index)? && is_at_tail
+        }
+    })
+}
+
+/// The other rows, for a finding that is kept. Returns `None` unless it damages unknown ops, and
+/// otherwise how many of those may lie above the highest readable op.
+pub(super) fn hidden_records(found: &Found) -> Option<u64> {
+    match found.finding {
+        Finding::Intact(_) => None,
+        Finding::BodyDamaged { covers, .. } => covers.map(|_| 0),
+        _ if found.len < HEADER_SIZE as u64 => None,
+        Finding::CutOff => Some(1),
+        Finding::Garbage { records } | Finding::Astray { records } => Some(records),
+    }
+}
