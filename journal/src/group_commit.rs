@@ -159,10 +159,10 @@ pub struct GroupCommit {
     /// Requests under way for them, by token.
     flushing: BTreeMap<u64, DiskPath>,
     /// Requests that met a full disk: a batch, or one that a log waits for.
-    full: Vec<DiskRequest>,
+    out_of_space: Vec<DiskRequest>,
     /// What a full disk may ask to be said again: the batch under way, and what was let through
     /// for the logs.
-    repeatable: BTreeMap<(QueueId, u64), DiskOp>,
+    retryable: BTreeMap<(QueueId, u64), DiskOp>,
     /// Files whose writes failed, and when they are tried again.
     unflushed: Vec<DiskPath>,
     retry_at: u64,
@@ -174,7 +174,7 @@ pub struct GroupCommit {
     /// Old redo files, still to be removed, after a replay. The older epoch first.
     replayed: Vec<DiskPath>,
     /// Requests that wait, by the queue they came in.
-    lines: BTreeMap<QueueId, VecDeque<DiskRequest>>,
+    waiting: BTreeMap<QueueId, VecDeque<DiskRequest>>,
     /// Requests under way that make or remove redo files, and whether one of them failed.
     changes_left: u64,
     change_failed: bool,
@@ -182,7 +182,7 @@ pub struct GroupCommit {
     answers: VecDeque<DiskCompletion>,
     /// What is under way of each queue. An idle one stays until the next tick, since it will
     /// probably be used again.
-    under_way: BTreeMap<QueueId, UnderWay>,
+    in_flight: BTreeMap<QueueId, InFlight>,
     token: u64,
     now: u64,
 }
@@ -190,13 +190,13 @@ pub struct GroupCommit {
 /// Requests of one queue that are not answered: of one kind at a time, so that they keep their
 /// order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct UnderWay {
+struct InFlight {
     gathered: usize,
     direct: usize,
 }
 
-impl UnderWay {
-    fn is_nothing(&self) -> bool {
+impl InFlight {
+    fn is_empty(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -209,7 +209,9 @@ impl GroupCommit {
             config.file_bytes >= 4 * BLOCK_BYTES + config.gathered_bytes_max,
             "a file holds its head, the largest write and a note"
         );
-        config.file_bytes = (config.file_bytes).max(file_len_min(config.gathered_bytes_max));
+        config.file_bytes = config
+            .file_bytes
+            .max(file_len_min(config.gathered_bytes_max));
         let marker = replay
             .marker()
             .map_or(Marker::Absent(0), |_| Marker::Present);
@@ -230,19 +232,19 @@ impl GroupCommit {
             dirty: BTreeMap::new(),
             retiring: writes,
             flushing: BTreeMap::new(),
-            full: Vec::new(),
-            repeatable: BTreeMap::new(),
+            out_of_space: Vec::new(),
+            retryable: BTreeMap::new(),
             unflushed: Vec::new(),
             retry_at: 0,
             flushed: 0,
             retired_in_flight: 0,
             retired: 0,
             replayed,
-            lines: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             changes_left: 0,
             change_failed: false,
             answers: VecDeque::new(),
-            under_way: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             token: 0,
             now: 0,
         };
@@ -267,10 +269,10 @@ impl GroupCommit {
     /// Takes a request of a plane. Call [`Self::flush`] once all that have arrived together have
     /// been handed over.
     pub fn submit(&mut self, request: DiskRequest, out: &mut Vec<DiskRequest>) {
-        if let Some(line) = self.lines.get_mut(&request.queue) {
-            line.push_back(request);
+        if let Some(requests) = self.waiting.get_mut(&request.queue) {
+            requests.push_back(request);
         } else if let Some(request) = self.route(request, out) {
-            self.lines
+            self.waiting
                 .entry(request.queue)
                 .or_default()
                 .push_back(request);
@@ -311,7 +313,7 @@ impl GroupCommit {
     fn is_gathered(&self, len: u64) -> bool {
         len <= SMALL_BYTES
             || len <= self.allowance
-                && len + self.bytes_under_way() <= self.config.gathered_bytes_max
+                && len + self.bytes_in_flight() <= self.config.gathered_bytes_max
     }
 
     /// Such a write is under way. It counts also if it is not gathered, so a sustained load above
@@ -322,13 +324,13 @@ impl GroupCommit {
     }
 
     /// Bytes that logs wait for.
-    fn bytes_under_way(&self) -> u64 {
+    fn bytes_in_flight(&self) -> u64 {
         let queued = self.queued.iter().map(|request| &request.op);
         let len = |op: &DiskOp| match op {
             DiskOp::Write { data, .. } => Chunk::total(data),
             _ => 0,
         };
-        queued.chain(self.repeatable.values()).map(len).sum()
+        queued.chain(self.retryable.values()).map(len).sum()
     }
 
     /// Whether `op` must wait until no epoch holds writes of the files it touches.
@@ -369,7 +371,7 @@ impl GroupCommit {
 }
 
 /// Whether `op` writes rows of a witness.
-fn is_rows(op: &DiskOp) -> bool {
+fn is_witness_write(op: &DiskOp) -> bool {
     matches!(op, DiskOp::Write { path, .. } if path.name() == WITNESS_NAME)
 }
 

@@ -43,7 +43,7 @@ pub(crate) enum Finding {
     /// An authentic record of another log, or one of this log for the second time, up to the next
     /// finding or the end: a write that went astray, or a read that did. It was written whole, so
     /// it is never what an interrupted write left.
-    Astray {
+    Misdirected {
         /// How many records of this log may lie below it: a long one covers many short ones.
         records: u64,
     },
@@ -59,7 +59,7 @@ pub(crate) struct Found {
     pub(crate) finding: Finding,
     /// It comes after garbage, so its start was found by searching. Bytes of a damaged body can
     /// look like a record; the caller must check this record's chain.
-    pub(crate) doubtful: bool,
+    pub(crate) is_found_by_search: bool,
 }
 
 impl Found {
@@ -123,20 +123,23 @@ impl<'a> Scanner<'a> {
     /// `is_own` when a witness has shown that the disk works and that the file is this log's.
     pub(crate) fn walk(&mut self, is_own: bool) -> Result<Vec<Found>, ScanError> {
         let mut found = Vec::new();
-        let mut doubtful = false;
+        let mut is_found_by_search = false;
         let mut has_own = is_own;
         let mut offset = 0;
         while offset < self.reader.file_len() {
-            let (len, finding) = self.examine(offset, doubtful || has_own)?;
-            let is_garbage = matches!(finding, Finding::Garbage { .. } | Finding::Astray { .. });
+            let (len, finding) = self.examine(offset, is_found_by_search || has_own)?;
+            let is_garbage = matches!(
+                finding,
+                Finding::Garbage { .. } | Finding::Misdirected { .. }
+            );
             has_own |= matches!(finding, Finding::Intact(_) | Finding::BodyDamaged { .. });
             found.push(Found {
                 offset,
                 len,
-                doubtful,
+                is_found_by_search,
                 finding,
             });
-            doubtful |= is_garbage;
+            is_found_by_search |= is_garbage;
             offset += len;
         }
         // A disk that gives back nothing at all is failing; its data is not damaged.
@@ -149,8 +152,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    pub(crate) fn bytes(&mut self, stretch: Range<u64>) -> Result<Vec<u8>, DiskError> {
-        self.reader.bytes(stretch)
+    pub(crate) fn bytes(&mut self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        self.reader.bytes(range)
     }
 
     /// The intact prepare that starts at `offset` and that the walk has not found, if any.
@@ -168,9 +171,9 @@ impl<'a> Scanner<'a> {
     /// What stands at `offset`, and how long it is; at least one byte.
     ///
     /// A record of another log that comes first says that the file is not what its name says,
-    /// and nothing of it is touched. Behind a believable header of this log (`may_stray`) it is
+    /// and nothing of it is touched. Behind a believable header of this log (`is_own_file`) it is
     /// damage of this log, and behind garbage it may be the content of a body, too.
-    fn examine(&mut self, offset: u64, may_stray: bool) -> Result<(u64, Finding), ScanError> {
+    fn examine(&mut self, offset: u64, is_own_file: bool) -> Result<(u64, Finding), ScanError> {
         let rest = self.reader.file_len() - offset;
         let Some(header) = self.reader.header(offset)? else {
             return Ok((rest, Finding::CutOff));
@@ -178,7 +181,7 @@ impl<'a> Scanner<'a> {
         let frame = PrepareHeader::over(&header).frame;
         match inspect_header(&header, self.scope) {
             HeaderFinding::Prepare if !self.intact.contains(&frame.checksum()) => {}
-            HeaderFinding::Foreign if !may_stray => return Err(ScanError::Foreign { offset }),
+            HeaderFinding::Foreign if !is_own_file => return Err(ScanError::Foreign { offset }),
             // Either of two copies may be the stray one. They are equally long, so they can have
             // covered equally many.
             HeaderFinding::Foreign | HeaderFinding::Prepare => {
@@ -188,7 +191,7 @@ impl<'a> Scanner<'a> {
                 let covered = (size + SEAL_BYTES as u64).min(next - offset);
                 let begun = covered.div_ceil(self.form.record_len(HEADER_SIZE));
                 let records = begun.max(self.records_lost(offset, next)?);
-                return Ok((next - offset, Finding::Astray { records }));
+                return Ok((next - offset, Finding::Misdirected { records }));
             }
             HeaderFinding::Invalid => {
                 let next = self.search(offset + 1, self.reader.file_len())?;
@@ -211,7 +214,8 @@ impl<'a> Scanner<'a> {
     /// stood next to each other leave one stretch.
     fn records_lost(&mut self, start: u64, end: u64) -> Result<u64, DiskError> {
         let shortest = self.form.record_len(HEADER_SIZE);
-        let (mut records, mut offset) = (0, start);
+        let mut records = 0;
+        let mut offset = start;
         while let Some(len) = self.claimed_len(offset, end)? {
             records += 1;
             offset += len;
@@ -263,7 +267,8 @@ impl<'a> Scanner<'a> {
 
     /// Highest op of the records that seem to begin in `[start, end)`.
     fn highest_within(&mut self, start: u64, end: u64) -> Result<Option<Op>, ScanError> {
-        let (mut highest, mut offset) = (None, self.search(start, end)?);
+        let mut highest = None;
+        let mut offset = self.search(start, end)?;
         while offset < end {
             let header = self.reader.header(offset)?;
             highest = highest.max(header.map(|header| PrepareHeader::over(&header).op()));
@@ -275,7 +280,8 @@ impl<'a> Scanner<'a> {
     /// The next offset in `[from, to)` where a whole record of this log seems to stand; `to`
     /// when there is none.
     fn search(&mut self, from: u64, to: u64) -> Result<u64, ScanError> {
-        let (scope, file_len) = (self.scope, self.reader.file_len());
+        let scope = self.scope;
+        let file_len = self.reader.file_len();
         let likely = |bytes: &[u8]| {
             bytes
                 .first_chunk()
@@ -283,12 +289,12 @@ impl<'a> Scanner<'a> {
         };
         let mut offset = from;
         while offset < to {
-            let at_hand = self.reader.headers_from(offset)?;
-            if at_hand.is_empty() {
+            let buffered = self.reader.headers_from(offset)?;
+            if buffered.is_empty() {
                 break;
             }
-            let Some(skipped) = at_hand.windows(HEADER_SIZE).position(likely) else {
-                offset += (at_hand.len() - HEADER_SIZE + 1) as u64;
+            let Some(skipped) = buffered.windows(HEADER_SIZE).position(likely) else {
+                offset += (buffered.len() - HEADER_SIZE + 1) as u64;
                 continue;
             };
             offset += skipped as u64;
@@ -323,7 +329,7 @@ impl<'a> Scanner<'a> {
             self.scope,
             self.form,
             last.offset..last.end(),
-            is_start && !last.doubtful,
+            is_start && !last.is_found_by_search,
         )?)
     }
 }

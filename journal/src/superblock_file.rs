@@ -95,7 +95,11 @@ pub enum SuperblockError {
         newer: View,
     },
     /// The folder belongs to another replica, cluster or cluster size.
-    #[error("the folder belongs to {}, this is {}", told(found), told(expected))]
+    #[error(
+        "the folder belongs to {}, this is {}",
+        describe(found),
+        describe(expected)
+    )]
     IdentityMismatch {
         /// Who is booting.
         expected: Identity,
@@ -105,7 +109,7 @@ pub enum SuperblockError {
 }
 
 /// An identity in words.
-fn told(identity: &Identity) -> String {
+fn describe(identity: &Identity) -> String {
     let Identity {
         cluster,
         replica,

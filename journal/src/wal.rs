@@ -29,8 +29,8 @@ use std::collections::{BTreeMap, VecDeque};
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 use thiserror::Error;
 
-use self::file::{Content, Entered, File, Slot, Stored};
-use self::in_flight::{InFlight, Step, Then};
+use self::file::{Content, File, Placed, Slot, Stored};
+use self::in_flight::{AfterRewrite, InFlight, Step};
 use self::witness::Witness;
 use self::work::Job;
 use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest};
@@ -121,7 +121,7 @@ pub struct Wal {
     /// Bytes of appends that are not in the file yet.
     pending_bytes: u64,
     token: u64,
-    ticket: u64,
+    append_id: u64,
     halted: bool,
 }
 
@@ -147,7 +147,7 @@ impl Wal {
             floor: recovered.floor.0.saturating_sub(1),
             pending_bytes: 0,
             token: 0,
-            ticket: 0,
+            append_id: 0,
             halted: false,
         };
         for entry in &recovered.entries {
@@ -157,14 +157,13 @@ impl Wal {
                 Entry::Damaged(_) => Content::Damaged,
             };
             let place = recovered.layout.places.get(&op).copied();
-            wal.ticket += 1;
-            let (ticket, since) = (wal.ticket, wal.ticket);
+            wal.append_id += 1;
             wal.slots.insert(
                 op,
                 Slot {
                     content,
-                    ticket,
-                    since,
+                    append_id: wal.append_id,
+                    first_append_id: wal.append_id,
                     place,
                     previous: None,
                 },
@@ -242,16 +241,16 @@ impl Wal {
             return Ok(());
         }
         self.check_append(&header, len <= free_bytes)?;
-        self.ticket += 1;
-        let ticket = self.ticket;
+        self.append_id += 1;
+        let append_id = self.append_id;
         let displaced = self.slots.remove(&op);
-        let since = match &displaced {
+        let first_append_id = match &displaced {
             Some(Slot {
                 content: Content::Prepare { .. },
-                since,
+                first_append_id,
                 ..
-            }) => *since,
-            _ => ticket,
+            }) => *first_append_id,
+            _ => append_id,
         };
         let previous = displaced.and_then(Slot::into_stored);
         let content = Content::of(prepare);
@@ -259,14 +258,14 @@ impl Wal {
             op,
             Slot {
                 content,
-                ticket,
-                since,
+                append_id,
+                first_append_id,
                 place: None,
                 previous,
             },
         );
         self.pending_bytes += len;
-        self.jobs.push_back(Job::Append { op, ticket, len });
+        self.jobs.push_back(Job::Append { op, append_id, len });
         self.pump(out);
         Ok(())
     }
@@ -305,12 +304,12 @@ impl Wal {
             match slot.into_stored() {
                 Some(Stored {
                     content: Content::Damaged,
-                    ticket,
+                    append_id,
                     place,
                 }) => {
-                    self.slots.insert(op, Slot::damaged(ticket, place));
+                    self.slots.insert(op, Slot::damaged(append_id, place));
                 }
-                Some(stored) => self.file.bury(op, stored.place),
+                Some(stored) => self.file.mark_dead(op, stored.place),
                 None => {}
             }
         }
@@ -329,7 +328,7 @@ impl Wal {
         let kept = self.slots.split_off(&checkpoint.0);
         for (op, slot) in std::mem::replace(&mut self.slots, kept) {
             if let Some(stored) = slot.into_stored() {
-                self.file.bury(op, stored.place);
+                self.file.mark_dead(op, stored.place);
             }
         }
         self.floor = self.floor.max(checkpoint.0.saturating_sub(1));
@@ -387,13 +386,13 @@ impl Wal {
         match done {
             InFlight::CreateDirs
             | InFlight::CreateFile
-            | InFlight::Fence { .. }
+            | InFlight::Quarantine { .. }
             | InFlight::Sync
             | InFlight::Witness => {}
             InFlight::Append { written, len } => {
                 self.file.len += len;
                 self.pending_bytes -= len;
-                self.settle(&written, Some(out));
+                self.record_places(&written, Some(out));
             }
             InFlight::Cut { len, then } => {
                 self.file.cut(len);
@@ -401,13 +400,13 @@ impl Wal {
             }
             InFlight::Rewrite { written, len, then } => {
                 self.file.replaced(len);
-                self.settle(&written, None);
+                self.record_places(&written, None);
                 match then {
-                    Then::Nothing => {}
-                    Then::Report(event) => out.push(event),
-                    Then::Replaced { op, ticket, len } => {
+                    AfterRewrite::Nothing => {}
+                    AfterRewrite::Report(event) => out.push(event),
+                    AfterRewrite::Replaced { op, append_id, len } => {
                         self.pending_bytes -= len;
-                        self.report(op, ticket, out);
+                        self.report(op, append_id, out);
                     }
                 }
             }
@@ -418,37 +417,40 @@ impl Wal {
 
     /// Enters where records stand now, and reports those appended just now. A record whose slot
     /// was truncated or took another prepare meanwhile is dead on arrival.
-    fn settle(&mut self, written: &[(u64, Stored)], mut out: Option<&mut Vec<WalOutput>>) {
+    fn record_places(&mut self, written: &[(u64, Stored)], mut out: Option<&mut Vec<WalOutput>>) {
         for (op, stored) in written {
             let mut slot = self.slots.get_mut(op);
-            let entered = slot.as_mut().and_then(|slot| slot.enter(stored));
+            let placed = slot.as_mut().and_then(|slot| slot.record_place(stored));
             let is_rewrite = out.is_none();
-            match (entered, slot) {
+            match (placed, slot) {
                 (
-                    Some(Entered {
+                    Some(Placed {
                         displaced: Some(displaced),
                     }),
                     _,
                 ) if !is_rewrite => {
-                    self.file.bury(*op, displaced);
+                    self.file.mark_dead(*op, displaced);
                 }
                 // What a rewrite displaced stood in the file that is gone.
                 (Some(_), _) => {}
                 (None, slot) => {
                     if let (Some(slot), true) = (slot, is_rewrite) {
-                        slot.lose_mark();
+                        slot.on_marker_omitted();
                     }
-                    self.file.bury(*op, stored.place);
+                    self.file.mark_dead(*op, stored.place);
                 }
             }
             if let Some(out) = &mut out {
-                self.report(*op, stored.ticket, out);
+                self.report(*op, stored.append_id, out);
             }
         }
     }
 
-    fn report(&self, op: u64, ticket: u64, out: &mut Vec<WalOutput>) {
-        let slot = self.slots.get(&op).filter(|slot| slot.ticket == ticket);
+    fn report(&self, op: u64, append_id: u64, out: &mut Vec<WalOutput>) {
+        let slot = self
+            .slots
+            .get(&op)
+            .filter(|slot| slot.append_id == append_id);
         if let Some(checksum) = slot.and_then(|slot| slot.content.checksum()) {
             out.push(WalOutput::Durable {
                 op: Op(op),

@@ -7,7 +7,7 @@ use super::marker::Marker;
 use super::replay::{Overlay, ReplayedView};
 use super::{
     ALLOWANCE_BYTES_PER_TICK, Files, GATHERED_NAME, GroupCommit, QUEUE_FILES, QUEUE_REDO,
-    RETRY_TICKS, is_rows,
+    RETRY_TICKS, is_witness_write,
 };
 use crate::disk::{
     Chunk, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply, DiskRequest, DiskView,
@@ -27,8 +27,8 @@ impl GroupCommit {
         request: DiskRequest,
         out: &mut Vec<DiskRequest>,
     ) -> Option<DiskRequest> {
-        let under_way = self.under_way.get(&request.queue).copied();
-        let super::UnderWay { gathered, direct } = under_way.unwrap_or_default();
+        let in_flight = self.in_flight.get(&request.queue).copied();
+        let super::InFlight { gathered, direct } = in_flight.unwrap_or_default();
         let len = self.gatherable_len(&request.op);
         if len.is_some_and(|len| self.is_gathered(len)) {
             if direct > 0 {
@@ -39,32 +39,34 @@ impl GroupCommit {
                 return None;
             }
             self.spend_allowance(len);
-            self.count(request.queue).gathered += 1;
+            self.in_flight_of(request.queue).gathered += 1;
             self.queued.push_back(request);
             return None;
         }
-        let blocked = self.is_blocked(&request.op);
-        if (blocked || direct == 0 && is_rows(&request.op)) && self.files == Files::Failed {
+        let is_blocked = self.is_blocked(&request.op);
+        if (is_blocked || direct == 0 && is_witness_write(&request.op))
+            && self.files == Files::Failed
+        {
             self.refuse(request);
             return None;
         }
-        if gathered > 0 || blocked || direct > 0 && is_rows(&request.op) {
+        if gathered > 0 || is_blocked || direct > 0 && is_witness_write(&request.op) {
             return Some(request);
         }
         self.spend_allowance(len);
-        self.count(request.queue).direct += 1;
+        self.in_flight_of(request.queue).direct += 1;
         // A log that is cut asks for something else when the disk is full.
         let is_write = matches!(request.op, DiskOp::Write { .. } | DiskOp::Replace { .. });
         if is_write && request.op.path().name() == GATHERED_NAME {
             let place = (request.queue, request.token);
-            self.repeatable.insert(place, request.op.clone());
+            self.retryable.insert(place, request.op.clone());
         }
         out.push(request);
         None
     }
 
-    fn count(&mut self, queue: QueueId) -> &mut super::UnderWay {
-        self.under_way.entry(queue).or_default()
+    fn in_flight_of(&mut self, queue: QueueId) -> &mut super::InFlight {
+        self.in_flight.entry(queue).or_default()
     }
 
     /// Returns the next completion, which the caller passes to the request's submitter.
@@ -96,8 +98,8 @@ impl GroupCommit {
             && self.writing.is_none()
             && !matches!(self.marker, Marker::Writing(_))
             && self.flushing.is_empty()
-            && self.lines.is_empty()
-            && self.under_way.values().all(super::UnderWay::is_nothing)
+            && self.waiting.is_empty()
+            && self.in_flight.values().all(super::InFlight::is_empty)
             && self.answers.is_empty()
     }
 
@@ -105,11 +107,11 @@ impl GroupCommit {
     /// then call [`Self::flush`].
     pub fn complete(&mut self, completion: DiskCompletion, out: &mut Vec<DiskRequest>) {
         let (queue, token) = (completion.queue, completion.token);
-        if let Some(op) = self.repeatable.remove(&(queue, token))
+        if let Some(op) = self.retryable.remove(&(queue, token))
             && let Err(error) = &completion.result
             && error.kind == DiskErrorKind::NoSpace
         {
-            self.full.push(DiskRequest { queue, token, op });
+            self.out_of_space.push(DiskRequest { queue, token, op });
             self.retry_at = self.now + RETRY_TICKS;
             return;
         }
@@ -120,7 +122,7 @@ impl GroupCommit {
         } else if completion.queue == QUEUE_REDO {
             self.on_redo(completion.result);
         } else {
-            self.count(completion.queue).direct -= 1;
+            self.in_flight_of(completion.queue).direct -= 1;
             self.answer(completion);
         }
         self.release(out);
@@ -128,12 +130,15 @@ impl GroupCommit {
 
     /// Rows that wait for a write fail with it: they would name records that are not there.
     fn answer(&mut self, completion: DiskCompletion) {
-        let (queue, has_failed) = (completion.queue, completion.result.is_err());
+        let queue = completion.queue;
+        let has_failed = completion.result.is_err();
         self.answers.push_back(completion);
         if has_failed
-            && let Some(line) = self.lines.get_mut(&queue)
-            && line.front().is_some_and(|request| is_rows(&request.op))
-            && let Some(rows) = line.pop_front()
+            && let Some(requests) = self.waiting.get_mut(&queue)
+            && requests
+                .front()
+                .is_some_and(|request| is_witness_write(&request.op))
+            && let Some(rows) = requests.pop_front()
         {
             self.refuse(rows);
         }
@@ -141,34 +146,36 @@ impl GroupCommit {
 
     /// Checks again which of the waiting requests can proceed.
     fn release(&mut self, out: &mut Vec<DiskRequest>) {
-        if self.lines.is_empty() {
+        if self.waiting.is_empty() {
             return;
         }
-        let queues: Vec<QueueId> = self.lines.keys().copied().collect();
+        let queues: Vec<QueueId> = self.waiting.keys().copied().collect();
         for queue in queues {
-            let Some(mut line) = self.lines.remove(&queue) else {
+            let Some(mut requests) = self.waiting.remove(&queue) else {
                 continue;
             };
-            while let Some(request) = line.pop_front() {
+            while let Some(request) = requests.pop_front() {
                 if let Some(request) = self.route(request, out) {
-                    line.push_front(request);
+                    requests.push_front(request);
                     break;
                 }
             }
-            if !line.is_empty() {
-                self.lines.insert(queue, line);
+            if !requests.is_empty() {
+                self.waiting.insert(queue, requests);
             }
         }
     }
 
     fn refuse(&mut self, request: DiskRequest) {
         let DiskRequest { queue, token, op } = request;
-        let (verb, path) = (op.verb(), op.path().clone());
-        let kind = DiskErrorKind::Io(None);
         self.answers.push_back(DiskCompletion {
             queue,
             token,
-            result: Err(DiskError { verb, path, kind }),
+            result: Err(DiskError {
+                verb: op.verb(),
+                path: op.path().clone(),
+                kind: DiskErrorKind::Io(None),
+            }),
         });
     }
 
@@ -187,9 +194,9 @@ impl GroupCommit {
 
     fn next_batch(&mut self, out: &mut Vec<DiskRequest>) {
         self.write_marker(out);
-        let wants_turn = self.wants_turn();
-        if wants_turn && self.retired + 1 == self.epoch {
-            self.turn(out);
+        let should_end_epoch = self.should_end_epoch();
+        if should_end_epoch && self.retired + 1 == self.epoch {
+            self.begin_epoch(out);
         }
         let mut writes = Vec::new();
         let mut length = 0;
@@ -202,7 +209,8 @@ impl GroupCommit {
             length = longer;
             writes.extend(self.queued.pop_front());
         }
-        let must_retire = self.flushed > self.retired && (wants_turn || !self.lines.is_empty());
+        let must_retire =
+            self.flushed > self.retired && (should_end_epoch || !self.waiting.is_empty());
         if !writes.is_empty() || must_retire {
             self.write_batch(writes, length, out);
         }
@@ -217,18 +225,18 @@ impl GroupCommit {
 
     /// Whether the present epoch should end: its file is full, or a request waits for a file that
     /// has writes in this epoch.
-    fn wants_turn(&self) -> bool {
+    fn should_end_epoch(&self) -> bool {
         let is_full = |request: &DiskRequest| !self.batch_fits(entry_len(&request.op));
         let waits = |request: &DiskRequest| self.touched(&request.op, &self.dirty);
         self.queued.front().is_some_and(is_full)
             || self
-                .lines
+                .waiting
                 .values()
-                .any(|line| line.front().is_some_and(waits))
+                .any(|requests| requests.front().is_some_and(waits))
     }
 
     /// Begins the next epoch in the other file; the writes of this one go to where they belong.
-    fn turn(&mut self, out: &mut Vec<DiskRequest>) {
+    fn begin_epoch(&mut self, out: &mut Vec<DiskRequest>) {
         debug_assert!(self.retiring.is_empty(), "one epoch is retired at a time");
         self.retiring = std::mem::take(&mut self.dirty);
         self.epoch += 1;
@@ -266,7 +274,7 @@ impl GroupCommit {
         self.retired_in_flight = self.flushed;
         self.writing = Some(writes);
         let token = self.submit_own(QUEUE_REDO, op.clone(), out);
-        self.repeatable.insert((QUEUE_REDO, token), op);
+        self.retryable.insert((QUEUE_REDO, token), op);
     }
 
     pub(super) fn submit_own(
@@ -314,7 +322,7 @@ impl GroupCommit {
                     return;
                 }
                 if self.change_failed {
-                    self.give_up();
+                    self.disable_redo_files();
                 } else {
                     self.files = Files::Ready;
                 }
@@ -324,12 +332,12 @@ impl GroupCommit {
     }
 
     /// Without redo files every write is synced where it belongs, as it was asked for.
-    fn give_up(&mut self) {
+    fn disable_redo_files(&mut self) {
         self.files = Files::Off;
         while let Some(request) = self.queued.pop_back() {
-            self.count(request.queue).gathered -= 1;
-            let line = self.lines.entry(request.queue).or_default();
-            line.push_front(request);
+            self.in_flight_of(request.queue).gathered -= 1;
+            let requests = self.waiting.entry(request.queue).or_default();
+            requests.push_front(request);
         }
     }
 
@@ -348,7 +356,7 @@ impl GroupCommit {
             }
         }
         for DiskRequest { queue, token, op } in answered {
-            self.count(queue).gathered -= 1;
+            self.in_flight_of(queue).gathered -= 1;
             let result = match failed {
                 None => Ok(DiskReply::Done),
                 Some(kind) => Err(DiskError {
@@ -471,14 +479,14 @@ impl GroupCommit {
     /// Ten milliseconds passed: what failed is tried again. [`Self::flush`] follows.
     pub fn tick(&mut self, out: &mut Vec<DiskRequest>) {
         self.now += 1;
-        self.under_way.retain(|_, requests| !requests.is_nothing());
+        self.in_flight.retain(|_, requests| !requests.is_empty());
         self.allowance = (self.allowance + ALLOWANCE_BYTES_PER_TICK).min(self.config.file_bytes);
         if self.now < self.retry_at {
             return;
         }
-        for request in std::mem::take(&mut self.full) {
+        for request in std::mem::take(&mut self.out_of_space) {
             let place = (request.queue, request.token);
-            self.repeatable.insert(place, request.op.clone());
+            self.retryable.insert(place, request.op.clone());
             out.push(request);
         }
         if !self.unflushed.is_empty() {

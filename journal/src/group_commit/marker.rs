@@ -32,8 +32,11 @@ impl GroupCommit {
     pub(super) fn write_marker(&mut self, out: &mut Vec<DiskRequest>) {
         if self.has_file_records && matches!(self.marker, Marker::Absent(tick) if self.now >= tick)
         {
-            let (path, data) = (path(), Vec::new());
-            let token = self.submit_own(QUEUE_REDO, DiskOp::Replace { path, data }, out);
+            let create = DiskOp::Replace {
+                path: path(),
+                data: Vec::new(),
+            };
+            let token = self.submit_own(QUEUE_REDO, create, out);
             self.marker = Marker::Writing(token);
         }
     }

@@ -98,8 +98,12 @@ impl Replay {
                 read => read?,
             };
             if bytes.is_none() && marker.is_some() {
-                let (verb, path, kind) = (DiskVerb::Read, path.clone(), DiskErrorKind::NotFound);
-                damage.get_or_insert(ReadFileError::Disk(DiskError { verb, path, kind }).into());
+                let missing = DiskError {
+                    verb: DiskVerb::Read,
+                    path: path.clone(),
+                    kind: DiskErrorKind::NotFound,
+                };
+                damage.get_or_insert(ReadFileError::Disk(missing).into());
             }
             contents.extend(bytes.map(|bytes| (path, bytes)));
         }

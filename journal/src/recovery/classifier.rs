@@ -26,7 +26,7 @@ struct Latest {
     place: FileRange,
     checksum: Checksum,
     message: Option<Message>,
-    doubtful: bool,
+    is_found_by_search: bool,
 }
 
 #[derive(Default)]
@@ -88,7 +88,7 @@ impl Classifier {
                 self.damage.push(damage(Some(op)));
                 (op, checksum, None)
             }
-            Finding::Garbage { .. } | Finding::Astray { .. } | Finding::CutOff => {
+            Finding::Garbage { .. } | Finding::Misdirected { .. } | Finding::CutOff => {
                 self.damage.push(damage(None));
                 return;
             }
@@ -97,7 +97,7 @@ impl Classifier {
             place,
             checksum,
             message,
-            doubtful: found.doubtful,
+            is_found_by_search: found.is_found_by_search,
         };
         self.supersede(op.0, latest);
     }
@@ -126,8 +126,12 @@ impl Classifier {
         let mut doubted = Vec::new();
         for op in breaks(&self.latest) {
             let pair = [op.saturating_sub(1), op];
-            let is_doubtful = |op: &u64| self.latest.get(op).is_some_and(|each| each.doubtful);
-            doubted.extend(pair.into_iter().filter(is_doubtful));
+            let is_found_by_search = |op: &u64| {
+                self.latest
+                    .get(op)
+                    .is_some_and(|each| each.is_found_by_search)
+            };
+            doubted.extend(pair.into_iter().filter(is_found_by_search));
         }
         for op in doubted {
             if let Some(latest) = self.latest.get_mut(&op) {

@@ -68,7 +68,7 @@ fn is_torn(
 ) -> Result<bool, ScanError> {
     let is_at_tail = file_len - found[index].offset <= TORN_TAIL_BYTES_MAX;
     Ok(match found[index].finding {
-        Finding::Intact(_) | Finding::Astray { .. } => false,
+        Finding::Intact(_) | Finding::Misdirected { .. } => false,
         Finding::CutOff => is_at_tail,
         Finding::BodyDamaged { .. } | Finding::Garbage { .. } => {
             scanner.was_interrupted(found, index)? && is_at_tail
@@ -84,6 +84,6 @@ pub(super) fn hidden_records(found: &Found) -> Option<u64> {
         Finding::BodyDamaged { covers, .. } => covers.map(|_| 0),
         _ if found.len < HEADER_SIZE as u64 => None,
         Finding::CutOff => Some(1),
-        Finding::Garbage { records } | Finding::Astray { records } => Some(records),
+        Finding::Garbage { records } | Finding::Misdirected { records } => Some(records),
     }
 }

@@ -80,19 +80,21 @@ pub fn recover_witnessed(
     let mut scanner = Scanner::new(view, path, config.scope, config.form, file_len);
     let found = scanner.walk(is_own).map_err(failed)?;
 
-    let testimony = stored.as_deref().map(|rows| Testimony::of(rows, &found));
-    let testimony = testimony.filter(|testimony| !testimony.is_outdated(&found));
-    let is_strict = witnessing.is_strict() && testimony.is_some();
-    let testimony = testimony.unwrap_or_default();
-    let mut found = testimony.split(found, config.form);
-    testimony.reject_strays(&mut found);
-    let kept_len = testimony.cut_tail(is_strict, &mut scanner, &mut found, file_len);
+    let witnessed = stored
+        .as_deref()
+        .map(|rows| WitnessedRecords::of(rows, &found));
+    let witnessed = witnessed.filter(|witnessed| !witnessed.is_outdated(&found));
+    let is_strict = witnessing.is_strict() && witnessed.is_some();
+    let witnessed = witnessed.unwrap_or_default();
+    let mut found = witnessed.split(found, config.form);
+    witnessed.reject_misdirected(&mut found);
+    let kept_len = witnessed.cut_tail(is_strict, &mut scanner, &mut found, file_len);
     let kept_len = kept_len.map_err(failed)?;
-    let fenced = fence(config, &mut scanner, &found, kept_len..file_len)?;
+    let fenced = quarantine_copies(config, &mut scanner, &found, kept_len..file_len)?;
     let mut is_damaged = found.iter().any(|each| intact(each).is_none());
-    found.retain(|each| intact(each).is_some() || !testimony.covers(each.offset..each.end()));
-    is_damaged |= testimony.restamp(&mut found, config.form);
-    let missing = testimony.missing(&mut scanner, &found, kept_len);
+    found.retain(|each| intact(each).is_some() || !witnessed.covers(each.offset..each.end()));
+    is_damaged |= witnessed.restamp(&mut found, config.form);
+    let missing = witnessed.missing(&mut scanner, &found, kept_len);
     let missing = missing.map_err(failed)?;
     is_damaged |= !missing.is_empty();
 
@@ -114,7 +116,7 @@ pub fn recover_witnessed(
 
 /// What the readable rows of a witness prove.
 #[derive(Default)]
-struct Testimony {
+struct WitnessedRecords {
     /// By op its last row, and where that record starts if the row before tells.
     named: BTreeMap<u64, (Row, Option<u64>)>,
     /// Stretches of the log in which every record is named; ascending and apart.
@@ -125,7 +127,7 @@ struct Testimony {
     rows_lost: usize,
 }
 
-impl Testimony {
+impl WitnessedRecords {
     fn of(rows: &[Option<Row>], found: &[Found]) -> Self {
         let mut this = Self::default();
         let mut start = Some(0);
@@ -141,14 +143,17 @@ impl Testimony {
                 (Some(start), _) => this.covered.push(start..row.end),
                 (None, _) => {}
             }
-            (this.durable_len, this.rows_lost, start) = (row.end, 0, Some(row.end));
+            this.durable_len = row.end;
+            this.rows_lost = 0;
+            start = Some(row.end);
         }
         if this.durable_len == ANYWHERE && rows.contains(&None) {
             this.covered.clear();
         }
         for each in found {
             if this.rows_lost > 0 && each.offset == this.durable_len && intact(each).is_some() {
-                (this.durable_len, this.rows_lost) = (each.end(), this.rows_lost - 1);
+                this.durable_len = each.end();
+                this.rows_lost -= 1;
             }
         }
         this
@@ -184,10 +189,10 @@ impl Testimony {
     }
 
     /// The copy of a record that has been cut since is damage like any other.
-    fn reject_strays(&self, found: &mut [Found]) {
-        for stray in found.iter_mut().filter(|each| self.contradicts(each)) {
-            stray.finding = Finding::Garbage { records: 1 };
-            stray.doubtful = false;
+    fn reject_misdirected(&self, found: &mut [Found]) {
+        for record in found.iter_mut().filter(|each| self.contradicts(each)) {
+            record.finding = Finding::Garbage { records: 1 };
+            record.is_found_by_search = false;
         }
     }
 
@@ -203,7 +208,7 @@ impl Testimony {
                     offset: bytes.start,
                     len,
                     finding: Finding::Garbage { records },
-                    doubtful: false,
+                    is_found_by_search: false,
                 }
             });
             found.splice(at..=at, parts);
@@ -241,7 +246,7 @@ impl Testimony {
                 continue;
             };
             let is_named = self.row_of(prepare).is_some();
-            each.doubtful &= !is_named;
+            each.is_found_by_search &= !is_named;
             // A bad sector may read wrong in the stamp alone this time.
             let is_unproven = row.is_of_damage() && form == RecordForm::Bare;
             if (is_named || is_unproven) && prepare.generic().frame.view() != row.view {
@@ -284,7 +289,7 @@ impl Testimony {
                 offset,
                 len: end - offset,
                 finding,
-                doubtful: false,
+                is_found_by_search: false,
             });
         }
         Ok(missing)
@@ -292,7 +297,7 @@ impl Testimony {
 }
 
 /// Copies of the bad stretches and of the torn tail, except where they hold nothing.
-fn fence(
+fn quarantine_copies(
     config: &WalConfig,
     scanner: &mut Scanner<'_>,
     found: &[Found],
@@ -304,9 +309,9 @@ fn fence(
         _ => true,
     });
     let mut fenced = Vec::new();
-    for stretch in bad.map(|each| each.offset..each.end()).chain([torn]) {
-        let bytes = scanner.bytes(stretch.clone())?;
-        let suffix = format!(".{}-{:016x}.fenced", stretch.start, xxh3(&bytes));
+    for range in bad.map(|each| each.offset..each.end()).chain([torn]) {
+        let bytes = scanner.bytes(range.clone())?;
+        let suffix = format!(".{}-{:016x}.fenced", range.start, xxh3(&bytes));
         if bytes.iter().any(|byte| *byte != 0)
             && let Ok(path) = config.path.with_suffix(&suffix)
         {

@@ -33,14 +33,13 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub(super) fn new(view: &'a dyn DiskView, path: &'a DiskPath, file_len: u64) -> Self {
-        let (window, unreadable) = (Vec::new(), BTreeSet::new());
         Self {
             view,
             path,
             file_len,
             window_start: 0,
-            window,
-            unreadable,
+            window: Vec::new(),
+            unreadable: BTreeSet::new(),
         }
     }
 
@@ -97,9 +96,9 @@ impl<'a> Reader<'a> {
         usize::try_from(offset - self.window_start).unwrap_or(usize::MAX)
     }
 
-    pub(super) fn bytes(&mut self, stretch: Range<u64>) -> Result<Vec<u8>, DiskError> {
-        let mut bytes = vec![0; (stretch.end - stretch.start) as usize];
-        self.read_exact(stretch.start, &mut bytes)?;
+    pub(super) fn bytes(&mut self, range: Range<u64>) -> Result<Vec<u8>, DiskError> {
+        let mut bytes = vec![0; (range.end - range.start) as usize];
+        self.read_exact(range.start, &mut bytes)?;
         Ok(bytes)
     }
 

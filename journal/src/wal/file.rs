@@ -45,7 +45,7 @@ impl Content {
 #[derive(Clone, Debug)]
 pub(super) struct Stored {
     pub(super) content: Content,
-    pub(super) ticket: u64,
+    pub(super) append_id: u64,
     pub(super) place: FileRange,
 }
 
@@ -53,9 +53,9 @@ pub(super) struct Stored {
 pub(super) struct Slot {
     pub(super) content: Content,
     /// Tells this append from an earlier one of the same op.
-    pub(super) ticket: u64,
+    pub(super) append_id: u64,
     /// Ticket of the first append of this op since it was last truncated.
-    pub(super) since: u64,
+    pub(super) first_append_id: u64,
     /// Where it stands; `None` until it is durable.
     pub(super) place: Option<FileRange>,
     /// What stands in the file for this op until then.
@@ -64,12 +64,12 @@ pub(super) struct Slot {
 
 impl Slot {
     /// What is known of an op whose damage stands at `place`.
-    pub(super) fn damaged(ticket: u64, place: FileRange) -> Self {
+    pub(super) fn damaged(append_id: u64, place: FileRange) -> Self {
         let content = Content::Damaged;
         Self {
             content,
-            ticket,
-            since: ticket,
+            append_id,
+            first_append_id: append_id,
             place: Some(place),
             previous: None,
         }
@@ -78,8 +78,8 @@ impl Slot {
     /// What the file holds for this op by now.
     pub(super) fn stored(&self) -> Option<(&Content, u64)> {
         match (&self.place, &self.previous) {
-            (Some(_), _) => Some((&self.content, self.ticket)),
-            (None, Some(previous)) => Some((&previous.content, previous.ticket)),
+            (Some(_), _) => Some((&self.content, self.append_id)),
+            (None, Some(previous)) => Some((&previous.content, previous.append_id)),
             (None, None) => None,
         }
     }
@@ -87,7 +87,7 @@ impl Slot {
     pub(super) fn into_stored(self) -> Option<Stored> {
         let Self {
             content,
-            ticket,
+            append_id,
             place,
             previous,
             ..
@@ -95,7 +95,7 @@ impl Slot {
         match place {
             Some(place) => Some(Stored {
                 content,
-                ticket,
+                append_id,
                 place,
             }),
             None => previous,
@@ -104,19 +104,19 @@ impl Slot {
 
     /// Enters what was written and where; `None` when this slot has nothing to do with it any
     /// more.
-    pub(super) fn enter(&mut self, written: &Stored) -> Option<Entered> {
-        if self.ticket == written.ticket {
+    pub(super) fn record_place(&mut self, written: &Stored) -> Option<Placed> {
+        if self.append_id == written.append_id {
             self.place = Some(written.place);
             let displaced = self.previous.take().map(|previous| previous.place);
-            return Some(Entered { displaced });
+            return Some(Placed { displaced });
         }
         if let Some(previous) = &mut self.previous
-            && previous.ticket == written.ticket
+            && previous.append_id == written.append_id
         {
             previous.place = written.place;
-            return Some(Entered { displaced: None });
+            return Some(Placed { displaced: None });
         }
-        if self.place.is_some() || written.ticket < self.since {
+        if self.place.is_some() || written.append_id < self.first_append_id {
             return None;
         }
         // A newer append waits behind this one: until that is written, this one counts.
@@ -124,12 +124,12 @@ impl Slot {
             .previous
             .replace(written.clone())
             .map(|previous| previous.place);
-        Some(Entered { displaced })
+        Some(Placed { displaced })
     }
 
     /// A rewrite has left this op's damage out, because a repair was to take its place that was
     /// truncated meanwhile. The next rewrite writes a marker.
-    pub(super) fn lose_mark(&mut self) {
+    pub(super) fn on_marker_omitted(&mut self) {
         if matches!(self.content, Content::Damaged) {
             self.place = Some(FileRange::NOWHERE);
         }
@@ -151,7 +151,7 @@ impl Slot {
 }
 
 /// A slot has learned where its record stands.
-pub(super) struct Entered {
+pub(super) struct Placed {
     /// Where the record stands that it has taken the place of.
     pub(super) displaced: Option<FileRange>,
 }
@@ -182,13 +182,13 @@ impl File {
             dead: BTreeMap::new(),
         };
         for dead in &layout.dead {
-            file.bury(dead.op, dead.place);
+            file.mark_dead(dead.op, dead.place);
         }
         file
     }
 
     /// The record of `op` at `place` no longer counts.
-    pub(super) fn bury(&mut self, op: u64, place: FileRange) {
+    pub(super) fn mark_dead(&mut self, op: u64, place: FileRange) {
         if place == FileRange::NOWHERE {
             return;
         }
@@ -224,8 +224,8 @@ impl File {
         if slots.values().any(Slot::is_unmarked) {
             return Truncation::Rewrite;
         }
-        let doomed = self.dead.range(from..).flat_map(|(_, places)| places);
-        let Some(lowest) = doomed.map(|place| place.offset).min() else {
+        let truncated = self.dead.range(from..).flat_map(|(_, places)| places);
+        let Some(lowest) = truncated.map(|place| place.offset).min() else {
             return Truncation::Nothing;
         };
         let kept = slots.values().filter_map(Slot::place_in_file);

@@ -20,7 +20,7 @@ pub(super) enum Step {
 pub(super) enum InFlight {
     CreateDirs,
     CreateFile,
-    Fence {
+    Quarantine {
         path: DiskPath,
         bytes: Chunk,
     },
@@ -37,17 +37,17 @@ pub(super) enum InFlight {
     Rewrite {
         written: Vec<(u64, Stored)>,
         len: u64,
-        then: Then,
+        then: AfterRewrite,
     },
 }
 
 /// What the completion of a rewrite means.
 #[derive(Clone, Debug)]
-pub(super) enum Then {
+pub(super) enum AfterRewrite {
     /// The file is in order.
     Nothing,
     /// Report this to the owner.
     Report(WalOutput),
     /// This append, of a record of `len` bytes, has replaced an earlier record of its op.
-    Replaced { op: u64, ticket: u64, len: u64 },
+    Replaced { op: u64, append_id: u64, len: u64 },
 }

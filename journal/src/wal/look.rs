@@ -3,7 +3,7 @@
 use biplane_wire::{Checksum, Op};
 
 use super::Wal;
-use super::in_flight::{InFlight, Then};
+use super::in_flight::{AfterRewrite, InFlight};
 use super::work::Job;
 use crate::disk::{DiskError, QueueId};
 
@@ -129,7 +129,7 @@ impl Wal {
             Some(
                 InFlight::Append { len, .. }
                 | InFlight::Rewrite {
-                    then: Then::Replaced { len, .. },
+                    then: AfterRewrite::Replaced { len, .. },
                     ..
                 },
             ) => *len,

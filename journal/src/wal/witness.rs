@@ -5,7 +5,7 @@
 //! in one step: meanwhile the witness names the surviving records without their places.
 
 use super::file::Stored;
-use super::in_flight::{InFlight, Then};
+use super::in_flight::{AfterRewrite, InFlight};
 use crate::disk::DiskOp;
 use crate::path::DiskPath;
 use crate::record::LogScope;
@@ -80,7 +80,8 @@ impl Witness {
             }
             InFlight::Rewrite { written, then, .. } if self.exists => {
                 let rows = written.iter().map(|(op, stored)| {
-                    let is_replaced = matches!(then, Then::Replaced { op: it, .. } if it == op);
+                    let is_replaced =
+                        matches!(then, AfterRewrite::Replaced { op: it, .. } if it == op);
                     if is_replaced {
                         Row::of_either(*op)
                     } else {
@@ -107,7 +108,7 @@ impl Witness {
     }
 
     /// The same, where it is asked for right behind `work`.
-    pub(super) fn beside(&self, work: &InFlight) -> Option<DiskOp> {
+    pub(super) fn paired(&self, work: &InFlight) -> Option<DiskOp> {
         let is_pair = self.is_paired && matches!(work, InFlight::Append { .. });
         is_pair.then(|| self.after(work))?
     }
@@ -143,11 +144,13 @@ impl Witness {
             InFlight::Witness => true,
             InFlight::CreateDirs
             | InFlight::CreateFile
-            | InFlight::Fence { .. }
+            | InFlight::Quarantine { .. }
             | InFlight::Sync => false,
         };
         if is_written {
-            (self.written, self.exists, self.waited) = (Some(self.rows.len()), true, 0);
+            self.written = Some(self.rows.len());
+            self.exists = true;
+            self.waited = 0;
             self.is_unsynced = false;
         }
     }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use biplane_wire::{HEADER_SIZE, Message, Op};
 
 use super::file::{Content, Stored, Truncation};
-use super::in_flight::{InFlight, Step, Then};
+use super::in_flight::{AfterRewrite, InFlight, Step};
 use super::witness::Witness;
 use super::{SpaceWait, Wal, WalOutput};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskRequest};
@@ -21,7 +21,7 @@ pub(super) enum Job {
     CreateDirs,
     CreateFile,
     /// Keep bytes that are about to leave the file.
-    Fence {
+    Quarantine {
         path: DiskPath,
         bytes: Chunk,
     },
@@ -39,7 +39,7 @@ pub(super) enum Job {
     Rewrite,
     Append {
         op: u64,
-        ticket: u64,
+        append_id: u64,
         len: u64,
     },
     Truncate {
@@ -59,7 +59,7 @@ impl Job {
         let mut is_rewritten = !layout.garbage.is_empty();
         if let Some(opening) = &layout.opening {
             let fenced = opening.fenced.iter().cloned();
-            jobs.extend(fenced.map(|(path, bytes)| Self::Fence { path, bytes }));
+            jobs.extend(fenced.map(|(path, bytes)| Self::Quarantine { path, bytes }));
             let is_unwitnessed = recovered.existed && !opening.is_current;
             jobs.extend(is_unwitnessed.then_some(Self::Sync));
             // The last process may have ended at a failed sync, which a second one does not undo.
@@ -73,7 +73,10 @@ impl Job {
             (_, Some(torn)) => Self::Cut { len: torn.offset },
             (_, None) => Self::Witness,
         });
-        let is_strict = (layout.opening.as_ref()).is_some_and(|it| it.witnessing.is_strict());
+        let is_strict = layout
+            .opening
+            .as_ref()
+            .is_some_and(|it| it.witnessing.is_strict());
         jobs.extend(is_strict.then_some(Self::Witness));
         jobs.push_back(Self::Opened);
         jobs
@@ -90,17 +93,19 @@ impl Wal {
             match job {
                 Job::CreateDirs => self.submit(InFlight::CreateDirs, out),
                 Job::CreateFile => self.submit(InFlight::CreateFile, out),
-                Job::Fence { path, bytes } => self.submit(InFlight::Fence { path, bytes }, out),
+                Job::Quarantine { path, bytes } => {
+                    self.submit(InFlight::Quarantine { path, bytes }, out)
+                }
                 Job::Sync => self.submit(InFlight::Sync, out),
                 Job::Witness if self.witness_is_behind() => self.submit(InFlight::Witness, out),
                 Job::Witness => {}
                 Job::Opened => self.is_open = true,
                 Job::Cut { len } => self.cut(len, None, out),
-                Job::Rewrite => self.rewrite(Then::Nothing, out),
-                Job::Append { op, ticket, len } if self.replaces(op, ticket) => {
-                    self.rewrite(Then::Replaced { op, ticket, len }, out);
+                Job::Rewrite => self.rewrite(AfterRewrite::Nothing, out),
+                Job::Append { op, append_id, len } if self.replaces(op, append_id) => {
+                    self.rewrite(AfterRewrite::Replaced { op, append_id, len }, out);
                 }
-                Job::Append { op, ticket, len } => self.write_batch(op, ticket, len, out),
+                Job::Append { op, append_id, len } => self.write_batch(op, append_id, len, out),
                 Job::Truncate { from } => self.start_truncate(from, out),
                 Job::Drain {
                     checkpoint,
@@ -110,7 +115,7 @@ impl Wal {
                         checkpoint: Op(checkpoint),
                     };
                     if self.file.dead_bytes(&self.slots) >= rewrite_bytes_min.max(1) {
-                        self.rewrite(Then::Report(drained), out);
+                        self.rewrite(AfterRewrite::Report(drained), out);
                     } else {
                         out.push(drained);
                     }
@@ -121,8 +126,12 @@ impl Wal {
 
     /// Whether a waiting append finds a prepare for its op in the file. Damage is no prepare: a
     /// repair is appended like anything else, and until then the damage is what is known.
-    fn replaces(&self, op: u64, ticket: u64) -> bool {
-        let Some(slot) = self.slots.get(&op).filter(|slot| slot.ticket == ticket) else {
+    fn replaces(&self, op: u64, append_id: u64) -> bool {
+        let Some(slot) = self
+            .slots
+            .get(&op)
+            .filter(|slot| slot.append_id == append_id)
+        else {
             return false;
         };
         let previous = slot
@@ -143,25 +152,28 @@ impl Wal {
         if slot.is_some_and(|slot| slot.place.is_some()) {
             return false;
         }
-        let ticket = slot.map(|slot| slot.ticket);
+        let append_id = slot.map(|slot| slot.append_id);
         let is_on_its_way = match in_flight {
             InFlight::Append { written, .. } | InFlight::Rewrite { written, .. } => written
                 .iter()
-                .any(|(at, stored)| *at == op.0 && Some(stored.ticket) != ticket),
+                .any(|(at, stored)| *at == op.0 && Some(stored.append_id) != append_id),
             _ => false,
         };
         is_on_its_way
             || self.file.has_dead(op.0)
-            || ticket.is_some_and(|ticket| self.replaces(op.0, ticket))
+            || append_id.is_some_and(|append_id| self.replaces(op.0, append_id))
     }
 
     /// Writes an append and the appends right behind it in one request.
-    fn write_batch(&mut self, op: u64, ticket: u64, len: u64, out: &mut Vec<WalOutput>) {
+    fn write_batch(&mut self, op: u64, append_id: u64, len: u64, out: &mut Vec<WalOutput>) {
         let mut written = Vec::new();
         let mut batch_len = 0;
-        let mut next = Some((op, ticket, len));
-        while let Some((op, ticket, len)) = next {
-            let slot = self.slots.get(&op).filter(|slot| slot.ticket == ticket);
+        let mut next = Some((op, append_id, len));
+        while let Some((op, append_id, len)) = next {
+            let slot = self
+                .slots
+                .get(&op)
+                .filter(|slot| slot.append_id == append_id);
             // An append that was truncated or replaced while it waited is not written at all.
             if let Some(message) = slot.and_then(|slot| slot.content.message()) {
                 let place = FileRange {
@@ -173,7 +185,7 @@ impl Wal {
                     op,
                     Stored {
                         content,
-                        ticket,
+                        append_id,
                         place,
                     },
                 ));
@@ -182,12 +194,12 @@ impl Wal {
                 self.pending_bytes -= len;
             }
             next = match self.jobs.front() {
-                Some(&Job::Append { op, ticket, len })
+                Some(&Job::Append { op, append_id, len })
                     if batch_len + len <= self.config.batch_bytes_max
-                        && !self.replaces(op, ticket) =>
+                        && !self.replaces(op, append_id) =>
                 {
                     self.jobs.pop_front();
-                    Some((op, ticket, len))
+                    Some((op, append_id, len))
                 }
                 _ => None,
             };
@@ -204,7 +216,7 @@ impl Wal {
         match self.file.truncation(from, &self.slots) {
             Truncation::Nothing => out.push(truncated),
             Truncation::Cut { len } => self.cut(len, Some(truncated), out),
-            Truncation::Rewrite => self.rewrite(Then::Report(truncated), out),
+            Truncation::Rewrite => self.rewrite(AfterRewrite::Report(truncated), out),
         }
     }
 
@@ -213,24 +225,24 @@ impl Wal {
     }
 
     /// Replaces the file by one that holds what it should hold by now and nothing else.
-    fn rewrite(&mut self, then: Then, out: &mut Vec<WalOutput>) {
+    fn rewrite(&mut self, then: AfterRewrite, out: &mut Vec<WalOutput>) {
         self.submit(self.rewritten(then), out);
     }
 
-    fn rewritten(&self, then: Then) -> InFlight {
+    fn rewritten(&self, then: AfterRewrite) -> InFlight {
         let replacing = match then {
-            Then::Replaced { ticket, .. } => Some(ticket),
-            Then::Nothing | Then::Report(_) => None,
+            AfterRewrite::Replaced { append_id, .. } => Some(append_id),
+            AfterRewrite::Nothing | AfterRewrite::Report(_) => None,
         };
         let mut written = Vec::new();
         let mut file_len = 0;
         for (&op, slot) in &self.slots {
-            let stored = if replacing == Some(slot.ticket) {
-                Some((&slot.content, slot.ticket))
+            let stored = if replacing == Some(slot.append_id) {
+                Some((&slot.content, slot.append_id))
             } else {
                 slot.stored()
             };
-            let Some((content, ticket)) = stored else {
+            let Some((content, append_id)) = stored else {
                 continue;
             };
             let size = content.message().map_or(HEADER_SIZE, Message::size);
@@ -243,7 +255,7 @@ impl Wal {
                 op,
                 Stored {
                     content: content.clone(),
-                    ticket,
+                    append_id,
                     place,
                 },
             ));
@@ -281,14 +293,17 @@ impl Wal {
         let Some((step, op)) = request else {
             return Some(work);
         };
-        let beside = witness.filter(|_| step == Step::Main);
-        let beside = beside.and_then(|it| it.beside(&work));
-        self.step = if beside.is_some() { Step::Pair } else { step };
+        let paired = witness.filter(|_| step == Step::Main);
+        let paired = paired.and_then(|it| it.paired(&work));
+        self.step = if paired.is_some() { Step::Pair } else { step };
         self.in_flight = Some(work);
-        for op in [op].into_iter().chain(beside) {
+        for op in [op].into_iter().chain(paired) {
             self.token += 1;
-            let (queue, token) = (self.config.queue, self.token);
-            out.push(WalOutput::Disk(DiskRequest { queue, token, op }));
+            out.push(WalOutput::Disk(DiskRequest {
+                queue: self.config.queue,
+                token: self.token,
+                op,
+            }));
         }
         None
     }
@@ -322,7 +337,7 @@ impl Wal {
                 path,
                 data: Vec::new(),
             },
-            InFlight::Fence { path, bytes } => DiskOp::Replace {
+            InFlight::Quarantine { path, bytes } => DiskOp::Replace {
                 path: path.clone(),
                 data: vec![bytes.clone()],
             },
@@ -365,11 +380,14 @@ impl Wal {
         // A sync that failed once may report nothing the next time, and a length may have changed
         // without being durable. A new file does not depend on the old one.
         let rewrite = match &refused {
-            InFlight::Cut { then, .. } => Some(then.clone().map_or(Then::Nothing, Then::Report)),
+            InFlight::Cut { then, .. } => Some(
+                then.clone()
+                    .map_or(AfterRewrite::Nothing, AfterRewrite::Report),
+            ),
             InFlight::Sync => {
                 // The rewrite also does the job that the sync prepared.
                 self.jobs.pop_front();
-                Some(Then::Nothing)
+                Some(AfterRewrite::Nothing)
             }
             _ => None,
         };
