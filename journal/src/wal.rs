@@ -18,9 +18,10 @@
 //! behind it, so the caller sees only a slow disk. Any other failure ends the log: what is on disk
 //! is then unknown, nothing more is written, and the plane must stop the group.
 
+mod capacity;
 mod file;
 mod in_flight;
-mod look;
+mod invariants;
 mod witness;
 mod work;
 
@@ -33,7 +34,7 @@ use self::file::{Content, File, Placed, Slot, Stored};
 use self::in_flight::{AfterRewrite, InFlight, Step};
 use self::witness::Witness;
 use self::work::Job;
-use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest};
+use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest, QueueId};
 use crate::recovery::{Entry, Recovered};
 use crate::wal_config::WalConfig;
 
@@ -171,6 +172,64 @@ impl Wal {
         }
         wal.pump(out);
         wal
+    }
+
+    /// Whether this very prepare is on stable storage.
+    #[must_use]
+    pub fn is_durable(&self, op: Op, checksum: Checksum) -> bool {
+        let slot = self.slots.get(&op.0);
+        slot.is_some_and(|slot| slot.place.is_some() && slot.content.checksum() == Some(checksum))
+    }
+
+    /// Whether the op was found damaged and has not been repaired.
+    #[must_use]
+    pub fn is_damaged(&self, op: Op) -> bool {
+        self.slots
+            .get(&op.0)
+            .is_some_and(|slot| slot.content.checksum().is_none())
+    }
+
+    /// Returns the lowest op in the log, damaged ones and those still being written included.
+    #[must_use]
+    pub fn first_op(&self) -> Option<Op> {
+        self.slots.first_key_value().map(|(op, _)| Op(*op))
+    }
+
+    /// Returns the highest op in the log, damaged ones and those still being written included.
+    #[must_use]
+    pub fn last_op(&self) -> Option<Op> {
+        self.slots.last_key_value().map(|(op, _)| Op(*op))
+    }
+
+    /// Whether nothing is in flight or waiting.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.in_flight.is_none() && self.jobs.is_empty()
+    }
+
+    /// Whether the work that recovery left is done. Until then a record that was found intact may
+    /// be neither synced nor witnessed, and must not be acknowledged.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Whether [`Wal::tick`] has something to do.
+    #[must_use]
+    pub fn needs_tick(&self) -> bool {
+        self.space_wait.is_some() || self.witness_is_behind() && !self.halted
+    }
+
+    /// Whether a request has failed.
+    #[must_use]
+    pub fn is_halted(&self) -> bool {
+        self.halted
+    }
+
+    /// The queue whose completions belong here.
+    #[must_use]
+    pub fn queue(&self) -> QueueId {
+        self.config.queue
     }
 
     /// Takes a prepare. [`WalOutput::Durable`] follows, at once when it is durable already.
