@@ -1,4 +1,4 @@
-//! The seam between a plane and a disk: plain values out, plain values back.
+//! The interface between a plane and a disk, which consists of plain values.
 //!
 //! A plane describes what it wants as a [`DiskRequest`]; the plane's host executes it and hands
 //! back a [`DiskCompletion`]. Nothing here waits. Requests of one queue are executed in the order
@@ -16,14 +16,14 @@ use thiserror::Error;
 use crate::buffer::ReadBytes;
 use crate::path::DiskPath;
 
-/// A line of requests that are executed in order.
+/// A queue of requests that are executed in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueId(pub u64);
 
 /// One request to a disk.
 #[derive(Clone, Debug)]
 pub struct DiskRequest {
-    /// The line it waits in.
+    /// The queue in which it waits.
     pub queue: QueueId,
     /// Chosen by the submitter, unique among its requests in flight on this queue.
     pub token: u64,
@@ -226,7 +226,7 @@ pub struct DiskCompletion {
     pub queue: QueueId,
     /// Token of the request.
     pub token: u64,
-    /// What came of it.
+    /// The result.
     pub result: Result<DiskReply, DiskError>,
 }
 
@@ -315,7 +315,7 @@ pub struct DirEntry {
     pub is_dir: bool,
 }
 
-/// Reads that wait, for the time before a machine runs: opening and recovering.
+/// Blocking, read-only access to the files of a data folder, for recovery and for offline tools.
 pub trait DiskView {
     /// Length of a file in bytes; `None` when it does not exist.
     ///

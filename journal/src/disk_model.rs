@@ -1,4 +1,4 @@
-//! What a disk holds: what readers see, what a crash cannot take, and the changes in between.
+//! A model of a disk: its visible state, its durable state, and the unsynced changes between them.
 //!
 //! [`MemoryDisk`](crate::MemoryDisk) and the simulator's disk are both made of it. They differ in
 //! when a request runs, and in who decides what a crash keeps.

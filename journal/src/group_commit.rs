@@ -1,9 +1,9 @@
 //! Group commit across files: many small synced writes of many logs share one sync.
 //!
 //! A node has a prepare log per partition, and a sync of one file makes nothing else durable. So
-//! small synced writes do not go to their files first: they are put one behind the other into a
-//! redo file, one write and one sync for all that have gathered meanwhile, and are done when that
-//! is done. Their own files follow later, in few large writes.
+//! small synced writes do not go to their files first: they are appended to a redo file as one
+//! batch, with one write and one sync, and complete with that batch. Their own files follow later,
+//! in few large writes.
 //!
 //! ```text
 //!   Write{sync} of log A ─┐                       ┌─ redo.0 ─┐   later: A, B, C written
@@ -12,33 +12,33 @@
 //! ```
 //!
 //! This state machine sits between the planes and the disk and keeps the contract of [`DiskOp`]: a
-//! plane cannot tell it from a disk that is quick at syncing. Two files take turns. Each turn is an
-//! *epoch*: when its file is full, the next epoch begins in the other one, and the writes of the
-//! old epoch go to where they belong. Once those are synced and a batch of the new epoch says so,
-//! the old epoch is *retired*: nothing of it will be written again.
+//! plane cannot tell it from a disk that is quick at syncing. Two redo files alternate, and each
+//! use of one is an *epoch*. When its file is full, the next epoch begins in the other one, and the
+//! writes of the old epoch are written to their own files. Once those are synced and a batch of the
+//! new epoch records that, the old epoch is *retired*: nothing of it will be written again.
 //!
 //! After a crash, [`Replay::read`] finds the batches of every epoch that was not retired, and
 //! [`Replay::view`] shows the files as they would be with those writes in place. Recovery reads
 //! through that view, and [`GroupCommit::open`] puts the writes in place before anything else
 //! touches these files.
 //!
-//! What must not happen is that an old write is repeated over something newer. So an operation
-//! that renames, removes, replaces, cuts or reads a file, or overwrites part of it, waits until
-//! the epochs that hold writes of it are retired. Such operations are rare.
+//! A replay must never put an old write over newer data. So an operation that renames, removes,
+//! replaces, cuts or reads a file, or overwrites part of it, waits until the epochs that hold
+//! writes of it are retired. Such operations are rare.
 //!
-//! A log may ask for the rows of its witness right behind their records. A batch counts whole or
-//! not at all, so both share one. Where they cannot, the rows wait for the records, and fail with
+//! A log may submit the rows of its witness right after their records. A batch counts whole or not
+//! at all, so both can share one. If they cannot, the rows wait for the records, and fail with
 //! them.
 //!
-//! A full disk is waited out: a batch, and whatever a log asked for, is tried again until there is
-//! free space, and no request completes before then. Any other failure is passed on.
+//! On a full disk, a batch or a log's write is retried until there is free space, and does not
+//! complete before then. Any other failure is passed on.
 //!
 //! A batch carries a checksum seeded with a number drawn for the life of the process. The number
 //! never leaves the node, so no payload can pass for a batch.
 //!
 //! A last batch that is damaged on the medium looks like one that a crash interrupted, and only a
 //! second sync could tell them apart. So each batch is written twice in its one write, and either
-//! copy will do.
+//! copy is enough.
 
 mod format;
 mod machine;
@@ -60,13 +60,13 @@ pub const REDO_FILE_BYTES_DEFAULT: u64 = 8 << 20;
 /// Largest write that is gathered, in bytes: a cloud volume takes longer for the two more copies
 /// of a larger one than for a sync of its own.
 pub const GATHERED_BYTES_MAX: u64 = 256 << 10;
-/// Bytes of a write that is gathered however busy the disk is.
+/// A write of up to this many bytes is always gathered.
 const SMALL_BYTES: u64 = 16 << 10;
 
-/// The allowance for larger ones grows by 1 MB a second, up to the size of a redo file.
+/// The allowance for larger writes grows by 1 MB a second, up to the size of a redo file.
 const ALLOWANCE_BYTES_PER_TICK: u64 = 10_000;
 
-/// First number of the two queues of this machine; no plane uses them.
+/// The disk queues of the redo files and of the write-back. No plane uses these ids.
 const QUEUE_REDO: QueueId = QueueId(0b11 << 62);
 const QUEUE_FILES: QueueId = QueueId((0b11 << 62) | 1);
 
@@ -78,7 +78,7 @@ const GATHERED_NAME: &str = "prepares.wal";
 /// Their witnesses, whose synced writes are gathered too.
 const WITNESS_NAME: &str = "prepares.witness";
 
-/// Sizes, and the number that tells this process's batches from all other bytes.
+/// The sizes of the redo files and of gathered writes, and the salt of the checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupCommitConfig {
     /// Bytes of each redo file; more if the largest write and its copy need that.
@@ -116,22 +116,23 @@ impl GroupCommitConfig {
 enum Files {
     /// Not yet, or no more.
     Absent,
-    /// Those of an earlier life are being replayed and removed.
+    /// The files of an earlier process are being replayed and removed.
     Removing,
-    /// They are being made.
+    /// They are being created.
     Creating,
     /// Ready to be written.
     Ready,
-    /// They cannot be made: every write is synced in its own file.
+    /// They cannot be created, so every write is synced in its own file.
     Off,
     /// A batch could not be written: what the files hold is unknown.
     Failed,
 }
 
-/// Bytes to put into a file at a position, in the order they were asked for.
+/// Bytes to put into a file at a position, in the order of their submission.
 type Writes = Vec<(u64, Vec<Chunk>)>;
 
-/// The machine. See the file's head.
+/// Lets the small synced writes of many prepare logs share one sync, by way of two redo files. It
+/// sits between the planes and the disk, and keeps the contract of [`DiskOp`].
 #[derive(Debug)]
 pub struct GroupCommit {
     config: GroupCommitConfig,
@@ -156,39 +157,40 @@ pub struct GroupCommit {
     dirty: BTreeMap<DiskPath, Writes>,
     /// Writes of the epoch before.
     retiring: BTreeMap<DiskPath, Writes>,
-    /// Requests under way for them, by token.
+    /// The write-back requests in flight, by token.
     flushing: BTreeMap<u64, DiskPath>,
-    /// Requests that met a full disk: a batch, or one that a log waits for.
+    /// The batch or the writes of logs that failed on a full disk, and wait for their retry.
     out_of_space: Vec<DiskRequest>,
-    /// What a full disk may ask to be said again: the batch under way, and what was let through
-    /// for the logs.
+    /// The ops in flight that are submitted again if the disk is full: the batch, and the writes of
+    /// logs that were not gathered.
     retryable: BTreeMap<(QueueId, u64), DiskOp>,
     /// Files whose writes failed, and when they are tried again.
     unflushed: Vec<DiskPath>,
     retry_at: u64,
-    /// The last epoch whose files are synced, the last one of which the batch under way says so,
-    /// and the last one of which a durable batch does.
+    /// The last epoch whose writes are synced in their own files.
     flushed: u64,
+    /// The last epoch that the batch in flight records as retired.
     retired_in_flight: u64,
+    /// The last epoch that a durable batch records as retired.
     retired: u64,
     /// Old redo files, still to be removed, after a replay. The older epoch first.
     replayed: Vec<DiskPath>,
-    /// Requests that wait, by the queue they came in.
+    /// The requests that cannot proceed yet, by their queue.
     waiting: BTreeMap<QueueId, VecDeque<DiskRequest>>,
-    /// Requests under way that make or remove redo files, and whether one of them failed.
+    /// Requests in flight that create or remove redo files, and whether one of them failed.
     changes_left: u64,
     change_failed: bool,
-    /// Answers to be handed on.
+    /// The completions that the caller has not fetched yet.
     answers: VecDeque<DiskCompletion>,
-    /// What is under way of each queue. An idle one stays until the next tick, since it will
-    /// probably be used again.
+    /// The requests in flight of each queue. An idle queue's entry stays until the next tick, since
+    /// it will probably be used again.
     in_flight: BTreeMap<QueueId, InFlight>,
     token: u64,
     now: u64,
 }
 
-/// Requests of one queue that are not answered: of one kind at a time, so that they keep their
-/// order.
+/// Counts the requests in flight of one queue. Only one of the counts is above zero at a time, so
+/// that the requests keep their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct InFlight {
     gathered: usize,
@@ -202,7 +204,8 @@ impl InFlight {
 }
 
 impl GroupCommit {
-    /// Goes on from what [`Replay::read`] found. Nothing is created until it is needed.
+    /// Starts by writing back what [`Replay::read`] has found. Nothing is created until it is
+    /// needed.
     #[must_use]
     pub fn open(mut config: GroupCommitConfig, replay: Replay, out: &mut Vec<DiskRequest>) -> Self {
         assert!(
@@ -285,7 +288,8 @@ impl GroupCommit {
         queue == QUEUE_REDO || queue == QUEUE_FILES
     }
 
-    /// The queue whose requests everybody waits for: a driver gives it a thread of its own.
+    /// Whether this is the queue of the batches. All logs wait for it, so a driver gives it a
+    /// thread of its own.
     #[must_use]
     pub fn is_urgent(queue: QueueId) -> bool {
         queue == QUEUE_REDO
@@ -308,7 +312,7 @@ impl GroupCommit {
         }
     }
 
-    /// Whether such a write shall be gathered. That saves a sync and costs two more copies, which
+    /// Whether to gather a write of this length. That saves a sync and costs two more copies, which
     /// only a disk with little else to write can afford for more than a few pages.
     fn is_gathered(&self, len: u64) -> bool {
         len <= SMALL_BYTES
@@ -316,8 +320,8 @@ impl GroupCommit {
                 && len + self.bytes_in_flight() <= self.config.gathered_bytes_max
     }
 
-    /// Such a write is under way. It counts also if it is not gathered, so a sustained load above
-    /// the allowance makes no copies at all.
+    /// Charges a write to the allowance. One that is not gathered counts too, so a sustained load
+    /// above the allowance makes no copies at all.
     fn spend_allowance(&mut self, len: Option<u64>) {
         let len = len.filter(|len| *len > SMALL_BYTES);
         self.allowance = self.allowance.saturating_sub(len.unwrap_or(0));
@@ -335,7 +339,8 @@ impl GroupCommit {
 
     /// Whether `op` must wait until no epoch holds writes of the files it touches.
     fn is_blocked(&self, op: &DiskOp) -> bool {
-        // What a replay has read may never have been synced where it was read.
+        // Recovery may have read these bytes from the redo file, so a sync of the log would not
+        // cover them yet.
         let is_replayed = self.files == Files::Removing
             && matches!(op, DiskOp::Sync { path } if self.retiring.contains_key(path));
         is_replayed

@@ -1,4 +1,4 @@
-//! What a replica keeps on disk, and what it may believe of it after a crash.
+//! The files of a replica, and their recovery after a crash.
 //!
 //! ```text
 //!                     DiskRequest ─────────────► ┌──────┐
@@ -43,14 +43,14 @@
 //!   └─────────┴────────────────────────────┘
 //! ```
 //!
-//! What [`GroupCommit`] writes is in the file `group_commit/format.rs`, and the witness of a log
-//! in `witness.rs`.
+//! `group_commit/format.rs` has the format of the redo files, and `witness.rs` that of a log's
+//! witness.
 //!
-//! **What this crate does not do.** It opens no file and reads no clock: requests are values,
-//! and ticks are counted by the caller. It takes no protocol decision: it reports a broken
-//! chain and does not cut it, it keeps what the plane does not drop. Segments of partitions,
-//! offset files and purge records have their layout in the partition plane. For a host that has no
-//! disk of its own, the feature `files` adds `BlockingDisk`, which executes requests on real files.
+//! **What this crate does not do.** It opens no file and reads no clock: requests are values, and
+//! ticks are counted by the caller. It takes no protocol decision: it reports a broken hash chain
+//! without cutting it, and keeps every op until the plane drops it. Segments of partitions, offset
+//! files and purge records have their layout in the partition plane. For a host that has no disk of
+//! its own, the feature `files` adds `BlockingDisk`, which executes requests on real files.
 //!
 //! **Invariants.**
 //!
@@ -61,13 +61,15 @@
 //! - The superblock never goes back: not in memory, not between the copies, not at boot.
 //! - An entry above the checkpoint is never overwritten; a full log refuses.
 //!
-//! **What a scan cannot know without a witness** ([`recover_witnessed`] has one). The identity of a
-//! bare prepare does not cover its `view`, so a flipped bit there goes unnoticed. Whether an
-//! invalid last record was acknowledged is decided by signs that a whole sector of it was never
-//! written; without them it counts as damaged, and a cluster that lost power as a whole may then
-//! have to wait for the replicas that do not have it. Garbage without a believable header is
-//! attributed to every op that is not there and to the one above the highest; had it contained an
-//! op still higher, above a hole, that op is missing rather than damaged.
+//! **The limits of recovery without a witness** ([`recover_witnessed`] has none of them):
+//!
+//! - The identity of a bare prepare does not cover its `view`, so a flipped bit there goes
+//!   unnoticed.
+//! - An invalid last record counts as torn only if a whole sector of it was never written, and
+//!   otherwise as damaged. After a power cut on all nodes, a view change may then have to wait for
+//!   the replicas that lack that op.
+//! - A range without a valid header damages every op that the log lacks, and the op above the
+//!   highest. If it contained a still higher op, above a hole, that op counts as missing.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,4 @@
-//! An honest disk in memory: keeps what it was told to sync and, at a crash, loses what it was
-//! not.
+//! A disk in memory for tests. A crash keeps what was synced, and may lose anything else.
 //!
 //! Requests are executed in micro steps, so that a test can stop between the write and the sync
 //! of one request: a `Replace` has four. [`MemoryDisk::crash`] asks for the fate of every write
@@ -85,7 +84,8 @@ struct Running {
     arrival: u64,
 }
 
-/// The in-memory disk. See the file's head.
+/// A deterministic disk in memory, on which a test chooses what each crash keeps of the unsynced
+/// changes.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryDisk {
     content: Content,

@@ -12,7 +12,8 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskPath {
     text: Arc<str>,
-    /// Where the last part begins. Every write is told from others by its name.
+    /// Where the last part begins. It is stored because group commit checks the file name of every
+    /// write.
     name_at: usize,
 }
 

@@ -1,4 +1,4 @@
-//! One prepare on disk: how it is written and what may be believed of it when read.
+//! Encodes a prepare as a record of the log, and verifies a record that is read back.
 //!
 //! A bare record is the frame itself, header and body, as the peers of this server store it in
 //! their metadata log. Its body is covered by the body seal in the header, which only the metadata
@@ -22,7 +22,7 @@ use crate::disk::Chunk;
 /// Length of the seal behind a sealed record.
 pub(crate) const SEAL_BYTES: usize = 8;
 
-/// How prepares stand in a log file.
+/// The encoding of prepares in a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordForm {
     /// The frame alone (chapter 04 section 5.5.1).
@@ -83,7 +83,7 @@ impl RecordForm {
         }
     }
 
-    /// Whether body and seal, read back behind a trustworthy header, are what was written.
+    /// Whether body and seal, read back after a valid header, are what was written.
     pub(crate) fn body_is_intact(self, frame: &FrameBuffer, seal: [u8; SEAL_BYTES]) -> bool {
         let sealed = self == Self::Bare || u64::from_le_bytes(seal) == xxh3(frame.bytes());
         sealed
@@ -131,14 +131,14 @@ pub(crate) fn is_marker(scope: LogScope, op: Op, identity: Checksum) -> bool {
 pub(crate) enum HeaderFinding {
     /// A prepare of this log.
     Prepare,
-    /// An authentic prepare of another cluster or group: the file is not what its name says.
+    /// A valid prepare of another cluster or group.
     Foreign,
     /// Anything else.
     Invalid,
 }
 
-/// Checks a possible header. Only an identity that matches makes the other fields believable, so a
-/// header that carries none is not believed.
+/// Checks a possible header. Only a matching identity proves the other fields, so a header without
+/// an identity is invalid.
 pub(crate) fn inspect_header(bytes: &[u8; HEADER_SIZE], scope: LogScope) -> HeaderFinding {
     let header = PrepareHeader::over(bytes);
     let plausible_size = (HEADER_SIZE as u32..=FRAME_SIZE_MAX_LIMIT).contains(&header.frame.size());

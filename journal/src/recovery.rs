@@ -46,8 +46,7 @@ pub enum OpenError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// An authentic record of another cluster or group stands where the file begins, before any
-    /// of its own.
+    /// The file begins with a valid record of another cluster or group.
     #[error("{path}: the record at byte {offset} belongs to another cluster or group")]
     Foreign {
         /// The file.
@@ -55,7 +54,7 @@ pub enum OpenError {
         /// Where the record starts.
         offset: u64,
     },
-    /// The ops in the file are further apart than any log lets them get.
+    /// The ops in the file are too far apart to belong to one log.
     #[error("{path}: op {op} is inconsistent with the other records of the log")]
     OpOutOfReach {
         /// The file.
@@ -70,7 +69,7 @@ pub enum OpenError {
 pub enum Entry {
     /// The prepare, verified.
     Intact(Message),
-    /// It was here and is not readable any more.
+    /// The log had a record of this op, which is no longer readable.
     Damaged(Op),
 }
 
@@ -84,7 +83,7 @@ impl Entry {
         }
     }
 
-    /// The prepare, where it is intact.
+    /// The prepare, if it is intact.
     #[must_use]
     pub fn message(&self) -> Option<&Message> {
         match self {
@@ -94,18 +93,18 @@ impl Entry {
     }
 }
 
-/// A damaged stretch of the file, for the record.
+/// A damaged range of the file, for reports to the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// First byte.
     pub offset: u64,
     /// Number of bytes.
     pub len: u64,
-    /// The op, where a believable header names it.
+    /// The op, if a valid header names it.
     pub op: Option<Op>,
 }
 
-/// The rest of an interrupted write. [`crate::Wal::open`] cuts it off.
+/// The bytes that an interrupted write left. [`crate::Wal::open`] cuts it off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// First byte; the length of the file after the cut.
@@ -122,35 +121,36 @@ pub struct Recovered {
     /// One entry per op at or above the floor, ascending. An op above the floor that is not
     /// named was never durable here.
     pub entries: Vec<Entry>,
-    /// Damaged stretches, in file order, those of ops below the floor included.
+    /// The damaged ranges in file order, including those of ops below the floor.
     pub damage: Vec<Damage>,
     /// What was cut off at the end.
     pub torn: Option<TornTail>,
     /// Ops whose parent is not the intact op before them.
     pub chain_breaks: Vec<Op>,
-    /// Highest `commit` in any believable header: ops up to it are known committed.
+    /// Highest `commit` in any valid header: ops up to it are known committed.
     pub commit_max: Op,
     /// The floor the scan was given.
     pub floor: Op,
     pub(crate) layout: Layout,
 }
 
-/// Where the entries stand in the file.
+/// The positions of the entries in the file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Layout {
     /// Length of the file once its torn tail is cut.
     pub(crate) file_len: u64,
-    /// By op, for every entry.
+    /// The byte range of each entry, by op.
     pub(crate) places: BTreeMap<u64, FileRange>,
     /// Records that the entries do not name: superseded or below the floor.
     pub(crate) dead: Vec<Dead>,
-    /// Stretches whose ops only this scan can conclude: the file is rewritten with markers.
+    /// Ranges of unknown content. A later scan might attribute them to other ops, so the log
+    /// replaces them with damage markers when it opens.
     pub(crate) garbage: Vec<Garbage>,
-    /// For a log with a witness.
+    /// Set if the log has a witness.
     pub(crate) opening: Option<Opening>,
 }
 
-/// A stretch of the file.
+/// A range of bytes in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileRange {
     pub(crate) offset: u64,
@@ -158,7 +158,7 @@ pub(crate) struct FileRange {
 }
 
 impl FileRange {
-    /// Not in the file.
+    /// The range of an entry that has no bytes in the file.
     pub(crate) const NOWHERE: Self = Self { offset: 0, len: 0 };
 
     pub(crate) fn end(self) -> u64 {
@@ -166,16 +166,16 @@ impl FileRange {
     }
 }
 
-/// A stretch of unknown content.
+/// A range of unknown content.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Garbage {
     pub(crate) place: FileRange,
-    /// How many records above the highest readable one it may have contained. Zero where all that
-    /// is unknown is which of the lower ones it was.
+    /// How many records above the highest readable one it may have contained. Zero if it can only
+    /// have contained lower ops.
     pub(crate) records: u64,
 }
 
-/// A record in the file that no longer counts.
+/// A record that is still in the file, although it was replaced, truncated or drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Dead {
     pub(crate) op: u64,
@@ -210,11 +210,11 @@ impl Recovered {
         head
     }
 
-    /// Takes into account up to where the superblock says that ops are committed.
+    /// Extends the damaged ops by the commit point that the superblock has recorded.
     ///
-    /// A replica that acknowledged an op knew every op below its commit point to be safe elsewhere,
-    /// and may have holes there. So what garbage contained may lie right above the commit point,
-    /// however low the highest readable op is; what is unknown there must not be denied.
+    /// A log may have holes below its commit point, so its highest readable op can be far below the
+    /// highest that it acknowledged. A range of unknown content may therefore have contained the
+    /// ops right above the commit point, and the replica must not nack those.
     pub fn heed_commit(&mut self, commit: Op) {
         let Some(&Garbage { place, .. }) = self.layout.garbage.first() else {
             return;
@@ -239,7 +239,7 @@ impl Recovered {
         newest.map_or(View(0), |message| message.generic().frame.view())
     }
 
-    /// Whether the file says nothing at all: no record, no damage, no torn tail.
+    /// Whether the file has no record, no damage and no torn tail.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -249,9 +249,9 @@ impl Recovered {
     }
 }
 
-/// Scans the log of `config` and classifies what it holds. `floor` is the op up to which a
-/// durable snapshot covers the log: lower ops are left out, the op itself is kept. Reads with
-/// calls that wait, in bounded pieces; changes nothing.
+/// Scans the log of `config` and classifies what it holds. `floor` is the op up to which a durable
+/// snapshot covers the log: lower ops are left out, the op itself is kept. This function blocks on
+/// the disk, reads in bounded pieces, and changes nothing.
 ///
 /// # Errors
 ///
@@ -278,7 +278,7 @@ fn failure(path: &DiskPath, error: ScanError) -> OpenError {
     }
 }
 
-/// The result for a file of `length` bytes, of which `found` are the first `kept_len`.
+/// Builds the result for a file of `length` bytes. `found` covers its first `kept_len` bytes.
 fn conclude(
     path: &DiskPath,
     found: Vec<Found>,

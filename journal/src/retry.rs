@@ -1,7 +1,8 @@
-//! Disk work that is repeated until it succeeds: one request at a time, a pause after a failure.
+//! Retries disk work until it succeeds, one request at a time and with a pause after each failure.
 //!
-//! [`Attempts`] is that machine. The owner of a file that follows a value begins each attempt with
-//! the newest one. [`Steps`] runs it over a list of operations. Time is the owner's count of ticks.
+//! [`Attempts`] retries one request, such as the write of a file whose owner begins each attempt
+//! with the newest content. [`Steps`] runs a list of operations in that way. Time is the owner's
+//! count of ticks.
 
 use std::collections::VecDeque;
 
@@ -11,13 +12,13 @@ use crate::disk::{DiskCompletion, DiskOp, DiskRequest, QueueId};
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Pause {
-    /// Always so many.
+    /// This many ticks.
     Fixed(u64),
-    /// 2^n after the nth failure in a row, and at most so many.
+    /// 2^n after the nth failure in a row, up to this limit.
     DoublingTo(u64),
 }
 
-/// The pause alone, for work with several requests under way.
+/// Tracks only the pause, for work that has several requests in flight.
 #[derive(Clone, Debug, Default)]
 pub struct Backoff {
     failures: u32,
@@ -35,7 +36,7 @@ impl Backoff {
         self.retry_at = now + ticks;
     }
 
-    /// Ends the row of failures. A pause that another request has begun goes on.
+    /// Resets the count of failures. A pause that another request has begun continues.
     pub fn succeed(&mut self) {
         self.failures = 0;
     }
@@ -46,7 +47,7 @@ impl Backoff {
         self.failures
     }
 
-    /// Whether no pause is kept.
+    /// Whether the pause has ended.
     #[must_use]
     pub fn is_over(&self, now: u64) -> bool {
         now >= self.retry_at
@@ -70,7 +71,7 @@ impl<T> Default for Attempts<T> {
 }
 
 impl<T> Attempts<T> {
-    /// Whether none is under way and no pause is kept.
+    /// Whether no attempt is in flight and the pause has ended.
     pub fn may_begin(&self, now: u64) -> bool {
         self.under_way.is_none() && self.backoff.is_over(now)
     }
@@ -81,12 +82,12 @@ impl<T> Attempts<T> {
         self.under_way = Some(value);
     }
 
-    /// What the disk has yet to answer.
+    /// The value of the attempt in flight.
     pub(crate) fn under_way(&self) -> Option<&T> {
         self.under_way.as_ref()
     }
 
-    /// Ends the attempt; what is done by it.
+    /// Ends the attempt, and returns its value.
     pub fn succeed(&mut self) -> Option<T> {
         self.backoff.succeed();
         self.under_way.take()

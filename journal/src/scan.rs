@@ -1,8 +1,8 @@
-//! Walks a log file from front to back and says what stands where.
+//! Divides a log file into intact records and invalid ranges.
 //!
-//! Records follow each other without framing, so the walk goes from header to header. Where no
-//! header is believable it searches byte by byte for the next one that is: what lies between is
-//! garbage of unknown content. What the findings mean for the log is decided in `recovery.rs`.
+//! Records follow each other without framing, so the walk goes from header to header. After an
+//! invalid header it searches byte by byte for the next valid one, and reports the bytes between as
+//! garbage. `recovery.rs` decides what the findings mean for the log.
 
 mod evidence;
 mod reader;
@@ -21,44 +21,44 @@ use crate::record::{
     HeaderFinding, LogScope, RecordForm, SEAL_BYTES, inspect_header, may_be_header,
 };
 
-/// What a stretch of the file holds.
+/// The content of a range of the file.
 #[derive(Clone, Debug)]
 pub(crate) enum Finding {
-    /// A prepare with believable header and body.
+    /// A prepare whose header and body verify.
     Intact(Message),
-    /// A believable header in front of something else than its body.
+    /// A valid header whose body does not verify.
     BodyDamaged {
         op: Op,
         checksum: Checksum,
         commit: Op,
-        /// Highest op whose header stands where the body should. The header in front may have
-        /// strayed to the place of a shorter record, and its length passes over those behind.
+        /// The highest op whose header lies within this body. The outer header may be a misdirected
+        /// write over a shorter record, and its length then spans the following records.
         covers: Option<Op>,
     },
-    /// No believable header up to the next finding or the end.
+    /// Bytes without a valid header, up to the next finding or the end.
     Garbage {
         /// How many records it may have been.
         records: u64,
     },
-    /// An authentic record of another log, or one of this log for the second time, up to the next
-    /// finding or the end: a write that went astray, or a read that did. It was written whole, so
-    /// it is never what an interrupted write left.
+    /// A valid record of another log, or a second copy of one of this log, and the bytes up to the
+    /// next finding. The disk wrote or read it at the wrong position. It is whole, so it is never a
+    /// torn write.
     Misdirected {
-        /// How many records of this log may lie below it: a long one covers many short ones.
+        /// How many records of this log it may have overwritten.
         records: u64,
     },
     /// A record that the end of the file cuts off: bytes that were never all written.
     CutOff,
 }
 
-/// A stretch of the file.
+/// A range of the file, with its content.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) offset: u64,
     pub(crate) len: u64,
     pub(crate) finding: Finding,
-    /// It comes after garbage, so its start was found by searching. Bytes of a damaged body can
-    /// look like a record; the caller must check this record's chain.
+    /// Whether it follows garbage. Bytes of a damaged body can look like a record; the caller must
+    /// check this record's chain.
     pub(crate) is_found_by_search: bool,
 }
 
@@ -120,7 +120,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// `is_own` when a witness has shown that the disk works and that the file is this log's.
+    /// Returns the findings of the whole file. Set `is_own` if a witness has shown that the disk
+    /// works, and that the file belongs to this log.
     pub(crate) fn walk(&mut self, is_own: bool) -> Result<Vec<Found>, ScanError> {
         let mut found = Vec::new();
         let mut is_found_by_search = false;
@@ -142,7 +143,7 @@ impl<'a> Scanner<'a> {
             is_found_by_search |= is_garbage;
             offset += len;
         }
-        // A disk that gives back nothing at all is failing; its data is not damaged.
+        // If nothing at all can be read, the disk is failing, and the data may well be intact.
         let any_intact = found
             .iter()
             .any(|each| matches!(each.finding, Finding::Intact(_)));
@@ -168,11 +169,10 @@ impl<'a> Scanner<'a> {
         })
     }
 
-    /// What stands at `offset`, and how long it is; at least one byte.
+    /// Returns the length, of at least one byte, and the content of what begins at `offset`.
     ///
-    /// A record of another log that comes first says that the file is not what its name says,
-    /// and nothing of it is touched. Behind a believable header of this log (`is_own_file`) it is
-    /// damage of this log, and behind garbage it may be the content of a body, too.
+    /// A record of another log is an error unless `is_own_file` is set, because the whole file may
+    /// then belong to that log. Otherwise it is a misdirected write.
     fn examine(&mut self, offset: u64, is_own_file: bool) -> Result<(u64, Finding), ScanError> {
         let rest = self.reader.file_len() - offset;
         let Some(header) = self.reader.header(offset)? else {
@@ -182,12 +182,12 @@ impl<'a> Scanner<'a> {
         match inspect_header(&header, self.scope) {
             HeaderFinding::Prepare if !self.intact.contains(&frame.checksum()) => {}
             HeaderFinding::Foreign if !is_own_file => return Err(ScanError::Foreign { offset }),
-            // Either of two copies may be the stray one. They are equally long, so they can have
-            // covered equally many.
+            // Either of two copies may be the misdirected one. They are equally long, so either can
+            // have overwritten the same number of records.
             HeaderFinding::Foreign | HeaderFinding::Prepare => {
                 let next = self.search(offset + 1, self.reader.file_len())?;
                 let size = u64::from(frame.size());
-                // Where its own log seals records, the seal came with it.
+                // The misdirected write may have included a seal.
                 let covered = (size + SEAL_BYTES as u64).min(next - offset);
                 let begun = covered.div_ceil(self.form.record_len(HEADER_SIZE));
                 let records = begun.max(self.records_lost(offset, next)?);
@@ -207,11 +207,10 @@ impl<'a> Scanner<'a> {
         Ok((len, self.read_record(offset, size)?))
     }
 
-    /// How many records may have stood in `[start, end)`, at least one.
+    /// How many records may have been in `[start, end)`, at least one.
     ///
-    /// Where headers went bad but not the sizes in them, those lead from one to the next, and
-    /// exactly to the end. Where they do not, it may have been as many as fit; several that
-    /// stood next to each other leave one stretch.
+    /// If the invalid headers still have their sizes, those lead from one record to the next and
+    /// exactly to the end. Any remainder counts for as many records as fit in it.
     fn records_lost(&mut self, start: u64, end: u64) -> Result<u64, DiskError> {
         let shortest = self.form.record_len(HEADER_SIZE);
         let mut records = 0;
@@ -221,15 +220,14 @@ impl<'a> Scanner<'a> {
             offset += len;
         }
         records += (end - offset) / shortest;
-        // A sector that cannot be read takes all records that begin in it.
+        // An unreadable sector loses all records that begin in it.
         let headers_in_sector = SECTOR_BYTES.div_ceil(HEADER_SIZE as u64) + 1;
         let begun = self.reader.unreadable_sectors(start, end) * headers_in_sector;
         let begun = begun.min((end - start) / HEADER_SIZE as u64);
         Ok(records.max(begun).max(1))
     }
 
-    /// The length that a header which is not believed claims for its record, if that ends by
-    /// `end`.
+    /// The length that an invalid header claims for its record, if that ends by `end`.
     fn claimed_len(&mut self, offset: u64, end: u64) -> Result<Option<u64>, DiskError> {
         if offset + HEADER_SIZE as u64 > end {
             return Ok(None);
@@ -242,8 +240,8 @@ impl<'a> Scanner<'a> {
         Ok((size >= HEADER_SIZE && len <= end - offset).then_some(len))
     }
 
-    /// Reads the record at `offset` whose believable header says that its frame has `size`
-    /// bytes, all of which lie in the file.
+    /// Reads the record at `offset` whose valid header says that its frame has `size` bytes, all of
+    /// which lie in the file.
     fn read_record(&mut self, offset: u64, size: usize) -> Result<Finding, ScanError> {
         let mut frame = FrameBuffer::zeroed(size);
         self.reader.read_exact(offset, frame.bytes_mut())?;
@@ -277,8 +275,8 @@ impl<'a> Scanner<'a> {
         Ok(highest)
     }
 
-    /// The next offset in `[from, to)` where a whole record of this log seems to stand; `to`
-    /// when there is none.
+    /// The next offset in `[from, to)` where a whole record of this log seems to begin; `to` when
+    /// there is none.
     fn search(&mut self, from: u64, to: u64) -> Result<u64, ScanError> {
         let scope = self.scope;
         let file_len = self.reader.file_len();
@@ -321,7 +319,7 @@ impl<'a> Scanner<'a> {
         let Some(last) = found.get(index) else {
             return Ok(false);
         };
-        // Where the bytes before are no whole record, this may not be where one started.
+        // A record is known to begin here only if an intact one precedes it.
         let before = index.checked_sub(1).and_then(|before| found.get(before));
         let is_start = before.is_none_or(|before| matches!(before.finding, Finding::Intact(_)));
         Ok(evidence::was_interrupted(

@@ -1,9 +1,10 @@
-//! What a replica has promised, in 66 bytes: identity, views, commit and checkpoint
-//! (chapter 03 section 9.1), and the sealed form of it that stands in a file (chapter 04
-//! section 5.5.2).
+//! The record of a superblock: the replica's identity, its views, commit point and checkpoint, in
+//! 66 bytes (chapter 03 section 9.1). A file has it with a sequence number and a checksum (chapter
+//! 04 section 5.5.2).
 //!
-//! The same layout serves the metadata group and every partition group; metadata leaves the
-//! offset frontier zero, partitions leave the checkpoint zero.
+//! The metadata group and the partition groups share the layout. Metadata leaves the offset
+//! frontier zero. A partition has no snapshot, so its checkpoint is the op that its files are the
+//! result of, and the checkpoint's checksum field names its incarnation.
 
 use biplane_wire::{Checksum, ClusterId, Op, ReplicaId, View, xxh3};
 use thiserror::Error;
@@ -24,7 +25,7 @@ const VERSION: u16 = 1;
 
 const _: () = assert!(SUPERBLOCK_BYTES == 102);
 
-/// Who a data folder belongs to. A superblock of anyone else refuses boot.
+/// The replica that a data folder belongs to. No other replica starts on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// Hash of the cluster name.
@@ -46,9 +47,10 @@ pub struct SuperblockRecord {
     pub log_view: View,
     /// Highest op known committed when the record was written.
     pub commit_max: Op,
-    /// Op of the durable snapshot (metadata).
+    /// The op of the durable snapshot (metadata), or up to which the other files have the log's
+    /// effects (partitions).
     pub checkpoint_op: Op,
-    /// XXH3 of that snapshot's payload (metadata).
+    /// The XXH3 of that snapshot's payload (metadata), or the encoded incarnation (partitions).
     pub checkpoint_checksum: Checksum,
     /// Lower bound of the offset counter (partitions).
     pub offset_frontier: u64,
@@ -123,7 +125,7 @@ const _: () = {
 };
 
 impl SuperblockRecord {
-    /// The record of a replica that has promised nothing yet.
+    /// The record of a new replica, in view 0 and without ops.
     #[must_use]
     pub fn fresh(identity: Identity) -> Self {
         Self {

@@ -72,7 +72,7 @@ pub enum SuperblockError {
         /// The sequence number in it.
         sequence: u64,
     },
-    /// The copy that a pair of this age must have is absent.
+    /// One copy is absent, although the other's sequence number shows that both were written.
     #[error("sequence {sequence} exists, but the other copy, which may be newer, is missing")]
     CopyMissing {
         /// The sequence number of the copy that is there.
@@ -86,7 +86,7 @@ pub enum SuperblockError {
         /// Sequence in copy `b`.
         b: u64,
     },
-    /// The newer copy promises less than the older.
+    /// The newer copy has a lower view or log view than the older.
     #[error("the newer copy goes back from view {older} to {newer}")]
     WentBack {
         /// View of the older copy.
@@ -130,7 +130,8 @@ pub struct LoadedSuperblock {
     pub sequence: u64,
 }
 
-/// Reads both copies in `dir` and applies the rules at the head of this file.
+/// Reads both copies in `dir`, and returns the newer one. A missing or damaged copy is an error,
+/// because it may have had the newer view, and a replica must not vote twice in one view.
 ///
 /// # Errors
 ///
@@ -230,7 +231,7 @@ pub struct SuperblockFile {
 }
 
 impl SuperblockFile {
-    /// The writer for the folder `dir`, which must exist by the time of the first write, going on
+    /// The writer for the folder `dir`, which must exist by the time of the first write, continuing
     /// from what was loaded. All requests use `queue`, which must not be used for anything else.
     ///
     /// # Errors
@@ -301,8 +302,8 @@ impl SuperblockFile {
     ///
     /// # Panics
     ///
-    /// When view, log view or checkpoint go back, log view is above view, or the identity
-    /// changes: a promise is never taken back.
+    /// When view, log view or checkpoint go back, log view is above view, or the identity changes.
+    /// Peers may already rely on the earlier values.
     pub fn persist(&mut self, record: SuperblockRecord, out: &mut Vec<DiskRequest>) -> Persist {
         assert!(record.log_view <= record.view, "log view is not above view");
         if let Some(newest) = self.newest() {

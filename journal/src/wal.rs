@@ -1,15 +1,15 @@
-//! The prepare log: appended in groups, cut at either end, one disk request at a time.
+//! The prepare log, which batches its appends and can be truncated at either end.
 //!
-//! The log in memory changes at once, the file follows in the order of the calls. Appends that
-//! arrive while a write and its sync are in flight go out together in the next one, as chunks
-//! that share the frames. Cutting off a suffix shortens the file where the rest of it is
-//! untouched by that; where it is not, and for dropping a drained prefix, the survivors are
-//! written to a new file that replaces the old one in one step.
+//! The log in memory changes at once, and the file follows in the order of the calls, one disk
+//! request at a time. Appends that arrive while a write and its sync are in flight share the next
+//! write. A truncation shortens the file if the dropped records are its last ones. Otherwise, and
+//! to drop a drained prefix, the remaining records are written to a new file that atomically
+//! replaces the old one.
 //!
 //! A prepare is reported durable once it and everything written before it is on stable storage,
-//! unless it was truncated or replaced meanwhile. Another prepare for an op that is in the file
-//! replaces it, also in one step: two records of one op would let damage to the newer bring the
-//! older back.
+//! unless it was truncated or replaced meanwhile. A different prepare for an op that is in the file
+//! also replaces the file: with two records of one op, damage to the newer would bring the older
+//! back.
 //!
 //! A log that was opened with a witness keeps it in step with the file (`wal/witness.rs`). With
 //! [`Witnessing::Paired`](crate::Witnessing::Paired) an append is two requests at once.
@@ -38,7 +38,7 @@ use crate::disk::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest, QueueId
 use crate::recovery::{Entry, Recovered};
 use crate::wal_config::WalConfig;
 
-/// What a log wants done, and what has become true, in order.
+/// A disk request of a log, or the result of an earlier call. Handle them in order.
 #[derive(Clone, Debug)]
 pub enum WalOutput {
     /// Hand this to the disk and its completion to [`Wal::complete`].
@@ -50,8 +50,7 @@ pub enum WalOutput {
         /// Its identity.
         checksum: Checksum,
     },
-    /// No prepare of this op or a later one that was appended before the truncation can come
-    /// back.
+    /// The truncation is durable: no crash can bring back a prepare that it removed.
     Truncated {
         /// The lowest op cut off.
         from: Op,
@@ -75,7 +74,7 @@ pub enum AppendRefusal {
     /// The prepare is of another cluster or group.
     #[error("the prepare belongs to another cluster or group")]
     Foreign,
-    /// Without an identity it could not be told from garbage when read back.
+    /// The prepare has no identity, so recovery could not distinguish it from garbage.
     #[error("the prepare carries no identity")]
     Unsealed,
     /// Larger than the largest frame.
@@ -96,11 +95,12 @@ pub struct WalError(#[from] pub DiskError);
 struct SpaceWait {
     /// How the last attempt failed.
     error: DiskError,
-    /// Ticks until the next one; 0 while it is under way.
+    /// Ticks until the next attempt; 0 while one is in flight.
     pause: u32,
 }
 
-/// The prepare log of one group. See the file's head.
+/// The prepare log of one group. It performs no I/O: each call appends disk requests and results to
+/// `out`, and the caller passes the completions to [`Wal::complete`].
 #[derive(Clone, Debug)]
 pub struct Wal {
     config: WalConfig,
@@ -108,7 +108,7 @@ pub struct Wal {
     file: File,
     jobs: VecDeque<Job>,
     in_flight: Option<InFlight>,
-    /// Which request of the work in flight is under way.
+    /// Which request of that work the disk has.
     step: Step,
     /// How the first request of a pair failed, until the second is answered.
     pair_error: Option<DiskError>,
@@ -127,8 +127,8 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Goes on from what [`recover`](crate::recover) found: creates the file when it is absent,
-    /// cuts its torn tail, replaces garbage by damage markers. After
+    /// Opens the log that [`recover`](crate::recover) has read. It creates the file if it is
+    /// absent, cuts its torn tail, and replaces garbage with damage markers. After
     /// [`recover_witnessed`](crate::recover_witnessed) it first keeps a copy of those bytes, and
     /// brings the witness up to date.
     #[must_use]
@@ -249,9 +249,10 @@ impl Wal {
         self.append_within(self.free_bytes(), prepare, out)
     }
 
-    /// Takes the prepare that a checkpoint is about to stand on. It replaces another record of its
-    /// op even where no bytes are free: only that checkpoint frees space, and a restart from it
-    /// must not find the other one. The file may so exceed its budget by this record.
+    /// Appends the prepare of an op that is about to become the checkpoint. It replaces another
+    /// record of that op even if no bytes are free: only that checkpoint frees space, and a restart
+    /// from it must not find the other one. The file may therefore exceed its budget by this
+    /// record.
     ///
     /// # Errors
     ///
@@ -356,8 +357,8 @@ impl Wal {
     /// before anything that is appended later. Answered by exactly one
     /// [`WalOutput::Truncated`].
     ///
-    /// Damage is not cut off: what could not be read may have been acknowledged, and the caller
-    /// cannot know that it was not. It goes when the op is appended or drained.
+    /// Damaged ops stay, because an unreadable record may have been acknowledged. An op is no
+    /// longer damaged once it is appended again or drained.
     pub fn truncate(&mut self, from: Op, out: &mut Vec<WalOutput>) {
         for (op, slot) in self.slots.split_off(&from.0) {
             match slot.into_stored() {
@@ -382,7 +383,7 @@ impl Wal {
         self.drain_with(checkpoint, self.config.rewrite_bytes_min, out);
     }
 
-    /// The same, with another [`WalConfig::rewrite_bytes_min`] for this once.
+    /// Like [`Wal::drain`], with another [`WalConfig::rewrite_bytes_min`] for this call.
     pub fn drain_with(&mut self, checkpoint: Op, rewrite_bytes_min: u64, out: &mut Vec<WalOutput>) {
         let kept = self.slots.split_off(&checkpoint.0);
         for (op, slot) in std::mem::replace(&mut self.slots, kept) {
@@ -474,8 +475,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Enters where records stand now, and reports those appended just now. A record whose slot
-    /// was truncated or took another prepare meanwhile is dead on arrival.
+    /// Records the positions of the written records. After an append, which passes `out`, it also
+    /// reports them as durable. A record whose op was truncated or replaced during the write is
+    /// marked as dead.
     fn record_places(&mut self, written: &[(u64, Stored)], mut out: Option<&mut Vec<WalOutput>>) {
         for (op, stored) in written {
             let mut slot = self.slots.get_mut(op);
@@ -490,7 +492,7 @@ impl Wal {
                 ) if !is_rewrite => {
                     self.file.mark_dead(*op, displaced);
                 }
-                // What a rewrite displaced stood in the file that is gone.
+                // The records that a rewrite displaced were in the old file.
                 (Some(_), _) => {}
                 (None, slot) => {
                     if let (Some(slot), true) = (slot, is_rewrite) {

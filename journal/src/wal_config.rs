@@ -1,4 +1,4 @@
-//! Where a log stands, what it belongs to and how large it may become.
+//! The path, the group and the size limits of a log.
 
 use biplane_wire::{ClusterId, GroupId};
 
@@ -6,7 +6,7 @@ use crate::disk::QueueId;
 use crate::path::{DiskPath, PathError};
 use crate::record::{LogScope, RecordForm};
 
-/// Bytes after which a write takes no further prepare along.
+/// The size at which a write accepts no further prepare.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// Default of `journal_slots`.
@@ -28,13 +28,14 @@ pub struct WalConfig {
     pub form: RecordForm,
     /// Highest number of ops from the oldest kept to the newest.
     pub slots_max: u64,
-    /// Highest length of the file in bytes, but for [`crate::Wal::append_checkpoint`].
+    /// Highest length of the file in bytes, which only [`crate::Wal::append_checkpoint`] may
+    /// exceed.
     pub bytes_max: u64,
     /// Bytes after which one write is no longer extended by a further prepare.
     pub batch_bytes_max: u64,
     /// Largest frame taken.
     pub frame_bytes_max: u32,
-    /// A drain rewrites the file only when at least this many bytes of it no longer count.
+    /// A drain rewrites the file only when at least this many bytes of it belong to dead records.
     pub rewrite_bytes_min: u64,
 }
 

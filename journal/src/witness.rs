@@ -1,5 +1,5 @@
 //! The witness: a second file that names every record of a log, written after the record is
-//! durable. It tells a record that went bad from one that was never written.
+//! durable. Recovery uses it to distinguish a damaged record from one that was never written.
 //!
 //! ```text
 //!   journal.witness, prepares.witness: one row for each record, in the order of the log file
@@ -8,7 +8,7 @@
 //!   └──────┴─────────────┴───────┴────────┴────────┴────────┴────
 //! ```
 //!
-//! Integers are little-endian. `end` is the offset behind the record. The checksum also covers
+//! Integers are little-endian. `end` is the offset after the record. The checksum also covers
 //! cluster, group and the number of the row, so a row is valid in one place only.
 
 use biplane_wire::{Checksum, Message, PrepareHeader, View};
@@ -25,11 +25,12 @@ pub const WITNESS_SUFFIX: &str = ".witness";
 pub(crate) const ROW_BYTES: usize = 48;
 const FIELD_BYTES: usize = 40;
 
-/// `end` of every row while the log file is being replaced: the rows fit the old and the new one.
+/// The `end` of every row while the log file is being replaced, so that the rows are valid for both
+/// the old and the new file.
 pub(crate) const ANYWHERE: u64 = u64::MAX;
 
-/// The view stamp of a record that was damaged. No checksum covers the stamp that is read from it
-/// later, and a replica neither offers nor denies a prepare that has this one.
+/// The view in the row of a damaged record. If the record later reads as intact, no checksum covers
+/// its view, so it gets this one. A replica neither offers nor nacks such a prepare.
 const VIEW_UNKNOWN: View = View(u32::MAX);
 
 /// When the witness of a log is written.
@@ -42,9 +43,9 @@ pub enum Witnessing {
     /// It follows within 100 ms and is not synced. Records that it does not name yet are recovered
     /// as in a log without a witness.
     Trailing,
-    /// As strict, but the rows are asked for right behind their records, so that both can share a
-    /// sync. For a log above a [`GroupCommit`](crate::GroupCommit), which makes no row durable
-    /// without its record.
+    /// Like `Strict`, but the rows are submitted right after their records, so that both can share
+    /// a sync. Use it for a log above a [`GroupCommit`](crate::GroupCommit), which makes no row
+    /// durable without its record.
     Paired,
 }
 
@@ -62,7 +63,7 @@ pub(crate) struct Row {
     /// Zero where only the op is known.
     pub(crate) identity: Checksum,
     pub(crate) end: u64,
-    /// The identity does not cover it.
+    /// The prepare's view, which its identity does not cover.
     pub(crate) view: View,
 }
 
@@ -77,7 +78,8 @@ impl Row {
         }
     }
 
-    /// For a record that is being replaced: either of the two counts as it is.
+    /// Returns the row for a record that is being replaced. It accepts both the old and the new
+    /// record.
     pub(crate) fn of_either(op: u64) -> Self {
         Self {
             view: View(0),

@@ -28,7 +28,7 @@ impl Change {
         }
     }
 
-    /// What is left of this change beside a later one that is durable.
+    /// The part of this change that a later, durable one has not overwritten.
     fn beside(self, later: &Self) -> Vec<Self> {
         let Self::Data { offset, bytes } = self else {
             return vec![self];
@@ -53,9 +53,9 @@ impl Change {
 pub struct FileBytes {
     visible: Vec<u8>,
     durable: Vec<u8>,
-    /// With the numbers that their makers gave them.
+    /// The unsynced changes, each with the number that the caller gave it.
     pending: Vec<(u64, Change)>,
-    /// So many of them, the first, met a sync that failed.
+    /// How many of the first changes were covered by a sync that failed.
     abandoned: usize,
     generation: u64,
 }
@@ -77,7 +77,7 @@ impl FileBytes {
         &self.visible
     }
 
-    /// The bytes that a crash cannot take.
+    /// The bytes that survive any crash.
     #[must_use]
     pub fn durable(&self) -> &[u8] {
         &self.durable
@@ -134,7 +134,7 @@ impl FileBytes {
         self.abandoned = 0;
     }
 
-    /// Power off and on. `kept` says what of each unsynced change had reached the disk.
+    /// Simulates a power cut. `kept` says what of each unsynced change had reached the disk.
     pub fn crash(&mut self, mut kept: impl FnMut(u64, Change) -> Vec<Change>) {
         if self.pending.is_empty() && self.visible.len() == self.durable.len() {
             return;

@@ -59,7 +59,7 @@ impl<F> Default for Tree<F> {
 }
 
 impl<F: Default> Tree<F> {
-    /// Gives out the number of a change. Those of names take theirs from here too.
+    /// Returns the next number for a change, of a file's content or of a name.
     pub fn number_change(&mut self) -> u64 {
         self.next_change += 1;
         self.next_change
@@ -378,7 +378,7 @@ impl<F: Default> Tree<F> {
         })
     }
 
-    /// Power off and on. `keeps_name` says whether an unsynced change of names had reached the
+    /// Simulates a power cut. `keeps_name` says whether an unsynced change of names had reached the
     /// disk, and then `crash_file` gets each file. Both draw from `fates`.
     pub fn crash<T>(
         &mut self,

@@ -39,13 +39,13 @@ const COPY_MAGIC: u64 = u64::from_le_bytes(*b"biplbat2");
 
 const _: () = assert!(PATH_BYTES_MAX <= u16::MAX as usize);
 
-/// The path of a redo file; `None` never, for the two names are legal.
+/// The path of the redo file of this epoch.
 pub(super) fn redo_path(epoch: u64) -> DiskPath {
     let name = ["commits/redo.0", "commits/redo.1"][usize::from(epoch % 2 == 1)];
     DiskPath::new(name).expect("a legal path")
 }
 
-/// The directory of both.
+/// The directory of the redo files.
 pub(super) fn redo_dir() -> DiskPath {
     DiskPath::new("commits").expect("a legal path")
 }
@@ -62,7 +62,7 @@ pub(super) fn file_head(salt: u64, len: u64) -> Vec<u8> {
     head
 }
 
-/// The salt a first block names; `None` when it is none.
+/// The salt in a file's first block; `None` if that block is invalid.
 pub(super) fn salt_of(head: &[u8]) -> Option<u64> {
     let is_ours = u64_at(head, 0)? == FILE_MAGIC
         && u64_at(head, 16)? == xxh3_64_with_seed(head.get(..16)?, 0);
@@ -81,12 +81,12 @@ pub(super) fn epoch_of(block: &[u8]) -> Option<u64> {
     u64_at(block, 8).filter(|_| is_batch)
 }
 
-/// What stands in front of the entries of a batch.
+/// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) epoch: u64,
     pub(super) batch: u64,
-    /// Everything up to this epoch is in its files.
+    /// The writes of all epochs up to this one are synced in their own files.
     pub(super) retired: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The turns of the machine: gathering, writing a batch, changing files, retiring an epoch.
+//! The steps of group commit: gathering writes, writing a batch, beginning an epoch and retiring
+//! one.
 
 use super::format::{
     BLOCK_BYTES, Head, encode, entry_len, file_head, redo_dir, redo_path, stored_len, zeros,
@@ -15,13 +16,13 @@ use crate::disk::{
 };
 use crate::path::DiskPath;
 
-/// Bytes of a batch and its copy after which it takes no further write along.
+/// The size of a batch and its copy at which it accepts no further write.
 const BATCH_BYTES_MAX: u64 = 2 << 20;
 /// Zeros written at once when a file is made.
 const ZEROS_BYTES: u64 = 256 << 10;
 
 impl GroupCommit {
-    /// Lets a request through, or hands it back when it must wait.
+    /// Gathers a request or passes it to the disk. Returns it if it must wait.
     pub(super) fn route(
         &mut self,
         request: DiskRequest,
@@ -55,7 +56,8 @@ impl GroupCommit {
         }
         self.spend_allowance(len);
         self.in_flight_of(request.queue).direct += 1;
-        // A log that is cut asks for something else when the disk is full.
+        // A truncation is not retried here, because on a full disk the log rewrites its file
+        // instead.
         let is_write = matches!(request.op, DiskOp::Write { .. } | DiskOp::Replace { .. });
         if is_write && request.op.path().name() == GATHERED_NAME {
             let place = (request.queue, request.token);
@@ -103,8 +105,8 @@ impl GroupCommit {
             && self.answers.is_empty()
     }
 
-    /// Takes the completion of a request this machine let through or made. Hand on the answers,
-    /// then call [`Self::flush`].
+    /// Handles the completion of any request that this machine has passed to the disk. Then fetch
+    /// the results with [`Self::next_answer`], and call [`Self::flush`].
     pub fn complete(&mut self, completion: DiskCompletion, out: &mut Vec<DiskRequest>) {
         let (queue, token) = (completion.queue, completion.token);
         if let Some(op) = self.retryable.remove(&(queue, token))
@@ -128,7 +130,8 @@ impl GroupCommit {
         self.release(out);
     }
 
-    /// Rows that wait for a write fail with it: they would name records that are not there.
+    /// Queues a completion for the caller. If a write has failed, the witness rows that wait for it
+    /// fail too, because they would name records that do not exist.
     fn answer(&mut self, completion: DiskCompletion) {
         let queue = completion.queue;
         let has_failed = completion.result.is_err();
@@ -235,7 +238,7 @@ impl GroupCommit {
                 .any(|requests| requests.front().is_some_and(waits))
     }
 
-    /// Begins the next epoch in the other file; the writes of this one go to where they belong.
+    /// Begins the next epoch in the other file, and writes back the present one.
     fn begin_epoch(&mut self, out: &mut Vec<DiskRequest>) {
         debug_assert!(self.retiring.is_empty(), "one epoch is retired at a time");
         self.retiring = std::mem::take(&mut self.dirty);
@@ -289,8 +292,8 @@ impl GroupCommit {
         token
     }
 
-    /// Makes both files, as long as they will ever be: a sync of one then has no length and no
-    /// new blocks to make durable.
+    /// Creates both files at their full length, so that a later sync has no length and no new
+    /// blocks to make durable.
     fn create_files(&mut self, out: &mut Vec<DiskRequest>) {
         self.files = Files::Creating;
         let zeros = zeros(ZEROS_BYTES.min(self.config.file_bytes));
@@ -331,7 +334,7 @@ impl GroupCommit {
         }
     }
 
-    /// Without redo files every write is synced where it belongs, as it was asked for.
+    /// Continues without redo files, so that every write is synced in its own file.
     fn disable_redo_files(&mut self) {
         self.files = Files::Off;
         while let Some(request) = self.queued.pop_back() {
@@ -382,7 +385,7 @@ impl GroupCommit {
         self.finish_flush(out);
     }
 
-    /// Neighbouring writes go out in one; the last one syncs them all.
+    /// Writes back one file. Adjacent writes are merged, and the last one syncs them all.
     pub(super) fn flush_file(&mut self, path: &DiskPath, out: &mut Vec<DiskRequest>) {
         let mut runs: Vec<(u64, Vec<Chunk>, u64)> = Vec::new();
         for (offset, data) in self.retiring.get(path).into_iter().flatten() {
@@ -444,7 +447,8 @@ impl GroupCommit {
         }
     }
 
-    /// The files of an earlier life go, the older epoch first: the newer alone is never wrong.
+    /// Removes the redo files of an earlier process. The older epoch goes first, because a replay
+    /// of it alone would undo newer writes.
     pub(super) fn remove_replayed(&mut self, out: &mut Vec<DiskRequest>) {
         self.change_failed = false;
         if self.marker == Marker::Present {
@@ -476,7 +480,8 @@ impl GroupCommit {
         self.files = Files::Absent;
     }
 
-    /// Ten milliseconds passed: what failed is tried again. [`Self::flush`] follows.
+    /// Advances time by one tick of 10 ms, and retries what has failed. Call [`Self::flush`]
+    /// afterwards.
     pub fn tick(&mut self, out: &mut Vec<DiskRequest>) {
         self.now += 1;
         self.in_flight.retain(|_, requests| !requests.is_empty());

@@ -15,7 +15,7 @@ pub(super) fn path() -> DiskPath {
 pub(super) enum Marker {
     /// It is not written before this tick.
     Absent(u64),
-    /// With the token of the request.
+    /// It is being written by the request with this token.
     Writing(u64),
     Present,
 }
@@ -28,7 +28,8 @@ impl GroupCommit {
         self.has_file_records = is_allowed;
     }
 
-    /// Both files exist. The request shares the queue of the batches, so it precedes the first.
+    /// Creates the marker, once both files exist. The request shares the queue of the batches, so
+    /// it precedes the first.
     pub(super) fn write_marker(&mut self, out: &mut Vec<DiskRequest>) {
         if self.has_file_records && matches!(self.marker, Marker::Absent(tick) if self.now >= tick)
         {

@@ -1,4 +1,5 @@
-//! What a crash left in the redo files, and files as they are with it.
+//! Reads the writes that a crash left in the redo files, and shows the logs with those writes
+//! applied.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +17,13 @@ use crate::scan::{MEDIUM_ERROR, read_around_damage};
 /// Longest redo file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// The redo files cannot be believed: writes that were reported durable may be lost.
+/// The redo files are damaged, so writes that were reported durable may be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReplayError {
     /// A file cannot be read, or is missing.
     #[error(transparent)]
     Read(#[from] ReadFileError),
-    /// A file does not begin as it was made.
+    /// The first block of a file does not verify.
     #[error("{path} is damaged: its first block does not verify")]
     Head {
         /// The file.
@@ -57,20 +58,20 @@ impl ReplayError {
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
     writes: BTreeMap<DiskPath, Writes>,
-    /// Those of files that do not exist.
+    /// The writes to files that do not exist.
     orphans: BTreeMap<DiskPath, Writes>,
-    /// Files that are there, the older epoch first.
+    /// The redo files that exist, the older epoch first.
     files: Vec<DiskPath>,
     marker: Option<DiskPath>,
     shortened: Vec<DiskPath>,
 }
 
 impl Replay {
-    /// Reads what the process before left.
+    /// Reads the redo files of the previous process.
     ///
     /// # Errors
     ///
-    /// Damage: the reason for which a node must not go on from these files.
+    /// The files are damaged, so a node must not continue from them.
     pub fn read(view: &dyn DiskView) -> Result<Self, ReplayError> {
         match Self::salvage(view)? {
             (_, Some(damage)) => Err(damage),
@@ -107,7 +108,7 @@ impl Replay {
             }
             contents.extend(bytes.map(|bytes| (path, bytes)));
         }
-        // One process made both files.
+        // One process created both files, so either has the salt.
         let shared = contents
             .iter()
             .find_map(|(_, bytes)| salt(bytes.as_bytes()));
@@ -149,8 +150,8 @@ impl Replay {
             let Some((path, found)) = epochs.remove(&epoch) else {
                 let path = redo_path(epoch);
                 if !files.contains(&path) {
-                    // A file goes when every write of both is in place, the older one first: a
-                    // crash came before the other went.
+                    // The files are removed once all their writes are in place, the older one
+                    // first. A crash came between the two removals.
                     continue;
                 }
                 let batch = 0;
@@ -211,7 +212,7 @@ impl Replay {
         self.marker.as_ref()
     }
 
-    /// The redo files that are cut off behind their last batch, which has cost no write.
+    /// The redo files that are truncated after their last batch, and so have lost no write.
     #[must_use]
     pub fn shortened(&self) -> &[DiskPath] {
         &self.shortened
@@ -240,8 +241,8 @@ fn salt(file: &[u8]) -> Option<u64> {
     salt_of(file.get(..usize::try_from(BLOCK_BYTES).ok()?)?)
 }
 
-/// Every batch of a file that is whole or has a whole copy, in the order they stand, and the
-/// position at which the newest epoch would continue.
+/// Every batch of a file that is whole or has a whole copy, in file order, and the position at
+/// which the newest epoch would continue.
 fn batches(bytes: &[u8], salt: u64) -> (Vec<Batch>, u64) {
     let block = usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX);
     let mut found = Vec::new();
@@ -261,8 +262,9 @@ fn batches(bytes: &[u8], salt: u64) -> (Vec<Batch>, u64) {
     (found, newest.1)
 }
 
-/// The first batch that a file may have had behind its cut. An epoch leaves no gap, so there was
-/// none if the block at its `end` is still there, and is blank or of an earlier epoch.
+/// The first batch that a file may have had after the point of its truncation. An epoch leaves no
+/// gap, so there was none if the block at its `end` is still there, and is blank or of an earlier
+/// epoch.
 fn first_cut_batch(path: &DiskPath, file: &[u8], found: &[Batch], end: u64) -> Option<ReplayError> {
     let first_epoch = if *path == redo_path(1) { 1 } else { 2 };
     let next = found.iter().map(|it| (it.head.epoch, it.head.batch + 1));
@@ -304,7 +306,7 @@ impl Overlay {
     }
 }
 
-/// Files with writes in place that they do not have yet.
+/// A view of the files with the writes applied that are only in the redo files so far.
 pub struct ReplayedView<'a> {
     inner: &'a dyn DiskView,
     layers: [&'a BTreeMap<DiskPath, Writes>; 2],

@@ -21,7 +21,7 @@ const GAP_OPS_MAX: u64 = 1 << 14;
 /// The most ops by which a log can be ahead of its commit point (chapter 03 section 6.1).
 const PIPELINE_OPS_MAX: u64 = 127;
 
-/// The newest record of one op while the findings are gone through.
+/// The last record of an op among the findings so far.
 struct Latest {
     place: FileRange,
     checksum: Checksum,
@@ -36,11 +36,11 @@ struct Classifier {
     damage: Vec<Damage>,
     commit_max: u64,
     garbage: Vec<Garbage>,
-    /// Highest op whose header stands in the body of another record.
+    /// The highest op whose header was found inside the body of another record.
     covered: u64,
 }
 
-/// Fails with the highest op when the ops are out of each other's reach.
+/// Fails with the highest op if the ops are too far apart to belong to one log.
 pub(super) fn classify(found: Vec<Found>, floor: Op) -> Result<Recovered, Op> {
     let mut classifier = Classifier::default();
     for each in found {
@@ -104,10 +104,10 @@ impl Classifier {
 
     /// The later record of an op counts.
     ///
-    /// Of two records of one prepare the first is damaged, or the scan had called the second
-    /// astray. Most often it went bad and was repaired, and then nothing is missing. But it may be
-    /// no record of that prepare at all: its header strayed there, and what should stand there is
-    /// unknown.
+    /// If both records are of the same prepare, the first is damaged, since the scan would
+    /// otherwise have reported the second as misdirected. Usually the first was repaired by the
+    /// second, and nothing is missing. But its header may also be a misdirected write over another
+    /// record, so its range counts as unknown content.
     fn supersede(&mut self, op: u64, latest: Latest) {
         let checksum = latest.checksum;
         let Some(displaced) = self.latest.insert(op, latest) else {
@@ -143,9 +143,9 @@ impl Classifier {
     /// The ops at or above the floor that garbage may have contained, each with a byte range in the
     /// garbage.
     ///
-    /// Records stand in the order they were appended, and repairs fill holes late, so the
-    /// neighbours of a stretch prove nothing about it. It may have contained any op that is not
-    /// there, and one above all that are.
+    /// Records are in the order of their appends, and repairs fill holes late, so the neighbours of
+    /// a range prove nothing about it. It may have contained any op that the log lacks, or ops
+    /// above the highest.
     fn attribute_garbage(&self, floor: u64) -> BTreeMap<u64, FileRange> {
         let mut attributed = BTreeMap::new();
         let head = self
@@ -204,8 +204,8 @@ impl Classifier {
     }
 }
 
-/// The highest op that garbage may have contained above `head`: one for each stretch, or more where
-/// it may have been more records, as far as they can have been in flight above `commit`.
+/// The highest op that garbage may have contained: `head` plus the number of its records, but no
+/// more than a pipeline above `commit`. Each range counts for at least one op.
 pub(super) fn highest_possible_op(garbage: &[Garbage], head: u64, commit: u64) -> u64 {
     let ranges = garbage.iter().filter(|it| it.records > 0).count() as u64;
     let records: u64 = garbage.iter().map(|range| range.records).sum();

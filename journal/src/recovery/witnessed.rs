@@ -9,9 +9,9 @@
 //! | bad | ends before it | strict: never acknowledged, and cut. Trailing: as without a witness |
 //! | bad | damaged or missing | as without a witness |
 //!
-//! A witness that contradicts an intact record is outdated, and ignored: a build without
-//! witnesses has changed the log. But where the last record that it names is still in its place,
-//! the one that it contradicts went astray.
+//! A witness that contradicts an intact record is outdated, and is ignored: a build without
+//! witnesses has changed the log. The exception is a witness whose last record is still in its
+//! place. The contradicting record is then a misdirected write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -27,7 +27,7 @@ use crate::scan::{Finding, Found, ScanError, Scanner, read_around_damage};
 use crate::wal_config::WalConfig;
 use crate::witness::{self, ANYWHERE, Row, Witnessing};
 
-/// What opening a witnessed log has to do.
+/// What [`Wal::open`](crate::Wal::open) needs to bring the witness up to date.
 #[derive(Clone, Debug)]
 pub(crate) struct Opening {
     pub(crate) witnessing: Witnessing,
@@ -39,7 +39,7 @@ pub(crate) struct Opening {
     pub(crate) is_current: bool,
     /// Whether the log file has damage in front of its torn tail.
     pub(crate) is_damaged: bool,
-    /// Bytes that leave the log file, and the files that keep them.
+    /// The bytes that the opening removes from the log, each with the path of its quarantine file.
     pub(crate) fenced: Vec<(DiskPath, Chunk)>,
 }
 
@@ -117,13 +117,13 @@ pub fn recover_witnessed(
 /// What the readable rows of a witness prove.
 #[derive(Default)]
 struct WitnessedRecords {
-    /// By op its last row, and where that record starts if the row before tells.
+    /// Each op's last row, and the start of that record if the previous row is readable.
     named: BTreeMap<u64, (Row, Option<u64>)>,
-    /// Stretches of the log in which every record is named; ascending and apart.
+    /// The ranges of the log in which the witness names every record, ascending and disjoint.
     covered: Vec<Range<u64>>,
     /// The log was durable up to here.
     durable_len: u64,
-    /// Unreadable rows for records behind `durable_len`. Those were durable too.
+    /// The number of unreadable rows for records after `durable_len`. Those were durable too.
     rows_lost: usize,
 }
 
@@ -173,7 +173,7 @@ impl WitnessedRecords {
         (row.identity == identity).then_some(row)
     }
 
-    /// Whether this is an intact record that stands where the witness names others.
+    /// Whether this is an intact record at a position for which the witness names another.
     fn contradicts(&self, found: &Found) -> bool {
         self.durable_len != ANYWHERE
             && self.covers(found.offset..found.offset + 1)
@@ -188,7 +188,8 @@ impl WitnessedRecords {
         found.iter().any(|each| self.contradicts(each)) && !found.iter().any(is_last_named)
     }
 
-    /// The copy of a record that has been cut since is damage like any other.
+    /// Turns the records that contradict the witness into damage. Such a record is a misdirected
+    /// copy of one that was later truncated.
     fn reject_misdirected(&self, found: &mut [Found]) {
         for record in found.iter_mut().filter(|each| self.contradicts(each)) {
             record.finding = Finding::Garbage { records: 1 };
@@ -196,7 +197,8 @@ impl WitnessedRecords {
         }
     }
 
-    /// Divides a bad stretch that reaches beyond what was durable: damage, then a torn write.
+    /// Splits an invalid range that crosses the durable length: the first part is damage, and the
+    /// second may be a torn write.
     fn split(&self, mut found: Vec<Found>, form: RecordForm) -> Vec<Found> {
         let border = self.durable_len;
         let crosses = |it: &Found| it.offset < border && border < it.end() && intact(it).is_none();
@@ -216,7 +218,7 @@ impl WitnessedRecords {
         found
     }
 
-    /// Takes what an interrupted write left from `found`; the length of the file without it.
+    /// Removes the torn tail from `found`. Returns the length of the file without it.
     fn cut_tail(
         &self,
         is_strict: bool,
@@ -235,7 +237,8 @@ impl WitnessedRecords {
         Ok(kept_len)
     }
 
-    /// Gives the records that are named their view stamps; whether one had another.
+    /// Gives each record the view that the witness has for it, since no checksum of a bare record
+    /// covers its view. Returns whether any view differed.
     fn restamp(&self, found: &mut [Found], form: RecordForm) -> bool {
         let mut differed = false;
         for each in found {
@@ -247,7 +250,7 @@ impl WitnessedRecords {
             };
             let is_named = self.row_of(prepare).is_some();
             each.is_found_by_search &= !is_named;
-            // A bad sector may read wrong in the stamp alone this time.
+            // The sector was damaged at an earlier start, and may now be wrong only in the view.
             let is_unproven = row.is_of_damage() && form == RecordForm::Bare;
             if (is_named || is_unproven) && prepare.generic().frame.view() != row.view {
                 *prepare = prepare.prepare_in_view(row.view);
@@ -257,8 +260,9 @@ impl WitnessedRecords {
         differed
     }
 
-    /// The ops that are named and were not found intact. A stray header can lead the scan past a
-    /// good record, so each is looked for in its own place first.
+    /// Returns a finding for each op that the witness names and the scan has not found intact. A
+    /// misdirected header can make the scan skip a good record, so this first reads each at its
+    /// recorded position.
     fn missing(
         &self,
         scanner: &mut Scanner<'_>,
@@ -296,7 +300,7 @@ impl WitnessedRecords {
     }
 }
 
-/// Copies of the bad stretches and of the torn tail, except where they hold nothing.
+/// Returns copies of the invalid ranges and of the torn tail, except of those that are all zeros.
 fn quarantine_copies(
     config: &WalConfig,
     scanner: &mut Scanner<'_>,

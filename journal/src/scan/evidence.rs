@@ -1,10 +1,9 @@
-//! Whether bytes at the end of a file were never written as they should have been.
+//! Looks for evidence that an invalid last record is a torn write, and not damage.
 //!
-//! An interrupted write leaves some of its sectors as they were before, which beyond the old
-//! end of the file means zeros, or full of something else altogether. Data that was written and
-//! went bad later looks different: most of it is still there. The difference decides whether
-//! the last record is cut off or counts as damaged, so only signs that a whole sector is wrong
-//! are taken, and none where a prepare may legitimately look like that.
+//! An interrupted write leaves whole sectors unwritten: they read as zeros, or as unrelated bytes.
+//! Later damage usually leaves most bytes of a sector as they were. A torn record is cut off, so
+//! only a wholly wrong sector counts as evidence, and only where no valid prepare could look like
+//! that.
 
 use std::ops::Range;
 
@@ -15,15 +14,15 @@ use crate::disk::DiskError;
 use crate::memory_disk::SECTOR_BYTES;
 use crate::record::{LogScope, RecordForm};
 
-/// Shortest run of zeros that tells where the bytes there are never all zeros: a header starts
-/// with its identity, a sealed record ends with its seal.
+/// The shortest run of zeros that counts as evidence at the start of a header, which has the
+/// identity, or at the end of a sealed record, which has the seal.
 const ZEROS_MIN: usize = 16;
 /// Shortest run of zeros at the end of a bare record, whose body may end in some.
 const ZEROS_MIN_BARE_END: usize = 64;
 /// The fewest fixed bytes of a header that a sector must contain to count as evidence.
 const FIXED_BYTES_MIN: usize = 16;
 
-/// Whether some sector of the stretch was never written.
+/// Whether some sector of the range was never written.
 ///
 /// `starts_record`: a record is known to have started at `start`.
 pub(super) fn was_interrupted(
@@ -54,7 +53,7 @@ pub(super) fn was_interrupted(
     Ok(found && !reader.is_unreadable(start, end))
 }
 
-/// Splits bytes that stand at `offset` at sector boundaries.
+/// Splits bytes that begin at `offset` at sector boundaries.
 fn sectors(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let mut position = offset;
     let mut rest = bytes;
@@ -86,8 +85,8 @@ fn has_zero_sector(bytes: &[u8], form: RecordForm, offset: u64, start: u64, end:
     })
 }
 
-/// Whether the header at `start` has next to none of the bytes that every header of this log
-/// has, in some sector of it. A bit or a few that went bad leave most of them.
+/// Whether most of the bytes that all headers of this log share are wrong in some sector of the
+/// header at `start`. A few flipped bits do not cause that.
 fn has_garbled_sector(header: &[u8; HEADER_SIZE], scope: LogScope, start: u64) -> bool {
     let fixed = fixed_bytes(scope);
     let mut index = 0;

@@ -1,4 +1,4 @@
-//! Reads a file in bounded pieces and goes on where a sector of it cannot be read.
+//! Reads a file in bounded pieces and continues past unreadable sectors.
 //!
 //! An unreadable sector is damage like a flipped bit: its bytes are unknown, not absent. It is read
 //! twice, then replaced by placeholder bytes that no checksum accepts.
@@ -15,10 +15,10 @@ use crate::path::DiskPath;
 /// Most bytes read at once.
 pub(super) const READ_BYTES: usize = 1 << 20;
 
-/// What stands for bytes that cannot be read. Not zero, which would mean "never written".
+/// The value that replaces unreadable bytes. It is not zero, which would mean "never written".
 const PLACEHOLDER_BYTE: u8 = 0xa5;
 
-/// The error code for a medium that does not give its data back.
+/// `EIO`, the error of an unreadable sector.
 pub(crate) const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
 
 /// One file, with a window on it for reading headers.
@@ -71,8 +71,8 @@ impl<'a> Reader<'a> {
             .copied())
     }
 
-    /// The bytes from `offset` as far as they are at hand: at least a header, unless the file
-    /// ends before, which gives none.
+    /// Returns the buffered bytes from `offset` on: at least a header, or none if the file ends
+    /// before a whole one.
     pub(super) fn headers_from(&mut self, offset: u64) -> Result<&[u8], DiskError> {
         if self.file_len.saturating_sub(offset) < HEADER_SIZE as u64 {
             return Ok(&[]);

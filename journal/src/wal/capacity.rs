@@ -34,7 +34,7 @@ impl Wal {
     }
 
     /// About how many bytes the records below `op` have, whose prepares stay in memory until they
-    /// are drained. It takes them to stand in the order of their ops.
+    /// are drained. The estimate assumes that the records are in the order of their ops.
     #[must_use]
     pub fn bytes_below(&self, op: Op) -> u64 {
         let offset_from = |op| {
@@ -45,7 +45,8 @@ impl Wal {
         offset_from(op.0).saturating_sub(offset_from(0))
     }
 
-    /// Ops whose records no longer count, and stand in the file until it is rewritten.
+    /// The number of truncated, replaced or drained ops whose records stay in the file until it is
+    /// rewritten.
     #[must_use]
     pub fn dead_ops(&self) -> usize {
         self.file.dead_ops()

@@ -1,4 +1,4 @@
-//! What stands where in the file of a log, and what no longer counts there.
+//! Tracks the position of each record in the file of a log, and which records are dead.
 //!
 //! A slot is what the log holds of one op. While a new prepare for an op waits to be written,
 //! the record it will replace is still the one in the file, and a rewrite for another reason
@@ -52,18 +52,18 @@ pub(super) struct Stored {
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub(super) content: Content,
-    /// Tells this append from an earlier one of the same op.
+    /// A serial number, which distinguishes this append from an earlier one of the same op.
     pub(super) append_id: u64,
-    /// Ticket of the first append of this op since it was last truncated.
+    /// The id of the first append of this op since it was last truncated.
     pub(super) first_append_id: u64,
-    /// Where it stands; `None` until it is durable.
+    /// The record's position; `None` until it is durable.
     pub(super) place: Option<FileRange>,
-    /// What stands in the file for this op until then.
+    /// The record that the file has for this op until then.
     pub(super) previous: Option<Stored>,
 }
 
 impl Slot {
-    /// What is known of an op whose damage stands at `place`.
+    /// Returns the slot of an op whose damaged record is at `place`.
     pub(super) fn damaged(append_id: u64, place: FileRange) -> Self {
         let content = Content::Damaged;
         Self {
@@ -102,8 +102,8 @@ impl Slot {
         }
     }
 
-    /// Enters what was written and where; `None` when this slot has nothing to do with it any
-    /// more.
+    /// Records the position of a written record. Returns `None` if that record was truncated or
+    /// replaced meanwhile.
     pub(super) fn record_place(&mut self, written: &Stored) -> Option<Placed> {
         if self.append_id == written.append_id {
             self.place = Some(written.place);
@@ -127,8 +127,8 @@ impl Slot {
         Some(Placed { displaced })
     }
 
-    /// A rewrite has left this op's damage out, because a repair was to take its place that was
-    /// truncated meanwhile. The next rewrite writes a marker.
+    /// Handles a rewrite that wrote a repair in place of this op's damage marker, if the repair was
+    /// truncated meanwhile. The op is damaged again, and the next rewrite writes its marker.
     pub(super) fn on_marker_omitted(&mut self) {
         if matches!(self.content, Content::Damaged) {
             self.place = Some(FileRange::NOWHERE);
@@ -150,20 +150,20 @@ impl Slot {
     }
 }
 
-/// A slot has learned where its record stands.
+/// The result of [`Slot::record_place`].
 pub(super) struct Placed {
-    /// Where the record stands that it has taken the place of.
+    /// The position of the record that the new one replaces.
     pub(super) displaced: Option<FileRange>,
 }
 
 /// How a suffix of ops leaves the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Truncation {
-    /// It never got there.
+    /// None of its records was written.
     Nothing,
-    /// The file ends where it started.
+    /// Its records are the last ones, so the file is shortened.
     Cut { len: u64 },
-    /// It stands between records that stay.
+    /// Its records lie between others that stay.
     Rewrite,
 }
 
@@ -171,7 +171,7 @@ pub(super) enum Truncation {
 pub(super) struct File {
     /// Length in bytes, without what is in flight.
     pub(super) len: u64,
-    /// By op, records that no longer count.
+    /// The records that were truncated, replaced or drained, by op.
     dead: BTreeMap<u64, Vec<FileRange>>,
 }
 
@@ -187,7 +187,6 @@ impl File {
         file
     }
 
-    /// The record of `op` at `place` no longer counts.
     pub(super) fn mark_dead(&mut self, op: u64, place: FileRange) {
         if place == FileRange::NOWHERE {
             return;
@@ -195,7 +194,7 @@ impl File {
         self.dead.entry(op).or_default().push(place);
     }
 
-    /// Whether a record of `op` that no longer counts still stands in the file.
+    /// Whether the file still has a dead record of `op`.
     pub(super) fn has_dead(&self, op: u64) -> bool {
         self.dead.contains_key(&op)
     }
@@ -219,7 +218,8 @@ impl File {
         self.dead.clear();
     }
 
-    /// What must happen so that no dead record of an op from `from` on is left to come back.
+    /// Returns how to remove the dead records of the ops from `from` on, so that no restart finds
+    /// them.
     pub(super) fn truncation(&self, from: u64, slots: &BTreeMap<u64, Slot>) -> Truncation {
         if slots.values().any(Slot::is_unmarked) {
             return Truncation::Rewrite;

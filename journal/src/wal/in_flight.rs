@@ -1,4 +1,4 @@
-//! The one piece of work that a log has at the disk.
+//! The work that a log has in flight at the disk.
 
 use super::WalOutput;
 use super::file::Stored;
@@ -11,11 +11,11 @@ pub(super) enum Step {
     Before,
     Main,
     After,
-    /// Its own and the one after it, at once.
+    /// The main request and the one after it are in flight together.
     Pair,
 }
 
-/// What was asked of the disk, and all it takes to ask for the same again.
+/// The work in flight, with all that a retry needs.
 #[derive(Clone, Debug)]
 pub(super) enum InFlight {
     CreateDirs,
@@ -44,7 +44,7 @@ pub(super) enum InFlight {
 /// What the completion of a rewrite means.
 #[derive(Clone, Debug)]
 pub(super) enum AfterRewrite {
-    /// The file is in order.
+    /// The rewrite only removed damage or garbage, so there is nothing to report.
     Nothing,
     /// Report this to the owner.
     Report(WalOutput),

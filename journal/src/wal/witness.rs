@@ -1,8 +1,8 @@
-//! Keeping the witness of a log: what is written before and after each change of the log file.
+//! Decides which writes of the witness precede and follow each change of the log file.
 //!
-//! The witness never names a record that a crash could take, or one that the log has given up.
-//! So it follows an append and precedes a cut. A rewrite changes both files, which cannot be done
-//! in one step: meanwhile the witness names the surviving records without their places.
+//! The witness never names a record that a crash could lose, or one that the log has dropped. So it
+//! follows an append and precedes a cut. A rewrite changes both files, which cannot be done in one
+//! step: meanwhile the witness names the surviving records without their places.
 
 use super::file::Stored;
 use super::in_flight::{AfterRewrite, InFlight};
@@ -13,7 +13,7 @@ use crate::recovery::Opening;
 use crate::wal_config::WalConfig;
 use crate::witness::{ANYWHERE, ROW_BYTES, Row, Witnessing, encode, path_of};
 
-/// Ticks for which rows of a trailing witness gather.
+/// Ticks for which a trailing witness collects rows before it writes them.
 const TRAIL_TICKS: u32 = 10;
 
 #[derive(Clone, Debug)]
@@ -60,7 +60,7 @@ impl Witness {
         self.written != Some(self.rows.len()) || self.is_unsynced
     }
 
-    /// One tick; whether the rows that have gathered are due now.
+    /// Advances time by one tick. Returns whether the collected rows are due.
     pub(super) fn tick(&mut self) -> bool {
         self.waited = if self.is_behind() && !self.is_strict {
             self.waited.saturating_add(1)
@@ -107,7 +107,7 @@ impl Witness {
         }
     }
 
-    /// The same, where it is asked for right behind `work`.
+    /// The op of [`Self::after`], if it is submitted together with `work`.
     pub(super) fn paired(&self, work: &InFlight) -> Option<DiskOp> {
         let is_pair = self.is_paired && matches!(work, InFlight::Append { .. });
         is_pair.then(|| self.after(work))?
@@ -124,7 +124,7 @@ impl Witness {
         }
     }
 
-    /// `work` is done, with what came before and after it.
+    /// Updates the rows once all requests of `work` have completed.
     pub(super) fn on_work_done(&mut self, work: &InFlight) {
         let is_written = match work {
             InFlight::Append { written, .. } => {

@@ -1,4 +1,4 @@
-//! What a log does with the disk: jobs in the order of the calls, one request at a time.
+//! Turns the calls of a log into disk requests, in order and one at a time.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ const RETRY_TICKS: u32 = 10;
 pub(super) enum Job {
     CreateDirs,
     CreateFile,
-    /// Keep bytes that are about to leave the file.
+    /// Save a copy of bytes that the opening removes from the file.
     Quarantine {
         path: DiskPath,
         bytes: Chunk,
@@ -124,8 +124,8 @@ impl Wal {
         }
     }
 
-    /// Whether a waiting append finds a prepare for its op in the file. Damage is no prepare: a
-    /// repair is appended like anything else, and until then the damage is what is known.
+    /// Whether the file already has a prepare for the op of this waiting append, which then needs a
+    /// rewrite. A damaged record does not count, so a repair is an ordinary append.
     fn replaces(&self, op: u64, append_id: u64) -> bool {
         let Some(slot) = self
             .slots
@@ -142,7 +142,7 @@ impl Wal {
     }
 
     /// Whether a crash could bring back a prepare of `op` that was truncated or replaced, because
-    /// the file has not followed yet. Ends with the work that is asked for so far.
+    /// the file has not followed yet. It becomes false once the work requested so far is done.
     #[must_use]
     pub fn is_outdated(&self, op: Op) -> bool {
         let slot = self.slots.get(&op.0);
@@ -224,7 +224,7 @@ impl Wal {
         self.submit(InFlight::Cut { len, then }, out);
     }
 
-    /// Replaces the file by one that holds what it should hold by now and nothing else.
+    /// Replaces the file with one that has only the live records.
     fn rewrite(&mut self, then: AfterRewrite, out: &mut Vec<WalOutput>) {
         self.submit(self.rewritten(then), out);
     }
@@ -271,8 +271,8 @@ impl Wal {
         self.submit_from(Step::Before, work, out);
     }
 
-    /// Asks for the first request of `work` from `first` on. When none is left, the work is done
-    /// and is given back.
+    /// Submits the first request that `work` needs, from the step `first` on. Returns the work if
+    /// it needs none, and is therefore done.
     fn submit_from(
         &mut self,
         first: Step,
@@ -308,7 +308,7 @@ impl Wal {
         None
     }
 
-    /// A request of `work` succeeded. Gives the work back if that was its last.
+    /// Continues `work` after one of its requests has succeeded. Returns the work if it is done.
     pub(super) fn next_step(
         &mut self,
         work: InFlight,
@@ -325,8 +325,8 @@ impl Wal {
         Some(done)
     }
 
-    /// The same bytes for the same place, however often it is asked: nothing else changes the
-    /// file meanwhile.
+    /// Returns the main disk op of the work. A retry gets an equal op, because nothing else changes
+    /// the file meanwhile.
     fn op_of(&self, in_flight: &InFlight) -> DiskOp {
         let path = self.config.path.clone();
         match in_flight {
@@ -373,9 +373,9 @@ impl Wal {
         data
     }
 
-    /// A request found the disk full. It stays the one in flight, so that nothing overtakes it, and
-    /// is made again by a tick. What an attempt left behind the end of the file is written over by
-    /// the next, and until then a reader of the file sees a torn tail.
+    /// Keeps a request that found the disk full in flight, so that nothing overtakes it, until a
+    /// tick retries it. The retry overwrites what the failed attempt appended, which a reader
+    /// meanwhile sees as a torn tail.
     pub(super) fn wait_for_space(&mut self, refused: InFlight, error: DiskError) {
         // A sync that failed once may report nothing the next time, and a length may have changed
         // without being durable. A new file does not depend on the old one.
@@ -399,8 +399,8 @@ impl Wal {
         self.space_wait = Some(SpaceWait { error, pause });
     }
 
-    /// Ten milliseconds passed: a request that found the disk full is retried from time to time,
-    /// and a trailing witness catches up. See [`Wal::needs_tick`].
+    /// Advances time by one tick of 10 ms, to retry a request that found the disk full, and to let
+    /// a trailing witness catch up. See [`Wal::needs_tick`].
     pub fn tick(&mut self, out: &mut Vec<WalOutput>) {
         let is_due = !self.halted && self.witness.as_mut().is_some_and(Witness::tick);
         if is_due && !self.jobs.iter().any(|job| matches!(job, Job::Witness)) {
