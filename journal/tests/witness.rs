@@ -16,6 +16,10 @@ const LAST: u64 = 5;
 /// A kind of log.
 struct Log(WalConfig, Witnessing);
 
+#[allow(
+    deprecated,
+    reason = "released programs may still use a trailing witness"
+)]
 fn logs() -> [Log; 2] {
     [
         Log(metadata_config(), Witnessing::Strict),

@@ -38,6 +38,7 @@ impl Witness {
         let is_kept = match opening.witnessing {
             // The last process may have ended at a failed sync, which a second one does not undo.
             Witnessing::Strict => false,
+            #[allow(deprecated, reason = "released programs may still use it")]
             Witnessing::Trailing => true,
             // Its rows are in the redo files too, and a node starts thousands of such logs.
             Witnessing::Paired => opening.exists,
