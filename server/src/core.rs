@@ -24,7 +24,7 @@
 //! | `shards` | routing to the shards, their queues, memory for polls, and the shared redo files |
 //! | `budget` | divides the memory budget into shares; no state |
 //! | `network` | the load and delay of each link, which extend the timers; the link scheduler |
-//! | `disk` | the write backlog and the sync rate; the disk scheduler and the disk reserve |
+//! | `disk` | the write backlog, the sync rate and failing operations; the scheduler, the reserve |
 //! | `file_kinds` | the table of file kinds, by which the simulator chooses damage; no state |
 //! | `fair_share` | the rule by which users share a limited resource |
 //! | `disk_space` | the disk space that the messages in memory will need |
@@ -98,7 +98,7 @@ pub(crate) use self::clients::{
     is_bind, is_cancel, may_read_servers, options, partition_contexts, send_target, user_of,
 };
 use self::clients::{Clients, Pending, Sessions, Step, Work};
-use self::disk::Backlog;
+use self::disk::{Backlog, DiskFailures};
 pub use self::io::{
     Account, ClientFrame, ClientInput, ConnectionId, Credential, Evictee, Export, Exported, Halt,
     HostFacts, Identified, Input, Issued, Job, JobOwner, JobResult, Mapped, Output, Steering,
@@ -141,6 +141,7 @@ pub struct Core {
     is_disk_full: bool,
     lacks_inodes: bool,
     backlog: Backlog,
+    disk_failures: DiskFailures,
     space: disk_space::DiskSpace,
     /// A readiness check waits until no shard is lent to another thread.
     is_health_check_due: bool,
@@ -173,7 +174,10 @@ impl Core {
         (self.own_micros, self.wall_micros) = (wall_micros, self.agreement.time(wall_micros));
         self.metadata.set_wall_clock(self.wall_micros);
         self.shards.set_wall_clock(self.wall_micros);
+        let known_outputs = out.len();
         if let Input::Disk(done) = &input {
+            self.disk_failures
+                .on_completion(done, self.is_disk_full, self.tick);
             self.backlog.on_completion(done);
             self.on_disk_completion(done, out);
         }
@@ -252,16 +256,12 @@ impl Core {
             Input::Stop | Input::Disconnected => {}
         }
         self.run(out);
-    }
-
-    /// Whether a stop ended with acknowledged data that is not durable.
-    #[doc(hidden)]
-    pub fn has_unsaved(&self) -> bool {
-        self.stop.has_unsaved()
+        self.disk_failures.on_outputs(&out[known_outputs..]);
     }
 
     fn on_tick(&mut self, out: &mut Vec<Output>) {
         self.tick += 1;
+        self.disk_failures.on_tick(self.tick);
         self.backlog
             .on_tick(self.shards.write_backlog(), self.is_disk_full);
         self.tick_agreement(out);

@@ -22,6 +22,12 @@ impl Core {
         self.is_health_check_due
     }
 
+    /// Whether a stop ended with acknowledged data that is not durable.
+    #[doc(hidden)]
+    pub fn has_unsaved(&self) -> bool {
+        self.stop.has_unsaved()
+    }
+
     /// Returns for whom the [`Output::Job`](super::Output::Job) with this token runs: for a client
     /// connection, or for a check of credentials that the driver has requested.
     pub fn job_owner(&self, token: u64) -> Option<JobOwner> {
@@ -53,6 +59,12 @@ impl Core {
     /// or `None` while a shard is lent.
     pub(crate) fn planes(&self) -> Option<Planes<'_>> {
         Planes::of(&self.metadata, &self.shards)
+    }
+
+    /// Returns the core's part of `biplane status --json`, or `None` while a shard is lent.
+    #[doc(hidden)]
+    pub fn status_json(&self) -> Option<String> {
+        serde_json::to_string(&self.report(self.planes()?)).ok()
     }
 
     /// Returns a `MemberRow`, which describes one client's membership, for every member of every

@@ -4,7 +4,7 @@
 //! The driver runs a [`Scheduler`] that orders the core's disk requests. Its `Job` is the work for
 //! one disk thread: one request, or several that share a sync. The core watches the write backlog,
 //! the data that it has acknowledged but not synced, and withholds acknowledgements when that grows
-//! too old.
+//! too old. It also warns of the operations that keep failing.
 //!
 //! `Backlog` tracks that data, and `DiskReport` shows it to operators. `SyncTotals` counts the
 //! syncs since the start. `reserve` divides the disk's reserve among the kinds of files:
@@ -13,12 +13,14 @@
 //! from the redo files to the prepare logs, and so limits the bytes that wait for that.
 
 mod backlog;
+mod failures;
 mod reserve;
 mod scheduler;
 mod sync_rate;
 
 pub(super) use self::backlog::Backlog;
 pub(crate) use self::backlog::DiskReport;
+pub(super) use self::failures::DiskFailures;
 pub(super) use self::reserve::redo_share;
 pub use self::reserve::{holds_messages, reserve_floor};
 pub use self::scheduler::{Job, Scheduler};

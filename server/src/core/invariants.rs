@@ -54,6 +54,7 @@ impl Core {
         self.network
             .check_invariants(metadata.replica().config(), now);
         self.backlog.check_invariants();
+        self.disk_failures.check_invariants(now);
         self.space.check_invariants(now);
         self.monitor.check_invariants(metadata, now);
         self.orphans.check_invariants(now);

@@ -160,6 +160,7 @@ impl Core {
             is_disk_full: false,
             lacks_inodes: false,
             backlog,
+            disk_failures: Default::default(),
             // This counts the disk space that unwritten messages will need.
             space: disk_space::DiskSpace::default(),
             is_health_check_due: false,

@@ -181,6 +181,7 @@ impl Core {
                 self.wall_micros,
             ));
             warnings.extend(self.network.warnings());
+            warnings.extend(self.disk_failures.warnings(self.tick));
             // Spread topics have no effect if clients use one address in front of the cluster
             // (`shared_address`), because it leads only to the metadata primary.
             warnings.extend(leadership::front_warning(
