@@ -7,6 +7,7 @@
 //! [`VirtualDisk::run_until`].
 
 mod boot;
+mod broken;
 mod calls;
 mod content;
 mod device;
@@ -28,6 +29,8 @@ use biplane_journal::{
 };
 
 pub(crate) use self::boot::{BootDisk, Power};
+use self::broken::Accesses;
+pub use self::broken::{Access, BrokenAccess};
 use self::calls::Breakpoint;
 pub use self::calls::Stall;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
@@ -155,6 +158,7 @@ pub struct VirtualDisk {
     power_off_at: Option<u64>,
     breakpoint: Breakpoint,
     slip: Option<FolderSlip>,
+    pub(crate) accesses: Accesses,
     /// Without one, any number of queues run at once.
     device: Option<Device>,
     bytes_read: Cell<u64>,
@@ -184,6 +188,7 @@ impl VirtualDisk {
             power_off_at: None,
             breakpoint: Breakpoint::default(),
             slip: None,
+            accesses: Accesses::default(),
             device: None,
             bytes_read: Cell::new(0),
             bytes_written: 0,
@@ -325,6 +330,7 @@ impl VirtualDisk {
     }
 
     fn execute(&mut self, op: &DiskOp) -> Result<DiskReply, DiskErrorKind> {
+        self.fail_if_broken(op)?;
         if let DiskOp::Write { data, .. } | DiskOp::Replace { data, .. } = op {
             self.bytes_written += Chunk::total(data);
         }
@@ -473,6 +479,9 @@ impl DiskView for VirtualDisk {
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
         let fail = |kind| failure(DiskVerb::Read, path, kind);
         let file = self.permitted(path).map_err(fail)?;
+        self.accesses
+            .make(DiskVerb::Read, DiskVerb::Read, path)
+            .map_err(fail)?;
         self.note_read(file, offset, buf.len());
         file.read(offset, buf)
             .ok_or_else(|| fail(DiskErrorKind::Io(Some(5))))
@@ -480,6 +489,9 @@ impl DiskView for VirtualDisk {
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let fail = |kind| failure(DiskVerb::List, path, kind);
+        self.accesses
+            .make(DiskVerb::List, DiskVerb::List, path)
+            .map_err(fail)?;
         self.tree.list(path).map_err(fail)
     }
 }
@@ -503,7 +515,8 @@ impl DiskView for DurableView<'_> {
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        self.0.list(path)
+        let fail = |kind| failure(DiskVerb::List, path, kind);
+        self.0.tree.list(path).map_err(fail)
     }
 }
 

@@ -4,6 +4,7 @@
 //! to nodes and links in between. It ends like any run: all is healed, the cluster must finish
 //! and converge, and every oracle watches from the beginning.
 
+mod broken_disks;
 mod folders;
 
 use biplane_journal::{DiskPath, DiskView};

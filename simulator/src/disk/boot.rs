@@ -5,7 +5,7 @@ use std::io;
 use biplane_journal::{DiskOp, DiskPath, DiskView};
 use biplane_server::core::boot::Folder;
 
-use super::{CrashMode, VirtualDisk};
+use super::{CrashMode, VirtualDisk, failure};
 
 /// How long the power lasts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,6 +81,7 @@ impl Folder for BootDisk<'_> {
             return Err(io::ErrorKind::Interrupted.into());
         }
         self.power = self.power.after(op);
-        self.disk.execute(op).map(drop).map_err(io::Error::other)
+        let result = self.disk.execute(op).map(drop);
+        result.map_err(|kind| io::Error::other(failure(op.verb(), op.path(), kind)))
     }
 }

@@ -7,7 +7,7 @@ use biplane_server::core::{
 };
 use biplane_wire::{ClientId, ErrorCode, GroupId};
 
-use super::ROOT;
+use super::{PlanesNode, ROOT};
 use crate::machine::PASSWORD;
 
 /// One request.
@@ -26,6 +26,13 @@ pub(crate) struct Backup {
     pub(crate) incarnation: u64,
     pub(crate) purges: u64,
     pub(crate) batches: Vec<u8>,
+}
+
+impl PlanesNode {
+    /// What `biplane status` gets of the core, as JSON.
+    pub(crate) fn status(&self) -> Option<String> {
+        self.core.status_json()
+    }
 }
 
 #[derive(Default)]

@@ -19,7 +19,7 @@ use crate::report::catch_core;
 
 /// Why a node did not start.
 enum Failure {
-    /// The disk has no free space or no power. The next try may succeed.
+    /// The disk has no free space or no power, or is broken. The next try may succeed.
     Disk,
     Refused(String),
 }
@@ -78,6 +78,7 @@ impl World {
                     seed,
                     wall_micros,
                 };
+                let failures_before = this.disk.accesses.failures();
                 let power = cut.map_or(Power::Steady, |cut| cut.power);
                 let mut disk = BootDisk::with_power(&mut this.disk, power);
                 let variation = Variation {
@@ -87,6 +88,10 @@ impl World {
                 match PlanesNode::boot(&config, variation, this.power_cuts, &mut disk, out) {
                     Ok(machine) => Ok(Box::new(machine)),
                     Err(OpenFailure::File(_)) if disk.has_failed() => Err(Failure::Disk),
+                    Err(reason) if this.disk.accesses.failures() > failures_before => {
+                        self.script.fatal_errors.push(reason.to_string());
+                        Err(Failure::Disk)
+                    }
                     Err(reason) => Err(Failure::Refused(reason.to_string())),
                 }
             }

@@ -103,6 +103,10 @@ impl World {
     }
 
     pub(crate) fn draw_crash_mode(&mut self) -> CrashMode {
+        // A script that breaks a disk cuts the power itself, when the guarantees permit no loss.
+        if self.nodes.iter().any(|it| it.disk.accesses.failures() > 0) {
+            return CrashMode::KeepAll;
+        }
         crash_mode(&mut self.fault_prng)
     }
 

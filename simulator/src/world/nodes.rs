@@ -531,6 +531,9 @@ impl World {
             return self.restart_old_copy(node);
         }
         self.counters.add("halts", 1);
+        if self.script.is_running {
+            self.script.fatal_errors.push(reason.to_owned());
+        }
         self.crash_for_a_while(node);
     }
 

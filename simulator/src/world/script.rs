@@ -31,6 +31,8 @@ pub(crate) struct Script {
     pub(super) lacks_history: bool,
     /// The first violation. It waits for the end of the script, whose assertions say more.
     pub(super) violation: Option<Verdict>,
+    /// Why nodes have halted, or have not started on a broken disk.
+    pub(crate) fatal_errors: Vec<String>,
     /// By token.
     pub(crate) answers: BTreeMap<u64, Option<Answer>>,
 }

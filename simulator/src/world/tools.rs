@@ -9,7 +9,7 @@ use crate::planes::{PlanesNode, Tool};
 
 impl Node {
     /// The server's core, if that runs here.
-    pub(super) fn planes(&mut self) -> Option<&mut PlanesNode> {
+    pub(crate) fn planes(&mut self) -> Option<&mut PlanesNode> {
         self.machine.as_mut()?.as_any()?.downcast_mut()
     }
 }
