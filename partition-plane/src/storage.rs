@@ -464,6 +464,11 @@ impl Storage {
         }
     }
 
+    /// Whether acknowledged data is written, and no sync round has begun for it.
+    pub(crate) fn awaits_sync_round(&self) -> bool {
+        !self.syncer.is_running() && self.syncer.unsynced().since.is_some()
+    }
+
     /// Starts the checkpoints and syncs that are due. While `is_locked`, a purge or an install is
     /// moving files, and none may be written.
     pub(crate) fn make_durable(&mut self, part: &mut Partition, is_locked: bool, cx: &mut Context) {
@@ -497,7 +502,8 @@ impl Storage {
         let renews_lease = part.state.is_lease_half_used()
             && part.segments.next_offset() > part.manifest.synced.next
             && !self.syncer.is_running();
-        if self.checkpoints.is_broken() || renews_lease {
+        let delays_node = cx.disk.must_sync_all() && self.awaits_sync_round();
+        if self.checkpoints.is_broken() || renews_lease || delays_node {
             self.syncer.schedule_now(cx);
         }
         let is_stopping = self.syncer.is_forced() && self.is_written(part);

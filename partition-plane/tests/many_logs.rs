@@ -1,6 +1,10 @@
 //! Small sends that are spread over many partitions: what they write, and what a crash takes.
 
-use biplane_partition_plane::{CHECKPOINTS_FILE, GroupSpec, Limits, TopicOptions};
+use biplane_partition_plane::{
+    CHECKPOINTS_FILE, Coordination, DiskPace, DiskRule, GroupSpec, Limits, RecoveryOptions,
+    TopicOptions,
+};
+use biplane_vsr::Timers;
 use biplane_wire::GroupId;
 
 use crate::support::world::World;
@@ -104,4 +108,29 @@ fn a_kill_or_a_power_cut_takes_no_more_than_its_bound_from_any_of_a_thousand_par
         }
         assert_eq!(world.fenced, []);
     }
+}
+
+#[test]
+fn a_burst_to_more_partitions_than_may_wait_for_a_sync_starts_their_rounds_at_once() {
+    const PARTITIONS: u32 = 600;
+    let mut world = started(1, PARTITIONS);
+    world.drop_barriers();
+    let options = RecoveryOptions::default();
+    let mut rule = DiskRule::new(&Limits::default(), &Timers::default(), &options);
+    // At this rate 512 groups may wait.
+    rule.set_sync_rate(50);
+    assert_eq!(send_in_turn(&mut world, 1, 1).len(), PARTITIONS as usize);
+
+    let mut ticks_behind = 0;
+    for _ in 0..50 {
+        let pace = rule.on_tick(world.call(0, |plane, _| plane.arrears()), false);
+        ticks_behind += u32::from(pace != DiskPace::KeepsUp);
+        let conditions = &mut world.nodes[0].conditions;
+        conditions.disk_grant = rule.grant();
+        if let Coordination::ByHost { disk_pace, .. } = &mut conditions.coordination {
+            *disk_pace = pace;
+        }
+        world.tick(1);
+    }
+    assert_eq!(ticks_behind, 1, "the disk needs no time for the syncs");
 }

@@ -265,6 +265,11 @@ impl Group {
         self.settle(cx);
     }
 
+    /// Lets the group act at once on a change of the node's disk state.
+    pub(crate) fn on_disk_state_changed(&mut self, cx: &mut Context) {
+        self.settle(cx);
+    }
+
     /// Prepares for a stop: flushes everything committed, and then saves a log that is in memory.
     pub(crate) fn flush_all(&mut self, cx: &mut Context) {
         if self.storage.superblock.has_files() {

@@ -141,11 +141,29 @@ impl PartitionPlane {
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
             self.coordinator = None;
         }
+        let was_syncing_all = self.cx.disk.must_sync_all();
         self.apply_conditions(conditions);
         self.coordinate(conditions.coordination, conditions.wall_micros);
+        if self.cx.disk.must_sync_all() && !was_syncing_all {
+            self.start_waiting_sync_rounds();
+        }
         // Folders that lack the history id, as after an upgrade or a restore, get it now.
         self.write_history_ids();
         self.advance_time(self.cx.wall_micros);
+    }
+
+    /// Calls the groups that would otherwise sleep until their sync delay is over.
+    fn start_waiting_sync_rounds(&mut self) {
+        let is_waiting = |group: &Group| group.storage().awaits_sync_round();
+        let waiting: Vec<GroupId> = self
+            .slots
+            .iter()
+            .filter(|(_, slot)| slot.running().is_some_and(is_waiting))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in waiting {
+            self.call_group(id, Group::on_disk_state_changed);
+        }
     }
 
     /// Handles `Input::Tick`. A plane that coordinates still applies its rules, but with topology

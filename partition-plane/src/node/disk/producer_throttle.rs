@@ -45,6 +45,8 @@ pub struct DiskGrant {
     pub(super) bytes: u64,
     /// The node's write backlog at which its groups sync without waiting for the sync delay.
     pub(super) sync_from: u64,
+    /// Whether so many groups have unsynced data that all of them must sync now.
+    pub(super) must_sync_all: bool,
 }
 
 impl Default for DiskGrant {
@@ -52,6 +54,7 @@ impl Default for DiskGrant {
         Self {
             bytes: u64::MAX,
             sync_from: SYNC_BYTES_MAX,
+            must_sync_all: false,
         }
     }
 }
@@ -142,6 +145,7 @@ impl ProducerThrottle {
         self.grant = DiskGrant {
             bytes: self.balance.try_into().unwrap_or(0),
             sync_from: unthrottled.min(round_bytes).min(SYNC_BYTES_MAX),
+            ..DiskGrant::default()
         };
     }
 

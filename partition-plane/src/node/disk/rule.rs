@@ -90,7 +90,8 @@ impl DiskRule {
     ///
     /// The disk then also counts as behind while more groups wait for a sync than it can serve in
     /// time. Otherwise one message to each of thousands of partitions would create minutes of work
-    /// before the age of any data showed it.
+    /// before the age of any data showed it. The [grant](Self::grant) then tells the groups to sync
+    /// at once, so that producers do not wait for the sync delay beside an idle disk.
     #[doc(hidden)]
     pub fn set_sync_rate(&mut self, per_second: u64) {
         let bound_micros = self.bounds.of_syncs().saturating_mul(TICK_MICROS);
@@ -115,7 +116,14 @@ impl DiskRule {
     /// Returns the bytes that producers may add during the same tick, for
     /// [`Conditions::disk_grant`](crate::Conditions::disk_grant).
     pub fn grant(&self) -> DiskGrant {
-        self.throttle.grant()
+        DiskGrant {
+            must_sync_all: self.has_too_many_groups(),
+            ..self.throttle.grant()
+        }
+    }
+
+    fn has_too_many_groups(&self) -> bool {
+        self.backlog.unsynced_ticks > 0 && self.backlog.unsynced_groups > self.unsynced_groups_max
     }
 
     fn pace(&self) -> DiskPace {
@@ -124,12 +132,10 @@ impl DiskRule {
             (self.backlog.unwritten_ticks + 1).checked_sub(self.bounds.of_writes()),
             (self.backlog.unsynced_ticks + 1).checked_sub(self.bounds.of_syncs()),
         );
-        let has_too_many = self.backlog.unsynced_ticks > 0
-            && self.backlog.unsynced_groups > self.unsynced_groups_max;
         match overdue.map(|ticks| ticks.min(self.ticks_with_space)) {
             Some(ticks) if ticks >= self.bounds.heartbeat_timeout => DiskPace::Stalled,
             Some(_) => DiskPace::Behind,
-            None if has_too_many => DiskPace::Behind,
+            None if self.has_too_many_groups() => DiskPace::Behind,
             None => DiskPace::KeepsUp,
         }
     }

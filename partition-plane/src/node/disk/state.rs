@@ -62,6 +62,11 @@ impl DiskState {
         self.backlog.totals().backlog() >= self.grant.sync_from / planes as u64
     }
 
+    /// Whether the node withholds acknowledgements until fewer groups have unsynced data.
+    pub(crate) fn must_sync_all(&self) -> bool {
+        self.grant.must_sync_all
+    }
+
     /// Whether a group reserves the space of a whole segment when the segment begins.
     pub(crate) fn preallocates(&self, group: GroupId) -> bool {
         self.preallocating.contains(&group)
