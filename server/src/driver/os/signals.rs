@@ -10,7 +10,8 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::iterator::Signals;
 
 /// Calls `stop` at SIGINT, SIGTERM and SIGHUP. The second one ends the process at once: an
-/// operator who asks twice does not want to wait for a drain.
+/// operator who asks twice does not want to wait for a drain. A SIGHUP that the process has
+/// inherited as ignored, as under `nohup`, stays ignored.
 ///
 /// # Errors
 /// What the operating system said when it refused the handler.
@@ -18,7 +19,7 @@ pub fn on_stop(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
     listen(stop, false)
 }
 
-/// The same, but SIGHUP reloads the certificates and the log level.
+/// The same, but SIGHUP reloads the certificates and the log level, also under `nohup`.
 pub(crate) fn on_stop_or_reload(stop: impl FnMut() + Send + 'static) -> io::Result<()> {
     listen(stop, true)
 }
@@ -54,7 +55,9 @@ impl Interruption {
 }
 
 fn listen(mut stop: impl FnMut() + Send + 'static, reloads: bool) -> io::Result<()> {
-    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGXFSZ])?;
+    // A handler would also end the ignore for child processes, such as the nodes of `dev`.
+    let hangup = (reloads || !super::platform::ignores_signal(SIGHUP)).then_some(SIGHUP);
+    let mut signals = Signals::new([SIGINT, SIGTERM, SIGXFSZ].into_iter().chain(hangup))?;
     thread::Builder::new()
         .name("signals".to_owned())
         .spawn(move || {

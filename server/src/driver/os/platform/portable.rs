@@ -111,8 +111,12 @@ pub(crate) fn forget_pages(_file: &File) {}
 
 pub(crate) fn set_read_ahead(_file: &File, _is_allowed: bool) {}
 
-pub(crate) fn ignores_signal(_signal: i32) -> bool {
-    false
+/// A child process inherits an ignored signal, and then survives sending it to itself. That spares
+/// an unsafe call of `sigaction`.
+pub(crate) fn ignores_signal(signal: i32) -> bool {
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.args(["-c", &format!("kill -{signal} $$")]);
+    shell.output().is_ok_and(|output| output.status.success())
 }
 
 /// The writing end of a pipe does not tell, so all that is written counts as read.
