@@ -11,6 +11,7 @@ mod light;
 mod load;
 mod multiplexer;
 pub mod options;
+mod output;
 mod page;
 mod probe;
 mod protocols;
@@ -39,6 +40,7 @@ use connection::Connection;
 use light::LightLoad;
 use load::Plan;
 use options::{BenchCommand, Load, LoadArgs, Workload};
+use output::{Output, with_json};
 use probe::Probes;
 use record::Figures;
 use results::Report;
@@ -105,7 +107,7 @@ pub enum BenchError {
 /// # Errors
 /// [`BenchError`] with a sentence for the user.
 pub fn run(command: BenchCommand) -> Result<(), BenchError> {
-    run_over(command, &Transport::default())
+    run_over(command, &Transport::default(), Output::default())
 }
 
 /// [`run`] for a command line that was read [`with_cert_file`]; `matches` are those of `bench`.
@@ -113,13 +115,16 @@ pub fn run(command: BenchCommand) -> Result<(), BenchError> {
 /// # Errors
 /// [`BenchError`] with a sentence for the user.
 pub fn run_with(command: BenchCommand, matches: &clap::ArgMatches) -> Result<(), BenchError> {
-    run_over(command, &Transport::of(matches)?)
+    run_over(command, &Transport::of(matches)?, Output::of(matches))
 }
 
 /// Adds all that the exhaustive [`BenchCommand`] cannot declare to the command line of `bench`.
 pub fn complete(bench: clap::Command) -> clap::Command {
     let bench = transport::with_light(bench);
-    transport::with_protocol(with_cert_file(bench)).subcommand(protocols::command())
+    transport::with_protocol(with_cert_file(bench))
+        .subcommand(with_json(protocols::command()))
+        .mut_subcommand("topology", with_json)
+        .mut_subcommand("scaling", with_json)
 }
 
 /// [`run`] for the `matches` of a [`complete`] command line.
@@ -128,7 +133,7 @@ pub fn complete(bench: clap::Command) -> clap::Command {
 /// [`BenchError`] with a sentence for the user.
 pub fn run_matches(matches: &clap::ArgMatches) -> Result<(), BenchError> {
     match matches.subcommand_matches(protocols::NAME) {
-        Some(matches) => protocols::run(&arguments(matches)?),
+        Some(own) => protocols::run(&arguments(own)?, Output::of(matches)),
         None => run_with(arguments(matches)?, matches),
     }
 }
@@ -137,29 +142,26 @@ fn arguments<T: FromArgMatches>(matches: &clap::ArgMatches) -> Result<T, BenchEr
     T::from_arg_matches(matches).map_err(|error| BenchError::Options(error.to_string()))
 }
 
-fn run_over(command: BenchCommand, transport: &Transport) -> Result<(), BenchError> {
+/// `output` is for the subcommands that have no `--json` among their own arguments.
+fn run_over(
+    command: BenchCommand,
+    transport: &Transport,
+    output: Output<'_>,
+) -> Result<(), BenchError> {
     let (workload, args) = match command {
         BenchCommand::Produce(args) => (Workload::Produce, args),
         BenchCommand::Consume(args) => (Workload::Consume, args),
         BenchCommand::ProduceConsume(args) => (Workload::ProduceConsume, args),
         BenchCommand::Latency(args) => (Workload::Latency, args),
         BenchCommand::Table(args) => return table::run(&args),
-        BenchCommand::Topology(args) => return topology::run(&args),
-        BenchCommand::Scaling(args) => return scaling::run(&args),
+        BenchCommand::Topology(args) => return output.figures(&topology::run(&args, output)?),
+        BenchCommand::Scaling(args) => return scaling::run(&args, output),
     };
     let report = measure(Load { workload, args }, transport)?;
     let args = &report.load.args;
-    let text = report.text();
-    let json = serde_json::to_string_pretty(&report)
-        .map_err(|error| BenchError::Options(error.to_string()))?;
-    match &args.json {
-        Some(path) if path.as_os_str() == "-" => println!("{json}"),
-        Some(path) => {
-            write(path, &json)?;
-            print!("{text}");
-        }
-        None => print!("{text}"),
-    }
+    let output = Output::new(args.json.as_deref());
+    output.text(&report.text());
+    output.figures(&report)?;
     if let Some(path) = &args.html {
         write(path, &page::render(&report))?;
     }

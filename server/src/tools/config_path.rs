@@ -4,7 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use serde_json::json;
 
+use super::terminal::{self, Format};
 use crate::config::{Config, ConfigError, Variables};
 use crate::driver::node::advice;
 
@@ -15,9 +17,12 @@ struct PathArgs {
     /// The configuration file, as for `serve`
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Print nothing unless the file, a variable or `.env` sets the folder
+    /// Print nothing unless the file, a variable or `.env` sets the folder; with --json, the
+    /// path is then null
     #[arg(long)]
     if_set: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Adds the subcommand to `biplane config`.
@@ -45,8 +50,12 @@ fn show(args: &PathArgs) -> Result<(), ConfigError> {
     let variables = Variables::of_process()?;
     let file = args.config.as_deref();
     let config = Config::for_keys(|key| key == "path", file, &variables)?;
-    if !args.if_set || Config::is_set("path", file, &variables)? {
-        println!("{}", config.path);
+    let is_shown = !args.if_set || Config::is_set("path", file, &variables)?;
+    let path = is_shown.then_some(&config.path);
+    if args.format.json {
+        println!("{}", terminal::json(&json!({ "path": path })));
+    } else if let Some(path) = path {
+        println!("{path}");
     }
     Ok(())
 }

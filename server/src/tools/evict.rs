@@ -5,10 +5,11 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::connect::{Access, Cluster, Error, Outcome, Request};
 use super::status::table::{items, word};
+use super::terminal::{self, Format};
 use super::words;
 use crate::core::Evictee;
 use crate::driver::os::runtime;
@@ -22,6 +23,8 @@ struct EvictArgs {
     /// it, list the members of all consumer groups
     #[arg(value_parser = parse_client)]
     client: Option<String>,
+    #[command(flatten)]
+    format: Format,
     #[command(flatten)]
     access: Access,
 }
@@ -46,7 +49,12 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 fn evict(args: &EvictArgs) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     let Some(client) = &args.client else {
-        print!("{}", list(&cluster.read("/status/members")?));
+        let members = cluster.read("/status/members")?;
+        if args.format.json {
+            println!("{}", terminal::json(&json!({ "members": members })));
+        } else {
+            print!("{}", list(&members));
+        }
         return Ok(());
     };
     let target = format!("/clients/{client}");
@@ -75,7 +83,10 @@ fn evict(args: &EvictArgs) -> Outcome<()> {
             error
         }
     })?;
-    println!("client {client} is evicted");
+    args.format.show(
+        &json!({ "client": client, "evicted": true }),
+        [format!("client {client} is evicted")],
+    );
     Ok(())
 }
 

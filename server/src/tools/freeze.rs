@@ -7,10 +7,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::connect::{Access, Cluster, Error, Outcome};
 use super::deadline::{self, parse_timeout};
+use super::terminal::Format;
 use super::words;
 use crate::core::freeze::{FreezeReport, FreezeState};
 
@@ -38,6 +39,8 @@ struct FreezeArgs {
     #[arg(default_value = "60s", value_parser = parse_timeout)]
     _timeout: Duration,
     #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
     access: Access,
 }
 
@@ -50,10 +53,10 @@ pub fn command() -> clap::Command {
 /// Runs the command to its end.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = FreezeArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(order(&args).map(words::say))
+    words::exit_code(order(&args))
 }
 
-fn order(args: &FreezeArgs) -> Outcome<String> {
+fn order(args: &FreezeArgs) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     if args.undo {
         // Only an order that is refused for good needs no warning.
@@ -63,16 +66,26 @@ fn order(args: &FreezeArgs) -> Outcome<String> {
             return Err(error);
         }
         words::complain(UNDO_WARNING);
-        insist(&cluster, "DELETE", FreezeState::Open)?;
-        words::say(format_args!("{} serves applications.", cluster.title()));
-        return Ok(FEED_ADVICE.to_owned());
+        let report = insist(&cluster, "DELETE", FreezeState::Open)?;
+        let text = format!("{} serves applications.", cluster.title());
+        args.format
+            .show(&result(&cluster, &report), [text.as_str(), FEED_ADVICE]);
+        return Ok(());
     }
     let report = insist(&cluster, "PUT", FreezeState::Frozen)?;
-    Ok(format!(
+    let text = format!(
         "{} is frozen since {}. A backup that begins now is final.",
         cluster.title(),
         words::time(report.since)
-    ))
+    );
+    args.format.show(&result(&cluster, &report), [text]);
+    Ok(())
+}
+
+/// What `--json` prints. The freeze has the fields that it has in `biplane status --json`.
+fn result(cluster: &Cluster, report: &FreezeReport) -> Value {
+    let list = cluster.list();
+    json!({ "cluster": list.cluster, "identity": list.identity, "freeze": report })
 }
 
 /// Repeats the order until it is carried out. Only `--timeout` ends the wait.

@@ -4,9 +4,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::connect::{self, Access, Cluster, Outcome, Request};
+use super::terminal::Format;
 use super::words;
 use crate::driver::os::runtime::block_on;
 
@@ -25,6 +26,8 @@ struct DrainArgs {
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
+    format: Format,
+    #[command(flatten)]
     access: Access,
 }
 
@@ -32,6 +35,8 @@ struct DrainArgs {
 struct LeadArgs {
     /// Name or replica_id of the node, as in [[cluster.nodes]]
     node: String,
+    #[command(flatten)]
+    format: Format,
     #[command(flatten)]
     access: Access,
 }
@@ -66,18 +71,19 @@ pub fn run(name: &str, matches: &ArgMatches) -> ExitCode {
         DRAIN => DrainArgs::from_arg_matches(matches).map(drain),
         _ => LeadArgs::from_arg_matches(matches).map(lead),
     };
-    words::exit_code(done.unwrap_or_else(|error| error.exit()).map(words::say))
+    words::exit_code(done.unwrap_or_else(|error| error.exit()))
 }
 
-fn drain(args: DrainArgs) -> Result<String, SteerError> {
+fn drain(args: DrainArgs) -> Result<(), SteerError> {
     let cluster = Cluster::open(args.access.settings()?)?;
     let address = cluster.only_address()?;
     let ask = |request| block_on(cluster.at(address, request));
     if args.undo {
         cluster.repeat(|| ask(Request::change("DELETE", "/drain", &[])))?;
-        return Ok(
-            "The node may lead again. Only spread partitions move back by themselves.".to_owned(),
-        );
+        let text = "The node may lead again. Only spread partitions move back by themselves.";
+        args.format
+            .show(&json!({ "address": address, "drained": false }), [text]);
+        return Ok(());
     }
     let roster = ask(Request::get("/cluster/metadata"))?;
     if roster["nodes"].as_array().is_some_and(|it| it.len() == 1) {
@@ -89,13 +95,15 @@ fn drain(args: DrainArgs) -> Result<String, SteerError> {
         answer => answer,
     })?;
     let report = wait(|| ask(Request::get("/status")), led)?;
-    Ok(format!(
-        "Node {} is drained: it leads no group.",
-        report["name"]
-    ))
+    let name = &report["name"];
+    args.format.show(
+        &json!({ "address": address, "drained": true, "node": name }),
+        [format!("Node {name} is drained: it leads no group.")],
+    );
+    Ok(())
 }
 
-fn lead(args: LeadArgs) -> Result<String, SteerError> {
+fn lead(args: LeadArgs) -> Result<(), SteerError> {
     let cluster = Cluster::connect(&args.access)?;
     let (list, unknown) = (cluster.list(), || SteerError::NoSuchNode(args.node.clone()));
     let by_name = list.nodes.iter().find(|it| it.name == args.node);
@@ -124,7 +132,13 @@ fn lead(args: LeadArgs) -> Result<String, SteerError> {
         0 => String::new(),
         spread => format!(" but {spread} of topics with spread primaries"),
     };
-    Ok(format!("Node {} leads all groups{but}.", report["name"]))
+    let json = json!({
+        "node": node.name, "replica_id": node.replica_id,
+        "led_partitions": count(&report, "led"), "spread_partitions": count(&report, "spread"),
+    });
+    let text = format!("Node {} leads all groups{but}.", report["name"]);
+    args.format.show(&json, [text]);
+    Ok(())
 }
 
 /// The groups that a node leads, the metadata group included.

@@ -76,7 +76,7 @@ impl Site {
 
     /// Without address and credentials.
     pub(super) fn bare(&self, words: &str) -> Command {
-        let mut command = server::program();
+        let mut command = Command::new(server::program_under_test());
         isolate(
             command.args(words.split(' ')),
             &self.cluster.folder().join("home"),

@@ -12,9 +12,10 @@ use super::cluster::Cluster;
 use super::connection::Connection;
 use super::load::{is_transient, repeat};
 use super::options::{ClusterArgs, Workload, parse_seconds};
+use super::output::Output;
 use super::record::Record;
 use super::results::Report;
-use super::scaling::{Line, USER, primary, push, table};
+use super::scaling::{Line, USER, primary, push, show};
 use super::transport::{Protocol, Transport};
 use crate::driver::limits::descriptors;
 use crate::driver::os::clock::wall_micros;
@@ -69,7 +70,7 @@ pub(super) fn command() -> Command {
 }
 
 /// Runs everything, and prints what was measured even if a later load fails.
-pub(super) fn run(args: &ProtocolsArgs) -> Result<(), BenchError> {
+pub(super) fn run(args: &ProtocolsArgs, output: Output<'_>) -> Result<(), BenchError> {
     // This raises the limit of open files for the idle consumers. One that stays low fails them.
     let _ = descriptors::Plan::of_process(1);
     let cluster = Cluster::start(&args.cluster, &[])?;
@@ -77,8 +78,8 @@ pub(super) fn run(args: &ProtocolsArgs) -> Result<(), BenchError> {
     let outcome = (1..=args.repetitions)
         .try_for_each(|round| compare(args, &cluster, round, &mut lines))
         .and_then(|()| idle(args, &cluster, &mut lines));
-    print!("{}", table(lines));
-    outcome
+    let shown = show(lines, output);
+    outcome.and(shown)
 }
 
 fn compare(

@@ -7,11 +7,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_wire::TlvBuilder;
+use serde::Serialize;
 
 use super::calls::{self, Destination, TOPIC};
 use super::cluster::{Cluster, NODES};
 use super::connection::Connection;
 use super::options::{ScalingArgs, Workload};
+use super::output::Output;
 use super::results::Report;
 use super::table::{number, ratio};
 use super::topology::{self, TopologyArgs};
@@ -35,23 +37,28 @@ pub(super) const USER: &str = "iggy";
 const PROBE: &str = "bench-service";
 
 /// A line of the result.
+#[derive(Serialize)]
 pub(super) struct Line {
     figure: String,
     values: Vec<f64>,
 }
 
 /// Runs everything and prints a table.
-pub(super) fn run(args: &ScalingArgs) -> Result<(), BenchError> {
+pub(super) fn run(args: &ScalingArgs, output: Output<'_>) -> Result<(), BenchError> {
     let mut lines = Vec::new();
     let mut timeouts = args.heartbeat_timeouts.iter();
-    let outcome = partitions(args, &mut lines)
+    let outcome = partitions(args, output, &mut lines)
         .and_then(|()| timeouts.try_for_each(|timeout| failover(args, timeout, &mut lines)));
     // What was measured is worth telling, whatever ended the rest.
-    print!("{}", table(lines));
-    outcome
+    let shown = show(lines, output);
+    outcome.and(shown)
 }
 
-fn partitions(args: &ScalingArgs, lines: &mut Vec<Line>) -> Result<(), BenchError> {
+fn partitions(
+    args: &ScalingArgs,
+    output: Output<'_>,
+    lines: &mut Vec<Line>,
+) -> Result<(), BenchError> {
     let mut cluster = Cluster::start(&args.cluster, &[])?;
     push(
         lines,
@@ -71,7 +78,7 @@ fn partitions(args: &ScalingArgs, lines: &mut Vec<Line>) -> Result<(), BenchErro
     }
     idle(args, &cluster, "no idle partition", lines)?;
     let topology = topology(args, &cluster);
-    topology::run(&topology)?;
+    topology::run(&topology, output)?;
     let beside = format!("{} idle partitions", topology.streams * TOPICS * PARTITIONS);
     idle(args, &cluster, &beside, lines)?;
     let destination = prepare(&cluster)?;
@@ -212,7 +219,13 @@ pub(super) fn push(lines: &mut Vec<Line>, figure: &str, value: f64) {
     }
 }
 
-pub(super) fn table(lines: Vec<Line>) -> String {
+pub(super) fn show(lines: Vec<Line>, output: Output<'_>) -> Result<(), BenchError> {
+    let json = serde_json::json!({ "figures": lines });
+    output.text(&table(lines));
+    output.figures(&json)
+}
+
+fn table(lines: Vec<Line>) -> String {
     let mut out = String::from("| Figure | Median | All |\n|---|---|---|\n");
     for Line { figure, mut values } in lines {
         values.sort_unstable_by(f64::total_cmp);

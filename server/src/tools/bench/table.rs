@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::options::{TableArgs, Workload};
+use super::output::Output;
 use super::results::Report;
 use super::transport::Transport;
-use super::{BenchError, measure, write};
+use super::{BenchError, measure};
 
 /// Rest before each load, so that the disk has written what the last one left.
 const REST: Duration = Duration::from_secs(2);
@@ -167,14 +168,10 @@ pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
         }
     }
     drop(cluster);
-    print!("{}", table(&runs, idle, args.repetitions));
-    if let Some(path) = &args.json {
-        let reports: Vec<&Report> = runs.iter().flat_map(|(_, reports)| reports).collect();
-        let json = serde_json::to_string_pretty(&reports)
-            .map_err(|error| BenchError::Options(error.to_string()))?;
-        write(path, &json)?;
-    }
-    Ok(())
+    let output = Output::new(args.json.as_deref());
+    output.text(&table(&runs, idle, args.repetitions));
+    let reports: Vec<&Report> = runs.iter().flat_map(|(_, reports)| reports).collect();
+    output.figures(&reports)
 }
 
 /// Has the machine back so much memory, which is free again afterwards.

@@ -6,9 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use biplane_wire::TlvBuilder;
+use serde_json::{Value, json};
 
 use super::calls;
 use super::connection::Connection;
+use super::output::Output;
 use super::record::{Figures, Record};
 pub use super::topology_args::TopologyArgs;
 use super::transport::Transport;
@@ -17,16 +19,16 @@ use super::{BenchError, sample_process};
 /// Rest before memory is measured.
 const REST: Duration = Duration::from_secs(2);
 
-/// Creates, measures, prints.
-pub(super) fn run(args: &TopologyArgs) -> Result<(), BenchError> {
+/// Creates, measures, and prints each result as it comes. Returns all results as JSON.
+pub(super) fn run(args: &TopologyArgs, output: Output<'_>) -> Result<Value, BenchError> {
     let mut control = login(args, args.address)?;
     let address = calls::primary(&mut control)?.unwrap_or(args.address);
     let before = resident(&args.pids)?;
     let (figures, seconds) = each(args, address, create_one)?;
     let groups = u64::from(args.streams) * u64::from(args.topics) * u64::from(args.partitions);
-    println!(
+    output.text(&format!(
         "{} streams x {} topics x {} partitions: {} requests in {seconds:.1} s, {:.0} a second; \
-         p50 {:.1} ms, p99 {:.1} ms, {} repeated",
+         p50 {:.1} ms, p99 {:.1} ms, {} repeated\n",
         args.streams,
         args.topics,
         args.partitions,
@@ -35,25 +37,32 @@ pub(super) fn run(args: &TopologyArgs) -> Result<(), BenchError> {
         figures.latency.p50 / 1e3,
         figures.latency.p99 / 1e3,
         figures.retries
-    );
+    ));
+    let mut nodes = Vec::new();
     thread::sleep(REST);
     for ((pid, before), after) in args.pids.iter().zip(before).zip(resident(&args.pids)?) {
-        println!(
+        output.text(&format!(
             "  node process {pid}: resident {before:.0} MB before, {after:.0} MB after; {:.2} kB a \
-             partition group",
+             partition group\n",
             (after - before) * 1e3 / groups as f64
-        );
+        ));
+        nodes.push(json!({ "pid": pid, "megabytes_before": before, "megabytes_after": after }));
     }
+    let mut json = json!({
+        "streams": args.streams, "topics": args.topics, "partitions": args.partitions,
+        "created": figures, "nodes": nodes, "deleted": null,
+    });
     if args.clean {
         let (figures, _) = each(args, address, |_, connection, index, record| {
             timed(record, || calls::delete(connection, &name(index)))
         })?;
-        println!(
-            "deleted: {:.0} streams a second",
+        output.text(&format!(
+            "deleted: {:.0} streams a second\n",
             figures.requests_per_second
-        );
+        ));
+        json["deleted"] = json!(figures);
     }
-    Ok(())
+    Ok(json)
 }
 
 type Work = fn(&TopologyArgs, &mut Connection, u32, &mut Record) -> Result<(), BenchError>;
