@@ -13,6 +13,11 @@ use crate::tools::terminal::Consent;
 use crate::tools::words;
 
 const TOKENS: &str = "/personal-access-tokens";
+const TOO_MANY_TOKENS: &str = "you have as many tokens as a user may have \
+    (personal_access_token.max_tokens_per_user). `biplane token list` shows them, and \
+    `biplane token delete NAME` frees one; both take --address and --username without a login. \
+    Each `biplane login` leaves a token named login-..., until it expires or `biplane logout` \
+    deletes it. A script can use one token for all its runs, in BIPLANE_TOKEN";
 
 #[derive(Subcommand)]
 pub(super) enum TokenCommand {
@@ -147,6 +152,9 @@ pub(super) fn create(cluster: &Cluster, name: &str, expiry: u64) -> Outcome<Stri
         Err(error) if error.code() == Some(ErrorCode::PersonalAccessTokenAlreadyExists) => Err(
             format!("you have a token {name:?} already; delete it, or take another name").into(),
         ),
+        Err(error) if error.code() == Some(ErrorCode::PersonalAccessTokensLimitReached) => {
+            Err(TOO_MANY_TOKENS.into())
+        }
         created => created,
     }
 }
