@@ -21,6 +21,7 @@ mod nginx;
 mod operator_json;
 mod passwords;
 mod pipes;
+mod profiles;
 mod ranges;
 pub(crate) mod reach;
 mod revocation;

@@ -43,7 +43,8 @@ enum Command {
     /// Manage your personal access tokens, which have all your rights
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Keep the address of a cluster and a token in a profile, so that commands need no flags
+    /// Keep the address of a cluster and a token in a profile, so that commands need no flags.
+    /// It deletes the token that an earlier login created for that profile
     Login(login::LoginArgs),
     /// Delete a profile, and the token that `biplane login` created for it
     Logout(login::LogoutArgs),

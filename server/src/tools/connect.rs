@@ -21,6 +21,7 @@ mod http;
 pub(super) mod link;
 mod logins;
 mod nodes;
+mod other_nodes;
 mod session;
 mod trail;
 mod tunnel;
@@ -39,11 +40,13 @@ use serde_json::Value;
 pub(super) use self::access::{Access, Credential, Settings};
 pub(super) use self::address::{Address, unresolved};
 pub(super) use self::changes::of_incarnation;
+use self::error::Silence;
 pub(super) use self::error::{Error, NOT_ASKED, Outcome};
 pub(super) use self::http::Request;
 use self::http::Web;
 use self::logins::Logins;
 use self::nodes::{LIST, Way};
+use self::other_nodes::OtherNodes;
 pub(super) use self::session::{Attempts, Session};
 pub(super) use crate::driver::http::{NodeEntry as Node, NodeList};
 use crate::driver::os::runtime::block_on;
@@ -100,9 +103,15 @@ impl Cluster {
     /// Looks the addresses up, and sends no credential yet.
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
         let web = Web::new(&settings)?;
-        let seeds = block_on(web.resolve())?;
+        let entry = match block_on(web.resolve()) {
+            Ok(seeds) => block_on(web.first_serving(&seeds)),
+            // In a container network, the name of a node that is down does not resolve.
+            Err(error) => *block_on(settings.other_nodes.confirmed(&web))
+                .first()
+                .ok_or(error)?,
+        };
         let known = Known {
-            entry: block_on(web.first_serving(&seeds)),
+            entry,
             list: Arc::default(),
             ways: HashMap::new(),
             untrusted: HashMap::new(),
@@ -139,7 +148,7 @@ impl Cluster {
             .get()
             .map(|identity| format!(" ({identity})"));
         let address = match &self.settings.addresses[..] {
-            [only] => only.to_string(),
+            [only] if self.settings.other_nodes.addresses.is_empty() => only.to_string(),
             // The first may be one that does not answer.
             _ => self.entry().to_string(),
         };
@@ -272,21 +281,27 @@ impl Cluster {
         }
     }
 
-    /// Tries the entry, the other addresses given, the nodes that those have named, and then
-    /// wherever the given names lead now.
+    /// Tries the entry, the other addresses given, the nodes that those have named, wherever
+    /// the given names lead now, and last the nodes that the profile remembers.
     fn at_each_address<T>(&self, attempt: impl Fn(SocketAddr) -> Outcome<T>) -> Outcome<T> {
         let named = std::iter::once_with(|| block_on(self.direct_addresses())).flatten();
         let given = std::iter::once(self.entry()).chain(self.seeds());
         let moved = std::iter::once_with(|| block_on(self.web.resolve()).unwrap_or_default());
-        let (mut tried, mut refusal) = (Vec::new(), None);
+        // Once a node has answered, its list is newer than the profile's.
+        let remembered = std::iter::once(&self.settings.other_nodes)
+            .filter(|_| self.list().nodes.is_empty())
+            .flat_map(|nodes| block_on(nodes.confirmed(&self.web)));
+        let mut tried = Vec::new();
+        let mut silence = Silence::default();
+        let mut refusal = None;
         let mut stranger = None;
-        for address in given.chain(named).chain(moved.flatten()) {
+        for address in given.chain(named).chain(moved.flatten()).chain(remembered) {
             if tried.contains(&address) {
                 continue;
             }
             tried.push(address);
             match attempt(address) {
-                Err(Error::NoAnswer(_)) => {}
+                Err(Error::NoAnswer(more)) => silence.add(more),
                 Err(error) if error.is_other_cluster() => stranger = Some(error),
                 Err(error) if error.is_passing() => refusal = refusal.or(Some(error)),
                 outcome => {
@@ -295,7 +310,7 @@ impl Cluster {
                 }
             }
         }
-        Err(refusal.or(stranger).unwrap_or(Error::NoAnswer(tried)))
+        Err(refusal.or(stranger).unwrap_or(Error::NoAnswer(silence)))
     }
 }
 

@@ -187,7 +187,7 @@ impl Web {
         };
         for ip in peer.host.resolve_for_request().await.unwrap_or_default() {
             match self.peers.hand(SocketAddr::new(ip, port), request).await {
-                Handover::NotConnected => {}
+                Handover::NotConnected | Handover::Rejected => {}
                 handover => return handover,
             }
         }
@@ -280,7 +280,7 @@ fn settled(handover: Handover) -> Option<Answer> {
     match handover {
         Handover::Answered(answer) if is_retryable(&answer) => None,
         Handover::Answered(answer) => Some(answer),
-        Handover::NotConnected => None,
+        Handover::NotConnected | Handover::Rejected => None,
         Handover::Untrusted(why) => {
             let reason =
                 format!("Another node's certificate is refused ({why}); see http.tls.ca_file");

@@ -83,6 +83,9 @@ pub(crate) enum Handover {
     Answered(Answer),
     /// Nothing was sent.
     NotConnected,
+    /// Nothing was sent: a listener accepted the connection, and then failed the TLS handshake or
+    /// the ping. It may speak another protocol.
+    Rejected,
     /// Nothing was sent, because the other node's certificate is refused.
     Untrusted(CertificateError),
     /// It was sent, or a part of it, and the outcome is not known.
@@ -167,16 +170,15 @@ impl Peers {
         loop {
             let mut stream = match self.connect(address, server_name.clone()).await {
                 Ok(stream) => stream,
-                Err(Some(reason)) => return Handover::Untrusted(reason),
-                Err(None) => return Handover::NotConnected,
+                Err(ConnectError::Silent) => return Handover::NotConnected,
+                Err(ConnectError::Handshake) => return Handover::Rejected,
+                Err(ConnectError::Untrusted(reason)) => return Handover::Untrusted(reason),
             };
             if let Opening::Ping(limit) = std::mem::replace(&mut opening, Opening::Request) {
-                match runtime::timeout(limit, ping(&mut stream, &host))
-                    .await
-                    .flatten()
-                {
-                    Some(Pinged::Open) => {}
-                    Some(Pinged::Spent) => continue,
+                match runtime::timeout(limit, ping(&mut stream, &host)).await {
+                    Some(Some(Pinged::Open)) => {}
+                    Some(Some(Pinged::Spent)) => continue,
+                    Some(None) => return Handover::Rejected,
                     None => return Handover::NotConnected,
                 }
             }
@@ -184,27 +186,38 @@ impl Peers {
         }
     }
 
-    /// The error has a reason if the listener's certificate is refused.
     async fn connect(
         &self,
         address: SocketAddr,
         name: ServerName<'static>,
-    ) -> Result<impl AsyncRead + AsyncWrite + Unpin, Option<CertificateError>> {
+    ) -> Result<impl AsyncRead + AsyncWrite + Unpin, ConnectError> {
         let connect = TcpStream::connect(address);
         let Some(Ok(socket)) = runtime::timeout(CONNECT_LIMIT, connect).await else {
-            return Err(None);
+            return Err(ConnectError::Silent);
         };
         let _ = socket.set_nodelay(true);
         let Some(tls) = &self.tls else {
             return Ok(Either::Left(socket));
         };
         let session = runtime::timeout(CONNECT_LIMIT, tls.connect(name, socket)).await;
-        match session.ok_or(None)?.map_err(TlsRefusal::from) {
+        match session
+            .ok_or(ConnectError::Handshake)?
+            .map_err(TlsRefusal::from)
+        {
             Ok(session) => Ok(Either::Right(Box::new(session))),
-            Err(TlsRefusal::Certificate(reason)) => Err(Some(reason)),
-            Err(_) => Err(None),
+            Err(TlsRefusal::Certificate(reason)) => Err(ConnectError::Untrusted(reason)),
+            Err(_) => Err(ConnectError::Handshake),
         }
     }
+}
+
+/// Why there is no connection.
+enum ConnectError {
+    /// The host is off, or no process listens.
+    Silent,
+    /// It failed or took too long. A listener without TLS just waits for the end of a request.
+    Handshake,
+    Untrusted(CertificateError),
 }
 
 /// A connection after the answer to its ping.

@@ -48,6 +48,7 @@ pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
         .as_ref()
         .map(|it| std::path::absolute(it).at(it));
     let cert_file = cert_file.transpose()?;
+    let other_nodes = cluster.other_nodes();
     let (token, token_name) = match &settings.credential {
         Credential::Token(token) => (token.clone(), None),
         Credential::Password { .. } => {
@@ -63,6 +64,7 @@ pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
         cert_file,
         token,
         token_name,
+        other_nodes,
     };
     let path = profile
         .save(&name)
@@ -70,25 +72,34 @@ pub(super) fn log_in(args: &LoginArgs) -> Outcome<()> {
     if named.is_none() && name != Profile::in_use() {
         Profile::choose(&name)?;
     }
-    if let Some(Err(error)) = earlier
-        .filter(|it| it.token != profile.token)
-        .as_ref()
-        .map(revoke)
-    {
-        words::complain(error);
-    }
+    let replaced = earlier.filter(|it| it.token != profile.token);
+    let deleted_token = replaced.and_then(|earlier| {
+        revoke(&earlier).map_err(words::complain).ok()?;
+        earlier.token_name
+    });
     let (cluster, username) = (
         &cluster.list().cluster,
         user["username"].as_str().unwrap_or("?"),
     );
     let json = json!({
         "profile": name, "path": path.to_string_lossy(), "cluster": cluster, "username": username,
-        "addresses": profile.addresses,
+        "addresses": profile.addresses, "other_nodes": profile.other_nodes.addresses,
+        "deleted_token": deleted_token,
     });
     args.common.show(&json, || {
-        format!(
+        let mut text = format!(
             "Logged in to cluster {cluster:?} as {username:?}. Profile {name:?} is in {path:?}."
-        )
+        );
+        if !profile.other_nodes.addresses.is_empty() {
+            let others = profile.other_nodes.addresses.join(", ");
+            text.push_str(&format!("\nIf its address fails, commands try {others}."));
+        }
+        if let Some(token) = &deleted_token {
+            text.push_str(&format!(
+                "\nThe token {token:?} of its earlier login is deleted."
+            ));
+        }
+        text
     });
     Ok(())
 }
@@ -123,7 +134,10 @@ pub(super) fn log_out(args: &LogoutArgs) -> Outcome<()> {
             terminal::json(&json!({ "profile": name, "deleted": true }))
         )
     } else {
-        println!("Deleted profile {name:?}.")
+        let token = profile
+            .token_name
+            .map(|token| format!(" and its token {token:?}"));
+        println!("Deleted profile {name:?}{}.", token.unwrap_or_default())
     }
     Ok(())
 }

@@ -59,7 +59,10 @@ fn rows() -> Outcome<Vec<Value>> {
     let in_use = Profile::in_use();
     let row = |name: String| {
         let profile = Profile::load(&name).map_err(words::complain).ok()??;
-        Some(json!({ "profile": name, "in_use": name == in_use, "addresses": profile.addresses }))
+        Some(json!({
+            "profile": name, "in_use": name == in_use, "addresses": profile.addresses,
+            "other_nodes": profile.other_nodes.addresses,
+        }))
     };
     Ok(Profile::names()?.into_iter().filter_map(row).collect())
 }

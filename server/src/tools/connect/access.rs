@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::address::Scheme;
 use super::home::{DevAddressFile, Profile, variable};
-use super::{Address, Error, Outcome};
+use super::{Address, Error, OtherNodes, Outcome};
 use crate::tools::terminal;
 
 const HEADING: &str = "Connection";
@@ -52,6 +52,8 @@ pub(in crate::tools) struct Settings {
     pub(in crate::tools) addresses: Vec<Address>,
     pub(in crate::tools) cert_file: Option<PathBuf>,
     pub(in crate::tools) credential: Credential,
+    /// Those of the profile, if `addresses` come from it too.
+    pub(super) other_nodes: OtherNodes,
     /// It is a running `biplane dev`, whose nodes may not listen yet.
     pub(super) is_dev: bool,
     /// The token is that of a profile.
@@ -103,11 +105,15 @@ impl Access {
             }
             access.address.clone_from(&self.address);
         }
-        if let Some(profile) = earlier.filter(|_| access.address.is_empty()) {
-            access.address = parsed(&profile.addresses)?;
-            access.cert_file = access.cert_file.or_else(|| profile.cert_file.clone());
-        }
-        access.resolve(Kept::Nothing)
+        let Some(profile) = earlier.filter(|_| access.address.is_empty()) else {
+            return access.resolve(Kept::Nothing);
+        };
+        access.address = parsed(&profile.addresses)?;
+        access.cert_file = access.cert_file.or_else(|| profile.cert_file.clone());
+        Ok(Settings {
+            other_nodes: profile.other_nodes.clone(),
+            ..access.resolve(Kept::Nothing)?
+        })
     }
 
     fn with_variables(mut self) -> Outcome<Self> {
@@ -142,7 +148,11 @@ impl Access {
             Kept::Default | Kept::Nothing => None,
         };
         let is_from_profile = profile.is_some() && self.username.is_none() && self.token.is_none();
+        let mut other_nodes = OtherNodes::default();
         if let Some(profile) = profile {
+            if self.address.is_empty() {
+                other_nodes.clone_from(&profile.other_nodes);
+            }
             self.complete_from(profile)?;
         }
         if self.address.is_empty() {
@@ -153,6 +163,7 @@ impl Access {
             credential: self.credential(is_dev)?,
             addresses: self.address,
             cert_file: self.cert_file,
+            other_nodes,
             is_dev,
             is_from_profile,
         })
@@ -237,6 +248,7 @@ impl Settings {
             addresses: parsed(&profile.addresses)?,
             cert_file: profile.cert_file.clone(),
             credential: Credential::Token(profile.token.clone()),
+            other_nodes: profile.other_nodes.clone(),
             is_dev: false,
             is_from_profile: true,
         })

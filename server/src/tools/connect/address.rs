@@ -22,8 +22,8 @@ pub(super) enum Scheme {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::tools) struct Address {
     pub(super) scheme: Option<Scheme>,
-    host: String,
-    port: u16,
+    pub(super) host: String,
+    pub(super) port: u16,
 }
 
 impl Address {

@@ -1,7 +1,7 @@
 //! Why a command did not get what it asked of the cluster, and whether to ask again.
 
-use std::io;
 use std::net::SocketAddr;
+use std::{fmt, io};
 
 use biplane_wire::v12::status;
 use biplane_wire::{DecodeError, ErrorCode, EvictionReason};
@@ -23,11 +23,8 @@ pub(in crate::tools) enum Error {
          --password (or BIPLANE_TOKEN, BIPLANE_USERNAME and BIPLANE_PASSWORD)"
     )]
     NoCredential,
-    #[error(
-        "{} does not answer: is it the HTTP address of a node, and does the TLS setting match?",
-        either(.0)
-    )]
-    NoAnswer(Vec<SocketAddr>),
+    #[error("{0}")]
+    NoAnswer(Silence),
     /// No address is known to be that of this node, and no other node can carry the request.
     #[error("node {0:?} {NOT_ASKED}")]
     OutOfReach(String),
@@ -57,6 +54,51 @@ pub(in crate::tools) enum Error {
     /// A whole sentence.
     #[error("{0}")]
     Other(String),
+}
+
+/// The addresses at which no node has answered.
+#[derive(Debug, Default)]
+pub(in crate::tools) struct Silence {
+    addresses: Vec<SocketAddr>,
+    /// Those that accepted a connection, and then spoke no HTTP. Only there can TLS be the cause.
+    rejecting: Vec<SocketAddr>,
+}
+
+impl Silence {
+    pub(super) fn at(addresses: impl IntoIterator<Item = SocketAddr>) -> Self {
+        Self {
+            addresses: Vec::from_iter(addresses),
+            rejecting: Vec::new(),
+        }
+    }
+
+    pub(super) fn rejected_at(address: SocketAddr) -> Self {
+        Self {
+            addresses: vec![address],
+            rejecting: vec![address],
+        }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.addresses.extend(other.addresses);
+        self.rejecting.extend(other.rejecting);
+    }
+}
+
+impl fmt::Display for Silence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} does not answer", either(&self.addresses))?;
+        let rejecting = match (&self.addresses[..], &self.rejecting[..]) {
+            (_, []) => return f.write_str(": is the node running, and is that its HTTP address?"),
+            ([_], _) => "it".to_owned(),
+            (_, rejecting) => either(rejecting),
+        };
+        write!(
+            f,
+            ", although {rejecting} accepts a connection: is it the HTTP address of a node, and \
+             does the TLS setting match?"
+        )
+    }
 }
 
 fn either(addresses: &[SocketAddr]) -> String {

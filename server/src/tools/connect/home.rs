@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Address, Outcome};
+use super::{Address, OtherNodes, Outcome};
 use crate::tools::files::{self, At as _, Lock};
 
 /// The profile that is used where none is named or chosen.
@@ -37,6 +37,9 @@ pub(in crate::tools) struct Profile {
     pub(in crate::tools) token: String,
     /// The name of a token that `biplane login` created, and so may delete.
     pub(in crate::tools) token_name: Option<String>,
+    /// Builds up to 0.6.0 neither write nor read this field.
+    #[serde(default)]
+    pub(in crate::tools) other_nodes: OtherNodes,
 }
 
 impl Profile {

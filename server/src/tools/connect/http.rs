@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::address::Given;
+use super::error::Silence;
 use super::turns::{Balancers, Turns};
 use super::{Credential, Error, Outcome, Settings, frozen, parsed, random};
 use crate::driver::http::{Handed, Handover, Opening, Peers};
@@ -104,7 +105,9 @@ impl Web {
         let mut web = Self {
             peers: Peers::over(None),
             given: Given::new(&settings.addresses),
-            balancers: Balancers::among(settings.addresses.len()),
+            balancers: Balancers::among(
+                settings.addresses.len() + settings.other_nodes.addresses.len(),
+            ),
             has_tls: settings.has_tls()?,
             trust: pinned
                 .map(Arc::new)
@@ -169,7 +172,7 @@ impl Web {
             .hand_by_name(address, None, opening, request)
             .await
         {
-            Handover::Untrusted(_) | Handover::NotConnected => by_name,
+            Handover::Untrusted(_) | Handover::NotConnected | Handover::Rejected => by_name,
             by_address => {
                 self.names.lock().insert(address, None);
                 by_address
@@ -283,7 +286,7 @@ impl Web {
         let (answer, ..) = select_all((0..count).map(attempt)).await;
         let answer = parsed(&answer?);
         let token = answer["access_token"]["token"].as_str().map(str::to_owned);
-        token.ok_or_else(|| Error::NoAnswer(vec![address]))
+        token.ok_or_else(|| Error::NoAnswer(Silence::at([address])))
     }
 
     pub(super) fn has_password(&self) -> bool {
@@ -435,7 +438,10 @@ impl Web {
             Some(Handover::Broken | Handover::Late) | None if !request.is_repeatable => {
                 Err(Error::Uncertain(address))
             }
-            _ => Err(Error::NoAnswer(vec![address])),
+            Some(Handover::Rejected | Handover::Broken) => {
+                Err(Error::NoAnswer(Silence::rejected_at(address)))
+            }
+            _ => Err(Error::NoAnswer(Silence::at([address]))),
         }
     }
 }

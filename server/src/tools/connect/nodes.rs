@@ -16,6 +16,7 @@ use futures::stream::FuturesUnordered;
 use serde_json::Value;
 
 use super::address::look_up;
+use super::error::Silence;
 use super::http::PROBE_LIMIT;
 use super::turns::TURNS_MAX;
 use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
@@ -131,7 +132,7 @@ impl Cluster {
         let ask = |seed: &SocketAddr| self.web.public(*seed, "/health/node", PROBE_LIMIT);
         let answers = join_all(seeds.iter().map(ask)).await;
         let Some(first) = answers.iter().position(Result::is_ok) else {
-            return Some(seeds[0]);
+            return seeds.first().copied();
         };
         let is_same_node = seeds
             .iter()
@@ -155,7 +156,9 @@ impl Cluster {
     async fn list_at(&self, address: SocketAddr) -> Outcome<NodeList> {
         match self.at(address, Request::get(LIST)).await {
             Err(error) if error.has_status(404) => self.list_of_earlier_release(address).await,
-            list => serde_json::from_value(list?).map_err(|_| Error::NoAnswer(vec![address])),
+            list => {
+                serde_json::from_value(list?).map_err(|_| Error::NoAnswer(Silence::at([address])))
+            }
         }
     }
 
@@ -259,7 +262,7 @@ impl Cluster {
                 // Nodes without marks carry nothing.
                 Err(out_of_reach())
             } else {
-                Err(Error::NoAnswer(Vec::new()))
+                Err(Error::NoAnswer(Silence::default()))
             }
         } else {
             self.carry(node, request.to(&target)).await
@@ -272,7 +275,7 @@ impl Cluster {
             | Err(Error::Refused {
                 status: 404, id: 0, ..
             }) => {
-                let silence = Error::NoAnswer(Vec::from_iter(self.address_of(node).await));
+                let silence = Error::NoAnswer(Silence::at(self.address_of(node).await));
                 Err(self
                     .known
                     .lock()
@@ -390,7 +393,13 @@ impl Cluster {
                 is_node.then_some(address).ok_or(())
             })
         };
-        let found = select_ok(named.chain(given).map(probe)).await;
+        let probes = Vec::from_iter(named.chain(given).map(probe));
+        // There are no seeds while the name in a profile does not resolve.
+        let found = if probes.is_empty() {
+            Err(())
+        } else {
+            select_ok(probes).await
+        };
         let way = found.map_or(Way::Relayed, |(address, _)| Way::Direct(address));
         self.known.lock().ways.insert(node.replica_id, way);
         way

@@ -16,6 +16,7 @@ use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls;
 
 use super::address::look_up_all;
+use super::error::Silence;
 use super::http::{PROBE_LIMIT, refusal};
 use super::link::{self, Client, Link, Stream};
 use super::nodes::{LIST, Way};
@@ -153,7 +154,7 @@ impl Cluster {
             .web
             .identity
             .get()
-            .ok_or(Error::NoAnswer(vec![address]))?;
+            .ok_or_else(|| Error::NoAnswer(Silence::at([address])))?;
         let dial = |name| {
             let stream = link::dial(address, None, ANSWER_LIMIT).map_err(broken)?;
             if self.list().tcp_tls {
