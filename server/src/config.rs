@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The file is the one of chapter 09. A boot is refused by the first problem; `biplane config
-//! check` shows all of them.
+//! check` shows all of them. It also fails for a near miss of a security key, of which a boot only
+//! warns.
 
 mod added;
 mod advertised;
@@ -21,9 +22,12 @@ mod environment;
 mod example;
 mod foreign;
 mod front;
+mod ineffective;
 mod key_variables;
 mod layers;
+pub(crate) mod link_security;
 pub(crate) mod log_filter;
+mod near_miss;
 mod problem;
 mod quic_address;
 mod replica_address;
@@ -197,15 +201,26 @@ impl Config {
 
     /// Finds every problem of a file's text with `variables` laid over it.
     pub fn check(text: &str, variables: &Variables) -> Checked {
+        let (mut checked, near_misses) = Self::inspect(text, variables);
+        if let Some(config) = &mut checked.config {
+            let warnings = near_misses.iter().map(ineffective::warning);
+            config.warnings.extend(warnings);
+        }
+        checked
+    }
+
+    /// The same, but returns the near misses of security keys apart from the warnings.
+    pub(crate) fn inspect(text: &str, variables: &Variables) -> (Checked, Vec<Problem>) {
         let mut problems = Problems::default();
         let mut warnings = variables.warnings().to_vec();
         warnings.extend(secrets::invisible(variables.of_iggy()));
         let mut table = layers::read(text, &mut problems);
         if !problems.found.is_empty() {
-            return Checked {
+            let checked = Checked {
                 config: None,
                 problems: problems.found,
             };
+            return (checked, Vec::new());
         }
         environment::overlay(&mut table, variables, &mut problems, &mut warnings);
         structure::check(&mut table, &mut problems, &mut warnings);
@@ -215,11 +230,11 @@ impl Config {
                 layers::remove(&mut table, array);
             }
         }
+        warnings.extend(ineffective::switched_off(&table));
         container::fill(&mut table, variables);
         layers::fill(&mut table, layers::defaults());
         let config = table.clone().try_into::<Self>();
         encryption::validate(&table, &mut problems);
-        warnings.extend(encryption::unused_key(&table));
         forget(&mut table);
         encryption::forget_misplaced_keys(&mut table);
         let config = match config {
@@ -241,10 +256,11 @@ impl Config {
                 None
             }
         };
-        Checked {
+        let checked = Checked {
             config,
             problems: problems.found,
-        }
+        };
+        (checked, problems.near_misses)
     }
 
     /// Wipes the secrets. Nothing asks for them once the keys are derived.
@@ -260,6 +276,12 @@ impl Config {
         let mut shown = self.effective.clone();
         (shown.iter_mut()).for_each(|(_, value)| secrets::hide_credentials(value));
         toml::to_string(&shown).unwrap_or_default()
+    }
+
+    /// Records the data folder that the node has opened, in the values in effect.
+    pub(crate) fn record_data_folder(&mut self, folder: &Path) {
+        let path = folder.display().to_string();
+        layers::put(&mut self.effective, "path", Value::String(path));
     }
 
     /// Notes what a listener was bound to, in the values in effect.

@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         "serve" => serve::run(&arguments(matches)),
         "dev" => outcome(dev::run(&arguments(matches))),
         "config" => {
-            config_path::run(matches).unwrap_or_else(|| config_command::run(&arguments(matches)))
+            config_path::run(matches).unwrap_or_else(|| config_command::run_matches(matches))
         }
         "bench" => outcome(bench::run_matches(matches)),
         "inspect" => inspect::run(&arguments(matches)),
@@ -53,6 +53,7 @@ fn main() -> ExitCode {
 fn command_line() -> Command {
     Cli::command()
         .mut_subcommand("bench", bench::complete)
+        .mut_subcommand("config", config_command::complete)
         .mut_subcommand("config", config_path::complete)
         .mut_subcommand("status", status::complete)
         .subcommands(commands::all())

@@ -2,6 +2,7 @@
 //! key of the configuration is one it reads, and every file that is named is where it should be.
 
 mod container;
+mod late_address;
 mod monitoring;
 mod systemd;
 
@@ -177,7 +178,7 @@ fn the_unit_starts_the_node_it_is_named_after() {
     let data = args.data.expect("a folder");
     assert!(data.starts_with(&state), "{}", data.display());
     assert_eq!(setting("ProtectSystem="), "strict");
-    let variable = setting("Environment=");
+    let variable = format!("IGGY_{}", setting("Environment=IGGY_"));
     let (name, value) = variable.split_once('=').expect("name and value");
     let checked = Config::check("", &Variables::of([(name.to_owned(), value.to_owned())]));
     let config = checked.config.expect("a configuration");

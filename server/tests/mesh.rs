@@ -10,5 +10,6 @@ mod faults;
 pub(crate) mod hostile;
 mod modes;
 mod nodes;
+mod switching;
 mod tapped;
 mod tls;

@@ -1,6 +1,7 @@
 //! What `biplane config check` and a boot make of settings and files from elsewhere: those of a
 //! later Apache Iggy, variables of other programs, `.env` files and certificates.
 
+mod near_misses;
 mod secrets;
 
 use std::fs;

@@ -75,13 +75,6 @@ pub(super) fn forget_misplaced_keys(table: &mut Table) {
     }
 }
 
-/// The warning of a key that is set while encryption is off. The table still has its secrets.
-pub(super) fn unused_key(table: &Table) -> Option<String> {
-    (key_of(table).is_some() && !layers::is_enabled(table, "encryption")).then(|| {
-        format!("{KEY} is set, but encryption.enabled is not: messages are stored unencrypted")
-    })
-}
-
 impl Variables {
     /// The key for encryption at rest, if there is a valid one.
     pub(crate) fn encryption_key(&self) -> Option<Zeroizing<[u8; 32]>> {

@@ -8,8 +8,11 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use super::foreign::{SettingClassifier, SettingEffect};
+use super::foreign::{
+    EXTERNAL_AUTH_TABLE, SettingClassifier, SettingEffect, is_below, variable_of,
+};
 use super::layers;
+use super::near_miss;
 use super::problem::{Place, Problems};
 use super::schema::{self, Kind};
 use super::secrets;
@@ -74,12 +77,16 @@ pub(super) fn overlay(
     replace_arrays(table, entries, problems);
     let classifier = SettingClassifier::of(table);
     for (name, text) in unknown {
-        let effect = classifier.variable(&name["IGGY_".len()..], text);
+        let rest = &name["IGGY_".len()..];
+        let effect = classifier.variable(rest, text);
+        let is_external = is_below(rest, EXTERNAL_AUTH_TABLE);
+        let intended = near_miss::intended_key(rest, &typed(text)).filter(|_| !is_external);
         let name = secrets::shown_name(name);
         match effect {
-            SettingEffect::Harmless(reason) => {
-                warnings.push(format!("{name} has no effect: {reason}"))
-            }
+            SettingEffect::Harmless(reason) => match intended {
+                Some(key) => add_near_miss(&name, key, problems),
+                None => warnings.push(format!("{name} has no effect: {reason}")),
+            },
             SettingEffect::Demand(rule) => {
                 let place = Place::Variable(name.clone());
                 problems.places.insert(name.clone(), place);
@@ -87,6 +94,38 @@ pub(super) fn overlay(
             }
         }
     }
+    for name in variables.names() {
+        // With the right variable set, the other one may be its source, as in a compose file.
+        let is_unset = |key: &&str| !variables.is_given(&format!("IGGY_{}", variable_of(key)));
+        if let Some(key) = behind_wrong_prefix(name).filter(is_unset) {
+            add_near_miss(&secrets::shown_name(name), key, problems);
+        }
+    }
+}
+
+/// Returns the security key of a variable such as `IGY_TCP_TLS_ENABLED` or
+/// `BIPLANE_TCP_TLS_ENABLED`. Those with any other prefix belong to other programs.
+fn behind_wrong_prefix(name: &str) -> Option<&'static str> {
+    if name.starts_with("IGGY_") {
+        return None;
+    }
+    let capitals = name.to_uppercase();
+    let (prefix, rest) = capitals.split_once(['_', '.', '-'])?;
+    if prefix == "BIPLANE" || strsim::osa_distance(prefix, "IGGY") <= 1 {
+        near_miss::misspelled(rest)
+    } else {
+        near_miss::misspelled(capitals.strip_prefix("IGGY")?)
+    }
+}
+
+fn add_near_miss(name: &str, key: &str, problems: &mut Problems) {
+    let place = Place::Variable(name.to_owned());
+    problems.places.insert(name.to_owned(), place);
+    let rule = format!(
+        "no key of the configuration has this name; did you mean IGGY_{}?",
+        variable_of(key)
+    );
+    problems.add_near_miss(name, rule);
 }
 
 fn replace_arrays(table: &mut Table, entries: BTreeMap<String, Value>, problems: &mut Problems) {

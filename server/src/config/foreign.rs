@@ -191,13 +191,13 @@ pub(super) fn variable_of(path: &str) -> String {
 }
 
 /// Whether a variable stands for this key, or for one in this table.
-fn is_below(name: &str, path: &str) -> bool {
+pub(super) fn is_below(name: &str, path: &str) -> bool {
     let rest = name.strip_prefix(&variable_of(path));
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
 }
 
 /// What a key and its variable have in common.
-fn letters(name: &str) -> String {
+pub(super) fn letters(name: &str) -> String {
     let letters = name.chars().filter(|letter| letter.is_alphabetic());
     letters.flat_map(char::to_uppercase).collect()
 }

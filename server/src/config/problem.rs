@@ -58,6 +58,8 @@ impl fmt::Display for Problem {
 pub(super) struct Problems {
     /// So far.
     pub(super) found: Vec<Problem>,
+    /// Unknown settings that were probably meant as security keys, and that refuse no boot.
+    pub(super) near_misses: Vec<Problem>,
     /// Where each value of the file and the environment was said, by its path with indices.
     pub(super) places: BTreeMap<String, Place>,
     /// The values of known keys as text, without those that may be secrets.
@@ -72,6 +74,16 @@ impl Problems {
             key: key.to_owned(),
             value: self.values.get(key).cloned(),
             rule: rule.into(),
+        });
+    }
+
+    /// Records that the unknown setting `key` was probably meant as a security key.
+    pub(super) fn add_near_miss(&mut self, key: &str, rule: String) {
+        self.near_misses.push(Problem {
+            place: self.place(key),
+            key: key.to_owned(),
+            value: None,
+            rule,
         });
     }
 

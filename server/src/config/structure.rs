@@ -5,6 +5,7 @@ use toml::{Table, Value};
 
 use super::foreign::{EXTERNAL_AUTH_TABLE, SettingClassifier, SettingEffect};
 use super::layers::{get, join, pattern};
+use super::near_miss;
 use super::problem::{Place, Problems};
 use super::schema::{self, Key, Kind};
 use super::secrets;
@@ -37,7 +38,10 @@ impl Checker<'_> {
             let Some(value) = table.get_mut(&name) else {
                 continue;
             };
-            if !self.keep(path, &below, value) {
+            if name.contains('.') && is_known(&pattern(&below)) {
+                self.quoted(&below);
+                table.remove(&name);
+            } else if !self.keep(path, &below, value) {
                 table.remove(&name);
             }
         }
@@ -86,15 +90,35 @@ impl Checker<'_> {
     /// Outside the closed tables even a demand is only a warning: files with one have booted.
     fn unknown(&mut self, parent: &str, path: &str, value: &Value) {
         let is_closed = schema::CLOSED.contains(&pattern(parent).as_str());
-        let warning = match self.classifier.key(&pattern(path), value) {
-            Some(SettingEffect::Demand(rule)) if is_closed => return self.problems.add(path, rule),
-            None if is_closed => return self.problems.add(path, "there is no such key"),
-            Some(SettingEffect::Harmless(reason)) => format!("{path} has no effect: {reason}"),
-            Some(SettingEffect::Demand(_)) | None => {
-                format!("{path} is not a key of this server and has no effect")
+        let no_such_key = |key| format!("there is no such key; did you mean {key}?");
+        let effect = self.classifier.key(&pattern(path), value);
+        match (effect, first_near_miss(path, value)) {
+            (Some(SettingEffect::Harmless(reason)), _) => {
+                let warning = format!("{path} has no effect: {reason}");
+                self.warnings.push(warning);
             }
-        };
-        self.warnings.push(warning);
+            (Some(SettingEffect::Demand(rule)), _) if is_closed => self.problems.add(path, rule),
+            (_, Some((_, key))) if is_closed => self.problems.add(path, no_such_key(key)),
+            (_, None) if is_closed => self.problems.add(path, "there is no such key"),
+            (_, Some((written, key))) => self.problems.add_near_miss(&written, no_such_key(key)),
+            (_, None) => {
+                let warning = format!("{path} is not a key of this server and has no effect");
+                self.warnings.push(warning);
+            }
+        }
+    }
+
+    /// Reports a known path in quotes, such as `"tls.enabled" = true` in `[http]`. To TOML that is
+    /// one name with a dot in it. Files with one have booted, so it refuses no boot.
+    fn quoted(&mut self, path: &str) {
+        let rule = "quotes make this one name, which is no key; remove the quotes";
+        let shape = pattern(path);
+        let mut keys = schema::keys().filter(|key| is_at_or_below(key.path, &shape));
+        if keys.any(near_miss::is_security_key) {
+            self.problems.add_near_miss(path, rule.to_owned());
+        } else {
+            self.warnings.push(format!("{path} has no effect: {rule}"));
+        }
     }
 
     /// Records the value for messages, too. Only a known key gets here: an unknown one may be a
@@ -149,6 +173,34 @@ impl Checker<'_> {
             }
         }
         true
+    }
+}
+
+fn is_at_or_below(key: &str, shape: &str) -> bool {
+    let rest = key.strip_prefix(shape);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}
+
+/// Whether the schema has a key or a table with this path.
+fn is_known(shape: &str) -> bool {
+    schema::keys().any(|key| is_at_or_below(key.path, shape))
+}
+
+/// Searches an unknown key or table for a setting that was probably meant as a security key.
+/// Returns the setting's path and that key.
+fn first_near_miss(path: &str, value: &Value) -> Option<(String, &'static str)> {
+    match value {
+        Value::Table(table) => {
+            // A table's switch says most about what was meant.
+            let (flags, others): (Vec<_>, Vec<_>) = table.iter().partition(|(_, it)| it.is_bool());
+            let mut entries = flags.into_iter().chain(others);
+            entries.find_map(|(name, value)| first_near_miss(&join(path, name), value))
+        }
+        Value::Array(entries) if entries.iter().any(Value::is_table) => entries
+            .iter()
+            .enumerate()
+            .find_map(|(index, entry)| first_near_miss(&format!("{path}[{index}]"), entry)),
+        _ => Some((path.to_owned(), near_miss::intended_key(path, value)?)),
     }
 }
 

@@ -146,6 +146,11 @@ impl Variables {
         self.named.contains_key(name) && !self.defaulted.contains(name)
     }
 
+    /// The names of all.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.named.keys().map(String::as_str)
+    }
+
     /// All whose name begins with `IGGY_`.
     pub(super) fn of_iggy(&self) -> impl Iterator<Item = (&str, &str)> {
         self.named

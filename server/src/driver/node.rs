@@ -18,6 +18,7 @@ mod diagnostics;
 pub(crate) mod encryption;
 mod event_loop;
 mod exports;
+pub(crate) mod late_address;
 mod limit_gauges;
 mod local;
 pub(crate) mod passwords;

@@ -17,6 +17,7 @@ mod link;
 mod listener;
 mod log_budget;
 mod outgoing;
+mod refusals;
 mod registry;
 mod socket;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use crate::driver::threads::Threads;
 pub(crate) use counters::MeshCounters;
 use counters::{LinkCounters, count};
 use log_budget::LogBudget;
+pub(crate) use refusals::Refusals;
 use registry::Registry;
 pub(crate) use socket::{ListenError, bind};
 
@@ -144,6 +146,7 @@ struct Shared {
     counters: MeshCounters,
     /// The counters of each peer, by replica id.
     links: Vec<LinkCounters>,
+    refusals: Arc<Refusals>,
     /// Limits the log lines that unauthenticated hosts cause.
     log_budget: LogBudget,
     /// For lines about links, which any host can cause where authentication is off.
@@ -189,6 +192,7 @@ impl Mesh {
         let replica_count = config.identity.replica_count;
         let registry = Registry::new(replica_count).with_queue_bytes_max(config.queue_bytes_max);
         let shared = Arc::new(Shared {
+            refusals: Arc::new(Refusals::new(&config)),
             config,
             registry,
             counters: MeshCounters::default(),
@@ -219,6 +223,11 @@ impl Mesh {
     /// The other nodes. Their hosts share the addresses that the mesh has found.
     pub(crate) fn peers(&self) -> Vec<Peer> {
         self.shared.config.peers.clone()
+    }
+
+    /// Why handshakes with peers fail.
+    pub(crate) fn refusals(&self) -> &Arc<Refusals> {
+        &self.shared.refusals
     }
 
     /// Queues `message` for `to`. Never waits; returns false when the frame was dropped.

@@ -1,61 +1,161 @@
 //! `biplane config`: a file's problems, all of them, and a file to begin with.
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use crate::config::{Config, Place, Variables, example, read_file};
-use crate::driver::net::tls::Findings;
+use clap::{ArgMatches, Args, Command, FromArgMatches as _};
+use serde_json::{Value, json};
+
+use crate::config::{Config, ConfigError, Place, Problem, Variables, example, read_file};
+use crate::driver::net::tls::{Findings, TlsError};
 use crate::tools::cli::ConfigCommand;
+use crate::tools::terminal::Format;
 use crate::tools::words::counted;
+
+const CHECK: &str = "check";
+
+// [`ConfigCommand::Check`] is released, and has a field for only the file.
+#[derive(Args)]
+struct CheckFlags {
+    /// Exit with 1 after a warning too
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl Default for CheckFlags {
+    fn default() -> Self {
+        Self {
+            strict: false,
+            format: Format { json: false },
+        }
+    }
+}
+
+/// Adds the flags that [`ConfigCommand`] lacks to `biplane config`.
+#[doc(hidden)]
+pub fn complete(config: Command) -> Command {
+    config.mut_subcommand(CHECK, |check| {
+        let about = check.get_about().cloned().unwrap_or_default();
+        CheckFlags::augment_args(check).about(about)
+    })
+}
+
+/// Runs a [`complete`] command line.
+#[doc(hidden)]
+pub fn run_matches(config: &ArgMatches) -> ExitCode {
+    let command = ConfigCommand::from_arg_matches(config).unwrap_or_else(|error| error.exit());
+    let flags = config.subcommand_matches(CHECK);
+    let flags = flags.map(CheckFlags::from_arg_matches).transpose();
+    let flags = flags.unwrap_or_else(|error| error.exit());
+    run_flags(&command, &flags.unwrap_or_default())
+}
 
 /// Runs the command. A file with problems, or one that cannot be read, ends with status 1.
 pub fn run(command: &ConfigCommand) -> ExitCode {
-    match command {
+    run_flags(command, &CheckFlags::default())
+}
+
+fn run_flags(command: &ConfigCommand, flags: &CheckFlags) -> ExitCode {
+    let file = match command {
         ConfigCommand::Example => {
             print!("{}", example());
-            ExitCode::SUCCESS
+            return ExitCode::SUCCESS;
         }
-        ConfigCommand::Check { file } => {
-            let read = Variables::of_process().and_then(|found| Ok((read_file(file)?, found)));
-            let (text, variables) = match read {
-                Ok(read) => read,
-                Err(error) => {
-                    eprintln!("biplane: {error}");
-                    return ExitCode::FAILURE;
-                }
+        ConfigCommand::Check { file } => file,
+    };
+    let report = match Report::of(file) {
+        Ok(report) => report,
+        Err(error) => {
+            eprintln!("biplane: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let passes = report.problem_count() == 0 && (report.warnings.is_empty() || !flags.strict);
+    flags.format.show(&report.json(passes), report.lines());
+    if passes {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
+}
+
+/// What the check of one file has found.
+struct Report {
+    file: PathBuf,
+    /// Of the settings, in the order of the file.
+    problems: Vec<Problem>,
+    certificate_problems: Vec<TlsError>,
+    warnings: Vec<String>,
+}
+
+impl Report {
+    fn of(file: &Path) -> Result<Self, ConfigError> {
+        let variables = Variables::of_process()?;
+        let (checked, near_misses) = Config::inspect(&read_file(file)?, &variables);
+        let mut problems = checked.problems;
+        problems.extend(near_misses);
+        problems.sort_by_key(|problem| line_of(problem).unwrap_or(usize::MAX));
+        let files = checked.config.as_ref().map(Findings::of);
+        let files = files.unwrap_or_default();
+        let mut warnings = Vec::from_iter(files.warnings.iter().map(TlsError::to_string));
+        warnings.extend(checked.config.into_iter().flat_map(|it| it.warnings));
+        Ok(Self {
+            file: file.to_owned(),
+            problems,
+            certificate_problems: files.problems,
+            warnings,
+        })
+    }
+
+    fn problem_count(&self) -> usize {
+        self.problems.len() + self.certificate_problems.len()
+    }
+
+    fn lines(&self) -> impl Iterator<Item = String> {
+        let summary = match (self.problem_count(), self.warnings.len()) {
+            (0, 0) => "no problem".to_owned(),
+            (0, warnings) => counted(warnings as u64, "warning"),
+            (problems, _) => counted(problems as u64, "problem"),
+        };
+        let problems = self.problems.iter().map(Problem::to_string);
+        problems
+            .chain(self.certificate_problems.iter().map(TlsError::to_string))
+            .chain(self.warnings.iter().map(|it| format!("warning: {it}")))
+            .chain([summary])
+            .map(|line| format!("{}: {line}", self.file.display()))
+    }
+
+    fn json(&self, passes: bool) -> Value {
+        let of_settings = self.problems.iter().map(|problem| {
+            let variable = match &problem.place {
+                Place::Variable(name) => Some(name),
+                _ => None,
             };
-            let checked = Config::check(&text, &variables);
-            let mut problems: Vec<_> = checked.problems.iter().collect();
-            problems.sort_by_key(|problem| match problem.place {
-                Place::Line(line) => line,
-                _ => usize::MAX,
-            });
-            for problem in problems {
-                println!("{}: {problem}", file.display());
-            }
-            let files = checked
-                .config
-                .as_ref()
-                .map(Findings::of)
-                .unwrap_or_default();
-            for problem in &files.problems {
-                println!("{}: {problem}", file.display());
-            }
-            for warning in &files.warnings {
-                println!("{}: warning: {warning}", file.display());
-            }
-            for warning in checked.config.iter().flat_map(|config| &config.warnings) {
-                println!("{}: warning: {warning}", file.display());
-            }
-            match checked.problems.len() + files.problems.len() {
-                0 => {
-                    println!("{}: no problem", file.display());
-                    ExitCode::SUCCESS
-                }
-                count => {
-                    println!("{}: {}", file.display(), counted(count as u64, "problem"));
-                    ExitCode::FAILURE
-                }
-            }
-        }
+            json!({
+                "message": problem.to_string(),
+                "key": Some(&problem.key).filter(|key| !key.is_empty()),
+                "line": line_of(problem),
+                "variable": variable,
+            })
+        });
+        let of_files = self.certificate_problems.iter().map(|problem| {
+            json!({ "message": problem.to_string(), "key": null, "line": null, "variable": null })
+        });
+        let warnings = self.warnings.iter().map(|it| json!({ "message": it }));
+        json!({
+            "file": self.file.to_string_lossy(),
+            "ok": passes,
+            "problems": Vec::from_iter(of_settings.chain(of_files)),
+            "warnings": Vec::from_iter(warnings),
+        })
+    }
+}
+
+fn line_of(problem: &Problem) -> Option<usize> {
+    match problem.place {
+        Place::Line(line) => Some(line),
+        _ => None,
     }
 }

@@ -1,5 +1,5 @@
 //! `biplane may-stop`: whether the cluster keeps its quorum without one node, and whether the
-//! certificates and the encryption keys let that node come back.
+//! certificates, the encryption keys and the security of replica links let that node come back.
 //!
 //! It asks `/health/ready` of the other nodes of the roster. That takes no login, so a stop hook
 //! works whatever has become of the passwords.
@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use super::deadline::parse_timeout;
 use super::terminal::Format;
 use super::words;
-use crate::config::{Config, Identity, KeyVariables, RosterNode, Variables};
+use crate::config::{Config, Identity, KeyVariables, RosterNode, Variables, link_security};
 use crate::core::boot::formats::CURRENT_CONFIG;
 use crate::driver::http::{Handed, Handover, Peers};
 use crate::driver::net::hosts::Host;
@@ -37,6 +37,9 @@ pub const NAME: &str = "may-stop";
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(500);
 const NEEDED: u8 = 3;
+const READY: &str = "/health/ready";
+/// A node answers this with 200 while it hears the metadata primary.
+const SERVING: &str = "/health/serving";
 
 #[derive(Args)]
 struct MayStopArgs {
@@ -63,8 +66,8 @@ struct MayStopArgs {
 pub fn command() -> clap::Command {
     MayStopArgs::augment_args(clap::Command::new(NAME)).about(
         "Check that a majority is ready without this node. Exit code 0: it may stop; 1: not \
-         checked; 3: the cluster needs it, or a certificate or an encryption key would keep it \
-         from coming back",
+         checked; 3: the cluster needs it, or a certificate, an encryption key or a change of \
+         cluster.auth or cluster.tls would keep it from coming back",
     )
 }
 
@@ -103,6 +106,7 @@ enum StopDecision {
     Needed,
     BadCertificate,
     BadKeys,
+    LinkSecurityChanges,
 }
 
 impl StopDecision {
@@ -116,6 +120,12 @@ impl StopDecision {
                 "encryption_keys",
                 "its next start would refuse these encryption keys. Correct them, or run this \
                  command with all of the node's IGGY_ENCRYPTION_ variables",
+            )),
+            Self::LinkSecurityChanges => Some((
+                "link_security",
+                "it could not rejoin, because nodes that differ in cluster.auth or cluster.tls \
+                 refuse each other. Undo the change, or restart all nodes together \
+                 (docs/security.md, \"Turn on authentication or TLS between nodes\")",
             )),
         }
     }
@@ -146,6 +156,51 @@ enum KeyCheck {
     Unchecked(String),
     /// With the start's error.
     Refused(String),
+}
+
+/// How the node's next start would change `cluster.auth.enabled` and `cluster.tls.enabled`.
+#[derive(Default)]
+struct LinkCheck {
+    /// A sentence for each change.
+    changes: Vec<String>,
+    /// What cannot be compared, with the reason.
+    unchecked: Vec<String>,
+}
+
+impl LinkCheck {
+    fn of(edited: &Config, running: Option<&Config>, own: &Variables, data: &Path) -> Self {
+        let mut check = Self::default();
+        let Some(running) = running else {
+            check.unchecked.push(
+                "changes of cluster.auth and cluster.tls, because this command cannot read the \
+                 running node's settings; pass --data"
+                    .to_owned(),
+            );
+            return check;
+        };
+        let text = std::fs::read_to_string(running_file(edited, data)).unwrap_or_default();
+        for change in link_security::changes(running, &text, edited, own) {
+            let key = change.key;
+            match change.hidden_variable {
+                Some(name) => check.unchecked.push(format!(
+                    "{key}, because the node may have the variable {name}, which this command lacks"
+                )),
+                None => check.changes.push(format!(
+                    "the restart would change {key} from {} to {}",
+                    !change.new_value, change.new_value
+                )),
+            }
+        }
+        check
+    }
+
+    /// Returns the warnings for a node that may stop.
+    fn into_unchecked(self) -> impl Iterator<Item = String> {
+        let changes = self.changes.into_iter().map(|change| {
+            format!("whether the other nodes agree: {change}, and this node does not serve now")
+        });
+        changes.chain(self.unchecked)
+    }
 }
 
 /// How one configuration reaches the nodes.
@@ -203,6 +258,7 @@ async fn check(
             return Ok(StopDecision::BadKeys);
         }
     };
+    let links = LinkCheck::of(&config, in_effect.as_ref(), &variables, &data);
     let mut verdict = StopDecision::Needed;
     let began = Instant::now();
     let time_left = || {
@@ -221,6 +277,11 @@ async fn check(
         let troubles = match majority {
             None => return Ok(verdict),
             Some(Ok(())) => {
+                // A node that does not serve may be the one that differs from the majority.
+                if !links.changes.is_empty() && is_serving(own.0, &ways).await {
+                    notes.set_problems(links.changes);
+                    return Ok(StopDecision::LinkSecurityChanges);
+                }
                 // This check has its own limits. Under `--timeout`, a silent peer that the
                 // majority does not need would turn a yes into a no.
                 let mut obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
@@ -233,6 +294,7 @@ async fn check(
                     let keys =
                         unchecked_keys.map(|why| format!("the encryption keys, because {why}"));
                     notes.unchecked.extend(files.chain(keys));
+                    notes.unchecked.extend(links.into_unchecked());
                     notes.problems.clear();
                     return Ok(StopDecision::MayStop);
                 }
@@ -317,7 +379,7 @@ fn is_out_of_reach(problem: &TlsError, sees_data_folder: bool) -> bool {
 async fn majority_without(own: u8, ways: &[(&[RosterNode], Peers)]) -> Result<(), Vec<String>> {
     let (roster, _) = ways[0];
     let others = roster.iter().filter(|node| node.replica_id != own);
-    let mut answers: FuturesUnordered<_> = others.map(|node| ask(node, ways)).collect();
+    let mut answers: FuturesUnordered<_> = others.map(|node| ask(node, READY, ways)).collect();
     let mut ready = 0;
     let mut troubles = Vec::new();
     while let Some(answer) = answers.next().await {
@@ -332,12 +394,24 @@ async fn majority_without(own: u8, ways: &[(&[RosterNode], Peers)]) -> Result<()
     Err(troubles)
 }
 
-/// Whether a node is ready, in any way that it answers.
-async fn ask(node: &RosterNode, ways: &[(&[RosterNode], Peers)]) -> Result<(), String> {
+async fn is_serving(replica: u8, ways: &[(&[RosterNode], Peers)]) -> bool {
+    let (roster, _) = ways[0];
+    match roster.iter().find(|node| node.replica_id == replica) {
+        Some(node) => ask(node, SERVING, ways).await.is_ok(),
+        None => false,
+    }
+}
+
+/// Whether a node passes the health check at `route`, in any way that it answers.
+async fn ask(
+    node: &RosterNode,
+    route: &'static str,
+    ways: &[(&[RosterNode], Peers)],
+) -> Result<(), String> {
     let mut answers = FuturesUnordered::new();
     for (roster, peers) in ways {
         let same = roster.iter().find(|row| row.replica_id == node.replica_id);
-        answers.extend(same.map(|row| readiness(row, peers)));
+        answers.extend(same.map(|row| readiness(row, route, peers)));
     }
     let mut trouble = format!("node {:?} does not answer", node.name);
     while let Some(answer) = answers.next().await {
@@ -350,12 +424,16 @@ async fn ask(node: &RosterNode, ways: &[(&[RosterNode], Peers)]) -> Result<(), S
     Err(trouble)
 }
 
-async fn readiness(node: &RosterNode, peers: &Peers) -> Option<Result<(), String>> {
+async fn readiness(
+    node: &RosterNode,
+    route: &'static str,
+    peers: &Peers,
+) -> Option<Result<(), String>> {
     // A silent name server must not use up the node's time to answer.
     let addresses = Host::new(&node.ip).resolve().await.ok()?;
     runtime::timeout(
         ANSWER_LIMIT,
-        readiness_at(addresses, node.ports.http, peers),
+        readiness_at(addresses, node.ports.http, route, peers),
     )
     .await?
 }
@@ -363,15 +441,20 @@ async fn readiness(node: &RosterNode, peers: &Peers) -> Option<Result<(), String
 async fn readiness_at(
     addresses: Vec<IpAddr>,
     port: u16,
+    route: &'static str,
     peers: &Peers,
 ) -> Option<Result<(), String>> {
-    let request = Handed::get("/health/ready");
+    let request = Handed::get(route);
     for ip in addresses {
         match peers.hand(SocketAddr::new(ip, port), &request).await {
             Handover::Answered(answer) if answer.status == 200 => return Some(Ok(())),
             Handover::Answered(answer) => {
                 let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-                return Some(Err(format!("{} {}", answer.status, body["reason"])));
+                let reasons = body["reasons"].as_array().into_iter().flatten();
+                let messages = reasons.filter_map(|reason| reason["message"].as_str());
+                let mut trouble = format!("{} {}", answer.status, body["reason"]);
+                trouble.extend(messages.map(|message| format!("; {message}")));
+                return Some(Err(trouble));
             }
             Handover::Untrusted(reason) => return Some(Err(format!("not trusted: {reason}"))),
             _ => {}

@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::thread;
@@ -13,9 +13,8 @@ use tracing::{error, info, warn};
 
 use crate::config::{Config, ConfigError, Identity, Variables};
 use crate::core::traces;
-use crate::driver::node::advice;
 use crate::driver::node::supervised::Report;
-use crate::driver::node::{BootError, Node, NodeEnd, Settings, StopHandle};
+use crate::driver::node::{BootError, Node, NodeEnd, Settings, StopHandle, advice, late_address};
 use crate::driver::observe;
 use crate::driver::observe::{LogFiles, LoggingError};
 use crate::driver::os::{runtime, signals};
@@ -111,7 +110,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     })
     .map_err(ServeError::Signals)?;
     let mut variables = Variables::of_process()?;
-    let config = Config::for_node(args.config.as_deref(), &mut variables)?;
+    let mut config = Config::for_node(args.config.as_deref(), &mut variables)?;
     // Before the folder is touched: a wrong id must not delete data.
     let identity = Identity::new(&config, args.replica_id)?;
     cpus::CpuPlan::of(&config, identity.replica.0).confine();
@@ -133,6 +132,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     if let Some(leftovers) = leftovers {
         leftovers.log("--fresh");
     }
+    log_data_folder(folder.path());
+    config.record_data_folder(folder.path());
     for warning in &config.warnings {
         warn!("{warning}");
     }
@@ -142,6 +143,7 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
             info!("configuration: {}", table.trim().replace('\n', ", "));
         }
     }
+    late_address::wait(&config, &identity, &variables)?;
     runtime::configure_for_node();
     let join_timeout = config.sharding.shutdown_join_timeout.0;
     let settings = Settings {
@@ -174,6 +176,22 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
             advice,
             status,
         }),
+    }
+}
+
+/// A wrong working directory or a missing mount shows as a new folder.
+fn log_data_folder(folder: &Path) {
+    let has_entries = |name| {
+        folder
+            .join(name)
+            .read_dir()
+            .is_ok_and(|mut it| it.next().is_some())
+    };
+    let path = folder.display();
+    if ["metadata", "streams"].into_iter().any(has_entries) {
+        info!(%path, "using an existing data folder");
+    } else {
+        info!(%path, "using a new data folder, which has no data yet");
     }
 }
 

@@ -282,6 +282,24 @@ impl Readiness {
         self
     }
 
+    /// Adds why a replica link fails to the reason of a metadata group that lacks its peers. That
+    /// `advice` replaces the general one about stopped nodes and the network.
+    pub(crate) fn with_link_failure(mut self, failure: &str, advice: &str) -> Self {
+        let codes = [
+            Unready::NoPrimary,
+            Unready::NoQuorum,
+            Unready::AwaitingPeers,
+        ];
+        let codes = codes.map(|why| why.code());
+        let lacks_peers =
+            |it: &&mut Reason| it.cause == Cause::Metadata && codes.contains(&it.code);
+        if let Some(reason) = self.reasons.iter_mut().find(lacks_peers) {
+            reason.message = format!("{}; {failure}", reason.message);
+            reason.advice = Some(advice.to_owned());
+        }
+        self
+    }
+
     pub(crate) fn reasons(&self) -> &[Reason] {
         &self.reasons
     }

@@ -174,6 +174,8 @@ fn node(page: &mut Page, report: &NodeReport) {
         "retention_blocked",
         "reload_failed",
         "certificate_expired",
+        "security_setting_ignored",
+        "link_refused",
         "sessions_full",
         "token_expires",
         "slow_link",

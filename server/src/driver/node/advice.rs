@@ -115,8 +115,10 @@ fn of_listen(source: &io::Error) -> &'static str {
              it), or choose another port"
         }
         ErrorKind::AddrNotAvailable => {
-            "the address does not belong to this host: correct it; to listen on all interfaces use \
-             0.0.0.0 in the transport's `address`"
+            "the address does not belong to this host: correct it, or start again once the host \
+             has it. To listen on all interfaces use 0.0.0.0 in the transport's `address`. If it \
+             is the node's roster ip, such as a public address behind NAT, set \
+             cluster.replica_bind_ip to an address of this host or to 0.0.0.0"
         }
         ErrorKind::PermissionDenied => {
             "ports below 1024 are privileged: choose a higher one, or give the process \

@@ -21,7 +21,7 @@ use super::questions::Questions;
 use super::read_turns::ReadTurns;
 use super::workers::Workers;
 use super::{Inbox, Node, root};
-use crate::config::{Config, Identity, KeyVariables, ListenerTls, Variables};
+use crate::config::{Config, Identity, KeyVariables, ListenerTls, Variables, link_security};
 use crate::core::boot::{self, formats};
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
@@ -121,7 +121,8 @@ impl Node {
         let written = || -> io::Result<()> {
             // A reader that waits for the file never sees half of it.
             let temporary = path.with_extension("toml.tmp");
-            let comment = KeyVariables::of(variables).to_comment();
+            let comment = KeyVariables::of(variables).to_comment()
+                + link_security::comment(variables).as_str();
             std::fs::write(&temporary, comment + config.effective_text().as_str())?;
             std::fs::rename(&temporary, &path)
         };
@@ -271,6 +272,7 @@ impl Node {
             node.key_watch = Some(encryption.watch(&node.folder, status, &worker_post)?);
         }
         *node.questions.status.restore.lock() = boot_folder::restore_id(node.folder.path());
+        node.questions.security_warnings = config.security_warnings();
         node.carry_out();
         node.listen(&mut config, doors, security, Inbound { first, rest })?;
         if let Some(web) = web.take() {
@@ -341,7 +343,10 @@ impl Node {
         let replica = self.identity.replica_listen_address(config)?;
         if let Some(listen) = replica {
             let config = mesh_config(config, &self.identity, listen, security, &self.listener);
-            self.mesh = Some(Mesh::start(config, peers)?);
+            let mesh = Mesh::start(config, peers)?;
+            let refusals = &self.questions.status.refusals;
+            refusals.get_or_init(|| Arc::clone(mesh.refusals()));
+            self.mesh = Some(mesh);
         }
         info!(
             node = %self.identity.replica,

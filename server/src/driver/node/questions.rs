@@ -32,6 +32,8 @@ pub(super) struct Questions {
     pub(super) exports: super::exports::Exports,
     /// Reports that wait until no other thread has a shard.
     pub(super) postponed: Vec<Question>,
+    /// See [`crate::config::Config::security_warnings`].
+    pub(super) security_warnings: Vec<String>,
     next_number: u64,
     corrupt_prepares_max: u64,
 }
@@ -253,6 +255,15 @@ impl Node {
         core.warnings
             .extend(reload::failures().into_iter().map(failed));
         core.warnings.extend(observe::log_space().warning());
+        let ignored = self.questions.security_warnings.iter().map(|text| {
+            let advice = "correct or remove the setting, run `biplane config check`, and restart";
+            OperatorWarning::new("security_setting_ignored", text.clone(), advice)
+        });
+        core.warnings.extend(ignored);
+        if let Some(mesh) = mesh {
+            core.warnings.extend(mesh.refusals().warnings());
+            core.reasons = mesh.refusals().explain(core.reasons);
+        }
         let peers = self.identity.roster.iter();
         let links: Vec<LinkReport> = peers
             .filter(|peer| peer.replica != self.identity.replica)

@@ -13,6 +13,7 @@ use biplane_vsr::Prng;
 use biplane_wire::Deframer;
 use tracing::{debug, warn};
 
+use super::refusals::Refusal;
 use super::{Shared, count, handshake, link, socket};
 use crate::driver::net::hosts::Peer;
 use crate::driver::os::runtime::{self, TcpStream};
@@ -125,6 +126,7 @@ async fn dial_once(target: &Peer, last: Option<Attempt>, shared: &Arc<Shared>) -
     };
     let connecting = connect(target, addresses, shared);
     let Some((stream, address)) = shared.unless_closing(connecting).await? else {
+        shared.refusals.record(peer, None);
         return Some(Attempt::Unreachable);
     };
     socket::tune(&stream);
@@ -140,6 +142,7 @@ async fn dial_once(target: &Peer, last: Option<Attempt>, shared: &Arc<Shared>) -
         }
         Err(error) => {
             count(&shared.counters.handshakes_failed);
+            shared.refusals.record(peer, Refusal::of_dial(&error));
             let (label, advice) = (error.label(), error.advice());
             warn!(%peer, %address, label, %error, advice, "replica handshake failed");
             Some(if error.is_refusal() {

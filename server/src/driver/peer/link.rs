@@ -13,6 +13,7 @@ use tracing::{debug, info, warn};
 
 use super::handshake::Connected;
 use super::outgoing::Waiting;
+use super::refusals::Refusal;
 use super::registry::{Link, Registration};
 use super::{PeerEvent, Shared, count};
 use crate::driver::net::stream::{Reader, Writer};
@@ -83,6 +84,7 @@ async fn serve(
         Registration::Refused => return,
     };
     count(&shared.counters.links_up);
+    shared.refusals.on_link_up(peer);
     let entry = shared
         .config
         .peers
@@ -111,6 +113,13 @@ async fn serve(
         Err(end) => end,
     };
     if shared.registry.retire(peer, &link) {
+        let is_unconfirmed = key.is_none() && !link.has_received_frame();
+        let refusal = match end {
+            LinkEnd::TlsPeer => Some(Refusal::TlsOffHere),
+            LinkEnd::Closed | LinkEnd::Io(_) if is_unconfirmed => Some(Refusal::Closed),
+            _ => None,
+        };
+        shared.refusals.on_link_down(peer, refusal);
         if let Some(withheld) = shared.link_log_budget.line() {
             info!(%peer, reason = %end, withheld, "replica disconnected");
         }

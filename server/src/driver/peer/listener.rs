@@ -14,6 +14,7 @@ use biplane_wire::Deframer;
 use tracing::{debug, warn};
 
 use super::handshake::{self, HandshakeError};
+use super::refusals::Refusal;
 use super::{Shared, count, link, socket};
 use crate::driver::net::hosts::Host;
 use crate::driver::net::stream::is_hang_up;
@@ -126,12 +127,26 @@ async fn greet(stream: TcpStream, address: SocketAddr, slot: Slot, shared: Arc<S
         }
         Some(Err(error)) => {
             count(&shared.counters.handshakes_failed);
+            record_refusal(&error, address, &shared);
             if let Some(withheld) = shared.log_budget.line() {
                 let (label, advice) = (error.label(), error.advice());
                 warn!(%address, label, %error, advice, withheld, "replica handshake failed");
             }
         }
         None => {}
+    }
+}
+
+/// A refused caller has not proved who it is, so its address must tell. Only replicas with a lower
+/// id dial this one.
+fn record_refusal(error: &HandshakeError, address: SocketAddr, shared: &Shared) {
+    let Some(refusal) = Refusal::of(error) else {
+        return;
+    };
+    for peer in &shared.config.peers {
+        if peer.replica < shared.config.identity.replica && peer.host.was_at(address.ip()) {
+            shared.refusals.record(peer.replica, Some(refusal));
+        }
     }
 }
 

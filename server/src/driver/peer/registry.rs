@@ -67,6 +67,10 @@ impl Link {
         self.frames.fetch_add(1, Ordering::Relaxed);
     }
 
+    pub(super) fn has_received_frame(&self) -> bool {
+        self.frames.load(Ordering::Relaxed) > 0
+    }
+
     fn tick(&self) -> LinkLoad {
         let traffic = self.socket.traffic();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

@@ -1,8 +1,8 @@
 //! What the HTTP listener needs of the node beside the client protocol (chapter 08).
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,7 @@ use crate::core::{
     Account, Credential, Evictee, Export, Exported, Identified, Input, MemberRow, Steering,
 };
 use crate::driver::os::runtime::Sender;
+use crate::driver::peer::Refusals;
 use crate::driver::queries::node_report::{NodeReport, Usage};
 
 /// A stream, topic or user by number or name.
@@ -176,9 +177,19 @@ pub(crate) struct Status {
     pub(crate) restore: Mutex<Option<String>>,
     /// When `biplane backup` last reported a complete run, in microseconds since the epoch; or 0.
     pub(crate) backed_up_at: AtomicU64,
+    /// Unset without clustering.
+    pub(crate) refusals: OnceLock<Arc<Refusals>>,
 }
 
 impl Status {
+    /// Adds the cause of failing replica links, which the core does not know.
+    pub(crate) fn explain(&self, readiness: Readiness) -> Readiness {
+        match self.refusals.get() {
+            Some(refusals) => refusals.explain(readiness),
+            None => readiness,
+        }
+    }
+
     /// View of the metadata group.
     pub(crate) fn view(&self) -> u32 {
         self.view.load(Ordering::Relaxed)

@@ -129,6 +129,16 @@ impl Deployment {
         command.output().expect("the command runs")
     }
 
+    /// Returns `biplane may-stop` for `node`, without the node's variables.
+    pub(crate) fn may_stop(&self, node: usize) -> Command {
+        let mut command = Command::new(&self.nodes[node].program);
+        command.args(["may-stop", "--replica-id", &node.to_string()]);
+        command.arg("--config").arg(self.config(node));
+        command.arg("--data").arg(self.data(node));
+        command.env("IGGY_ENV_PATH", self.folder().join("none.env"));
+        command
+    }
+
     /// Waits until `biplane status` against `node` exits 0.
     pub(crate) fn wait_status(&mut self, node: usize) {
         self.wait("biplane status to exit 0", |this| {

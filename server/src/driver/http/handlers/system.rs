@@ -76,7 +76,8 @@ impl Web {
 
     /// The node has all its data and a quorum.
     pub(super) fn ready(&self) -> Answer {
-        health("ready", &self.status.readiness())
+        let readiness = Readiness::clone(&self.status.readiness());
+        health("ready", &self.status.explain(readiness))
     }
 
     /// The node's report, for operators.
