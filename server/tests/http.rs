@@ -8,6 +8,7 @@ mod issuers;
 mod mock;
 mod official;
 mod page;
+mod refused_bodies;
 mod status;
 mod telemetry;
 mod tls;

@@ -4,6 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -267,6 +268,33 @@ fn the_manuals_configuration_deletes_once_and_passes_a_node_that_is_down() {
     site.produce("s a/b", "last\n");
     assert_eq!(site.run("consume s a/b"), "last\n");
     assert_eq!(delete(&site, ""), 204);
+}
+
+#[test]
+#[ignore = "needs nginx: scripts/test-long system"]
+fn the_manuals_configuration_passes_a_silent_host_and_the_largest_body() {
+    let mut site = Site::start(1);
+    site.run("topic create s a/b");
+    // A listener with a full backlog ignores new connections, as a host does that is off.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    socket2::SockRef::from(&silent).listen(0).unwrap();
+    let off = silent.local_addr().unwrap();
+    let connect = || TcpStream::connect_timeout(&off, Duration::from_millis(200)).ok();
+    let _backlog = Vec::from_iter(std::iter::from_fn(connect));
+
+    let node = site.cluster.ports(0).http.address;
+    let upstream = format!("server {off} max_fails=0; server {node} backup;");
+    let _nginx = Nginx::of_manual(&mut site, &upstream);
+    let message = json!({
+        "partitioning": { "kind": "balanced", "value": "" },
+        "messages": [{ "payload": "eHh4".repeat(499_000) }],
+    });
+    for (line, body) in [("POST /messages", message), ("GET ", Value::Null)] {
+        let began = Instant::now();
+        let status = status_of(&site, site.token(), line, &body);
+        assert!(status < 300, "{line}: {status}");
+        assert!(began.elapsed() < Duration::from_secs(15), "{line}");
+    }
 }
 
 #[test]

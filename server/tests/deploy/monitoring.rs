@@ -4,6 +4,7 @@ mod alerts;
 mod authorities;
 mod chains;
 mod consumers;
+mod key_types;
 mod panels;
 mod probes;
 mod promtool;

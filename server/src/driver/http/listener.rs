@@ -310,13 +310,17 @@ impl Connection {
     ) -> Result<(Vec<u8>, Option<RequestMemory>), Answer> {
         let limits = &self.web.limits;
         let too_large = || {
-            count(if limit == ANONYMOUS_REQUEST_MAX {
-                &limits.counts.anonymous_request_size
+            let (counter, name) = if limit == ANONYMOUS_REQUEST_MAX {
+                (
+                    &limits.counts.anonymous_request_size,
+                    "anonymous_request_size",
+                )
             } else {
-                &limits.counts.http_body_size
-            });
-            let reason = "The body is larger than this node accepts";
-            Answer::transport(413, "payload_too_large", reason).closing()
+                (&limits.counts.http_body_size, "http.max_request_size")
+            };
+            count(counter);
+            let reason = format!("The body is larger than the limit of {limit} bytes ({name})");
+            Answer::transport(413, "payload_too_large", &reason).closing()
         };
         if head
             .content_length
@@ -350,6 +354,10 @@ impl Connection {
             .read_bytes()
             .await
         {
+            Ok(body) if !body.is_empty() && is_encoded(conn) => {
+                let text = "`Content-Encoding` is not supported: send the body uncompressed";
+                Err(Answer::text(415, text).with("accept-encoding", "identity"))
+            }
             Ok(body) => Ok((body, memory)),
             Err(trillium_http::Error::Io(error))
                 if matches!(
@@ -366,6 +374,22 @@ impl Connection {
             Err(_) => Err(too_large()),
         }
     }
+}
+
+/// Whether the request has a `Content-Encoding` such as gzip, none of which the node decodes. Some
+/// clients put their character set there by mistake, and send plain JSON.
+fn is_encoded<T: Transport>(conn: &Conn<T>) -> bool {
+    const PLAIN: [&[u8]; 4] = [b"", b"identity", b"utf-8", b"utf8"];
+    let values = conn
+        .request_headers()
+        .get_values(KnownHeaderName::ContentEncoding);
+    let lines = values.into_iter().flatten().map(AsRef::<[u8]>::as_ref);
+    let mut codings = lines.flat_map(|line| line.split(|byte| *byte == b','));
+    codings.any(|coding| {
+        !PLAIN
+            .iter()
+            .any(|it| coding.trim_ascii().eq_ignore_ascii_case(it))
+    })
 }
 
 fn head_of<T: Transport>(conn: &Conn<T>, peer: SocketAddr) -> Head {

@@ -157,8 +157,16 @@ fn read_chain(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'stat
 
 fn read_key(key: &'static str, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     // The error of the parser could quote what it stumbled over, so it is not passed on.
-    PrivateKeyDer::from_pem_slice(&read(key, path)?)
-        .map_err(|_| invalid(key, path, "holds no private key in PEM form"))
+    let private = PrivateKeyDer::from_pem_slice(&read(key, path)?)
+        .map_err(|_| invalid(key, path, "holds no private key in PEM form"))?;
+    // The later check of the pair would blame the certificate for this.
+    let unsupported = "holds a private key that is damaged or of an unsupported type; use ECDSA \
+                       P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
+    let loaded = provider()
+        .key_provider
+        .load_private_key(private.clone_key());
+    loaded.map_err(|_| invalid(key, path, unsupported))?;
+    Ok(private)
 }
 
 fn invalid(key: &'static str, path: &Path, reason: impl Into<String>) -> TlsError {
