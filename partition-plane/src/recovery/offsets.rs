@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use super::error::Unreadable;
 use super::{Folder, RECORD_BYTES_MAX, Recovered, scan};
+use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::consumer_offsets::{self, ConsumerKey, FileValue};
 use crate::format::paths::{CONSUMERS, GROUPS, TOMBSTONE};
 use crate::format::removal;
@@ -80,10 +81,6 @@ impl Folder<'_> {
     ) -> Result<(), Unreadable> {
         let path = self.paths.offset(key);
         let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
-        // A crash may leave a new file empty. That cannot happen under the `persisted` policy,
-        // which needs a prepare log: there a file gets its name only after its sync.
-        let may_be_unwritten =
-            !is_listed && !self.options.stopped_cleanly && !self.spec.options.needs_prepare_log();
         if let FileValue::Offset(offset) = consumer_offsets::decode_file(&bytes) {
             // With the `replicated` policy, an offset may be ahead of the messages that survived,
             // so it is lowered to their end.
@@ -91,7 +88,7 @@ impl Folder<'_> {
             found
                 .offsets
                 .push((key, key.clamp_to_end(offset, end).unwrap_or(0)));
-        } else if bytes.is_empty() && may_be_unwritten {
+        } else if bytes.iter().all(|byte| *byte == 0) && self.may_be_unwritten(is_listed)? {
             // The crash came between the creation of the file and its first write or sync.
             found.fixups.push(removal::discard(path));
         } else {
@@ -101,5 +98,17 @@ impl Folder<'_> {
             found.faults.lost_consumer_offsets.insert(key);
         }
         Ok(())
+    }
+
+    /// Whether a crash can explain an offset file that is empty or has only zeros.
+    fn may_be_unwritten(&self, is_listed: bool) -> Result<bool, Unreadable> {
+        // Under the `persisted` policy a file gets its name only after its sync.
+        if self.options.stopped_cleanly || self.spec.options.needs_prepare_log() {
+            return Ok(false);
+        }
+        // A partition with checkpoints keeps no tombstones. So if an offset is deleted and stored
+        // again, the table still lists the old file while the new one is unsynced. A start rewrites
+        // the file from the checkpoint.
+        Ok(!is_listed || self.disk.len(&self.paths.file(CHECKPOINTS_FILE))? > Some(0))
     }
 }
