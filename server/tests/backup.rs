@@ -27,6 +27,7 @@ mod new_beginnings;
 mod offsets;
 mod owners;
 mod power;
+mod power_cuts;
 mod readers;
 mod real_folders;
 mod refusals;

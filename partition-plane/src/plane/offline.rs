@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use biplane_journal::{
-    DiskError, DiskPath, DiskView, SuperblockCopy, SuperblockRecord, encode_superblock, read_file,
+    DiskError, DiskPath, DiskView, Overlay, SuperblockCopy, SuperblockRecord, encode_superblock,
+    read_file,
 };
 use biplane_wire::{
     Checksum, GroupId, Message, Op, PrepareHeader, ReplicaId, RoutedRequestHeader, View, prepare,
@@ -202,6 +203,13 @@ impl<'a> StoppedNode<'a> {
         self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_log_records(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
+        // A suspect segment has damage that a start would not take for a torn write.
+        if !stopped_cleanly && self.may_lose_writes(spec) && found.faults.suspects.is_empty() {
+            for it in &mut damage {
+                let first = it.offsets.as_ref().map(|offsets| offsets.start);
+                it.is_unsynced = first >= Some(found.manifest.synced.next);
+            }
+        }
         if let Some(active) = found.segments.last().filter(|_| !stopped_cleanly) {
             // The index of the active segment is not synced, so a power cut can garble it.
             let index = index_name(active.start);
@@ -229,6 +237,23 @@ impl<'a> StoppedNode<'a> {
             lost.offsets = Some(end..u64::MAX);
         }
         Ok(damage)
+    }
+
+    /// Whether the node acknowledges messages that neither its disk nor a peer has yet.
+    fn may_lose_writes(&self, spec: &GroupSpec) -> bool {
+        self.identity.replica_count == 1 && !spec.options.needs_prepare_log()
+    }
+
+    /// Returns the offset at which a partition continues whose files end at `end`. After a loss of
+    /// unsynced messages that is the end of its lease, as at a start, because the node may have
+    /// assigned later offsets than its files show.
+    fn next_offset(&self, spec: &GroupSpec, found: &Recovered, end: u64) -> u64 {
+        let written = found.lost_messages_end.unwrap_or(0).max(end);
+        if !self.may_lose_writes(spec) || written == end && found.skipped_from.is_none() {
+            return end;
+        }
+        let row = self.shared.registry.row(spec.group, spec.created_revision);
+        written.max(row.and_then(|row| row.lease_end()).unwrap_or(0))
     }
 
     /// Whether the prepare log ends below the recorded commit point. Damage to its last write looks
@@ -287,7 +312,8 @@ impl<'a> StoppedNode<'a> {
     /// Passes the batches of a partition to `sink` in order: first those in the segments, then
     /// those that are only in a log or were saved by the last stop. It includes ops that the node
     /// does not know to be committed, because the primary may have acknowledged them. The result is
-    /// complete only if [`StoppedNode::verify`] finds no damage.
+    /// complete only if [`StoppedNode::verify`] finds no damage. The offsets of lost unsynced
+    /// messages are skipped.
     ///
     /// # Errors
     ///
@@ -330,13 +356,17 @@ impl<'a> StoppedNode<'a> {
         }
         if marker.is_none() {
             contents.offsets.extend(found.committed_offsets());
+            // A start overwrites torn writes with gap batches, and keeps the batches behind them.
+            let fixups = Overlay::of(&found.fixups);
+            let view = fixups.view(self.view);
             for segment in &found.segments {
                 let path = Paths::new(key).log(segment.start);
-                if self.read_segment(&path, segment, sink)?.is_break() {
+                if Self::read_segment(&view, &path, segment, sink)?.is_break() {
                     return Ok(contents);
                 }
                 contents.end = segment.next;
             }
+            contents.end = self.next_offset(spec, &found, contents.end);
         }
         for prepare in &log[marker.map_or(0, |at| at + 1)..] {
             if replay(prepare, &mut contents, sink)?.is_break() {
@@ -347,7 +377,7 @@ impl<'a> StoppedNode<'a> {
     }
 
     fn read_segment(
-        &self,
+        view: &dyn DiskView,
         path: &DiskPath,
         segment: &Segment,
         sink: &mut Sink<'_>,
@@ -356,7 +386,7 @@ impl<'a> StoppedNode<'a> {
         let mut buffer = Vec::new();
         while position < segment.size {
             buffer.resize(wanted.min(segment.size - position) as usize, 0);
-            let read = self.view.read(path, position, &mut buffer);
+            let read = view.read(path, position, &mut buffer);
             let mut rest = &buffer[..read.map_err(|error| error.to_string())?];
             let start = position;
             while let Ok(header) = batch::verify_first(rest)

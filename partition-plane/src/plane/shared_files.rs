@@ -69,7 +69,7 @@ impl LossDetector {
             return;
         }
         cx.files.take_over(files);
-        cx.files.tail_log.report(&mut cx.findings);
+        cx.files.tail_log.report(&cx.options, &mut cx.findings);
         if let Some(reason) = cx.files.registry.discard_damage() {
             // Any partition may have been marked as amnesic in it.
             tracing::error!(%reason, "the registry is damaged; partitions recover from the peers");

@@ -273,6 +273,9 @@ pub struct Damage {
     pub offsets: Option<Range<u64>>,
     /// Whether other files have all the content of this one, so that no data is missing.
     pub is_redundant: bool,
+    /// Whether a node without peers crashed before it had recorded these messages as synced. A
+    /// start gives them up by itself.
+    pub is_unsynced: bool,
 }
 
 impl Damage {
@@ -282,6 +285,7 @@ impl Damage {
             file: segments::log_name(hole.segment),
             offsets: Some(hole.offsets.clone()),
             is_redundant: false,
+            is_unsynced: false,
         }
     }
 
@@ -291,6 +295,7 @@ impl Damage {
             file,
             offsets: None,
             is_redundant: false,
+            is_unsynced: false,
         }
     }
 }

@@ -69,8 +69,8 @@ struct RestoreArgs {
     /// The node's data folder: new, empty or a standby; wins over the `path` key
     #[arg(long)]
     data: Option<PathBuf>,
-    /// Leave out the unreadable ends of partitions in a copy that an earlier release wrote. A crash
-    /// leaves those too
+    /// Leave out the ends of partitions that a crash has left unreadable in the copy of a node, and
+    /// list their offsets. Those messages are lost
     #[arg(long)]
     drop_damaged_tails: bool,
     /// Leave out the messages in damaged or missing files of a backup, and list their offsets.
@@ -169,13 +169,17 @@ impl RestoreError {
         let state = match finding.severity {
             Severity::Unread => return Self::Unread(finding.text.clone()),
             Severity::Removed => return Self::Removed(finding.text.clone()),
-            Severity::Incomplete => "incomplete",
+            Severity::Incomplete | Severity::Unsynced => "incomplete",
+            Severity::Leftover => "inconsistent",
             Severity::Misplaced => "misplaced",
             Severity::Data | Severity::Tail | Severity::Bookkeeping => "damaged",
         };
         let text = finding.describe(&source.metadata.state);
         let advice = match (finding.severity, &source.origin) {
-            (Severity::Tail, _) => " (--drop-damaged-tails leaves these offsets out)",
+            (Severity::Tail | Severity::Unsynced, _) => {
+                " (--drop-damaged-tails leaves these offsets out)"
+            }
+            (Severity::Leftover, _) => " (copy it again with `rsync -a --delete`)",
             (_, Origin::Backup { .. }) => {
                 " (--accept-damage restores the rest, and lists the gaps)"
             }
@@ -371,7 +375,7 @@ fn complete(
     let mut left_out = Vec::new();
     let mut accept = |finding: &Finding| {
         let is_accepted = match finding.severity {
-            Severity::Tail => args.drop_damaged_tails,
+            Severity::Tail | Severity::Unsynced => args.drop_damaged_tails,
             _ => args.accept_damage,
         };
         if is_accepted {

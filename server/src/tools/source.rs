@@ -86,6 +86,10 @@ pub(super) enum Severity {
     Data,
     /// The end of a partition cannot be read. A crash of an earlier release leaves that too.
     Tail,
+    /// A single node has lost these messages in a crash, before it had synced them.
+    Unsynced,
+    /// The folder seems to have files of an earlier copy beside those of a later one.
+    Leftover,
     /// Damage to a file that a restore does not need.
     Bookkeeping,
     /// Nothing is damaged, but the node had not received all of it yet.
@@ -103,6 +107,8 @@ impl Severity {
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::Data | Self::Tail | Self::Bookkeeping => "damaged",
+            Self::Unsynced => "unsynced",
+            Self::Leftover => "leftover",
             Self::Misplaced => "misplaced",
             Self::Incomplete => "incomplete",
             Self::Unread | Self::Removed => "unreadable",

@@ -187,6 +187,10 @@ fn advice<'a>(source: &Source<'_>, problems: &[Finding], repair: &'a str) -> &'a
     let has = |severity| problems.iter().any(|problem| problem.severity == severity);
     if matches!(source.origin, Origin::Backup { .. }) {
         repair
+    } else if has(Severity::Leftover) {
+        "Copy the folder of the stopped node again with `rsync -a --delete DIR/ COPY/`, since \
+         other old files may be left too. If this folder is no copy, start the node: it fetches \
+         what it lacks from its peers."
     } else if has(Severity::Data) || has(Severity::Tail) || has(Severity::Bookkeeping) {
         "In a cluster, start the node: it repairs itself from its peers when a poll or the scrub \
          meets the damage. To scrub now, set IGGY_PARTITION_SCRUB_INTERVAL=1s for that start. If \
@@ -194,6 +198,9 @@ fn advice<'a>(source: &Source<'_>, problems: &[Finding], repair: &'a str) -> &'a
          accept-damage STREAM/TOPIC/PARTITION`."
     } else if has(Severity::Misplaced) {
         "No file is damaged. Follow the advice for each directory before you start the node."
+    } else if has(Severity::Unsynced) {
+        "No synced message is missing. The node starts on this folder, and skips those offsets. \
+         `biplane restore --drop-damaged-tails` does the same."
     } else {
         "Start the node: it fetches the rest from its peers."
     }

@@ -84,9 +84,17 @@ impl TailLog {
     }
 
     /// Reports the damaged and the quarantined files that were found at the start.
-    pub(crate) fn report(&self, findings: &mut Findings) {
+    pub(crate) fn report(&self, options: &RecoveryOptions, findings: &mut Findings) {
+        // A clean stop removes the log, unless a partition never opened. The loss counts even so,
+        // because the mark of the clean stop may be the file that is left over.
+        let cause = if options.stopped_cleanly {
+            "the tail log is damaged although a clean stop removes it with its tail.manifest, so \
+             this folder was probably copied over an earlier copy, as by rsync without --delete"
+        } else {
+            "the tail log is damaged"
+        };
         for (path, reason) in self.recovered_records.damage() {
-            tracing::error!(%reason, "the tail log is damaged; peers that have its ops send them");
+            tracing::error!(%reason, "{cause}; peers that have its ops send them");
             findings.scrub.found += 1;
             findings.record_loss(Loss::of_shared_file(path));
         }

@@ -4,6 +4,7 @@
 
 use biplane_partition_plane::Loss;
 use biplane_vsr::constants::ticks_from_secs;
+use biplane_wire::GroupId;
 use tracing::warn;
 
 /// The most log lines in one period. A power cut can affect every partition at once.
@@ -35,7 +36,14 @@ impl Losses {
         }
         self.total += 1;
         self.recent += 1;
-        if self.recent <= LINES_MAX {
+        if self.recent > LINES_MAX {
+            return;
+        }
+        // The loss of a file that all partitions share carries the id of the metadata group,
+        // although the metadata is not affected.
+        if loss.group == GroupId::METADATA {
+            warn!(group = "all", "messages may have been lost: {loss}");
+        } else {
             warn!(group = %loss.group, ?name, "messages may have been lost: {loss}");
         }
     }

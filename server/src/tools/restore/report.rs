@@ -1,5 +1,8 @@
 //! What a restore says when it has finished a folder.
 
+use std::collections::BTreeSet;
+
+use biplane_wire::GroupId;
 use serde_json::{Value, json};
 
 use super::cuts::Piece;
@@ -8,7 +11,7 @@ use super::record::Record;
 use super::{Node, keys};
 use crate::tools::archive::generations::Generation;
 use crate::tools::files::FileError;
-use crate::tools::source::{Finding, Origin, Source};
+use crate::tools::source::{Finding, Origin, Severity, Source};
 use crate::tools::words;
 
 const RESTART: &str = "Its offsets are given out again, so restart every consumer that has read \
@@ -28,6 +31,7 @@ impl Report<'_> {
     pub(super) fn show(&self) -> Result<(), FileError> {
         let is_encrypted = self.source.key_fingerprint()?.is_some();
         let mut lines = vec![self.summary(is_encrypted)];
+        lines.extend(self.skipped_offsets());
         lines.extend(self.forecast.lines());
         lines.extend(self.next_steps());
         self.node.format.show(&self.to_json(is_encrypted), lines);
@@ -40,7 +44,11 @@ impl Report<'_> {
     fn to_json(&self, is_encrypted: bool) -> Value {
         let manifest = self.source.manifest();
         let state = Some(&self.source.metadata.state);
-        let left_out = Vec::from_iter(self.left_out.iter().map(|gap| gap.to_json(state)));
+        let left_out = Vec::from_iter(self.left_out.iter().map(|gap| {
+            let mut row = gap.to_json(state);
+            row["next_offset"] = json!(gap.group.and_then(|group| self.next_offset(group)));
+            row
+        }));
         json!({
             "source": self.source.title,
             "generation": manifest.map(|manifest| manifest.generation().to_string()),
@@ -84,6 +92,25 @@ impl Report<'_> {
             self.node.data.display(),
             words::bytes(self.copied_bytes),
         )
+    }
+
+    /// Says where the partitions continue that have lost unsynced messages.
+    fn skipped_offsets(&self) -> Vec<String> {
+        let is_unsynced = |gap: &&Finding| gap.severity == Severity::Unsynced;
+        let unsynced = self.left_out.iter().filter(is_unsynced);
+        let groups = BTreeSet::from_iter(unsynced.filter_map(|gap| gap.group));
+        let line = |group| {
+            Some(format!(
+                "skipped: {} continues at offset {}, above the offsets of its lost messages",
+                words::partition(&self.source.metadata.state, group),
+                self.next_offset(group)?
+            ))
+        };
+        groups.into_iter().filter_map(line).collect()
+    }
+
+    fn next_offset(&self, group: GroupId) -> Option<u64> {
+        Some(self.record.partitions.get(&group.0)?.end)
     }
 
     fn next_steps(&self) -> Vec<String> {

@@ -19,7 +19,7 @@ use biplane_partition_plane::recovery::{NodeIdentity, kept_writes};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
-use super::Severity::{Bookkeeping, Data, Incomplete, Misplaced, Tail};
+use super::Severity::{Bookkeeping, Data, Incomplete, Leftover, Misplaced, Tail, Unsynced};
 use super::older::{self, WithoutDerived};
 use super::{Finding, Foreign, Origin, Partitions, Source, SourceError};
 use crate::core::boot::{self, formats};
@@ -30,6 +30,7 @@ use crate::tools::progress::Progress;
 
 const SNAPSHOT: &str = "metadata/snapshot.bin";
 const JOURNAL: &str = "metadata/journal.wal";
+const TAIL_MANIFEST: &str = "streams/tail.manifest";
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 
 struct Node<'a> {
@@ -102,21 +103,37 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     let shared = partitions.shared_damage();
     findings.extend(shared.map(|text| Finding::new(Bookkeeping, None, text)));
     let foreign = Foreign::find(path, &metadata.state);
+    let stopped_cleanly =
+        !formats::ignored_clean_stop(&outdated) && path.join(boot::CLEAN_STOP).exists();
     let of_tail = partitions.tail_damage();
-    findings.extend(of_tail.map(|text| Finding::new(Data, None, text)));
+    findings.extend(of_tail.map(|text| tail_finding(path, text, stopped_cleanly)));
     Ok(work(Source {
         title: format!("data folder of node {replica} of {replica_count}"),
         origin: Origin::Node(path),
         metadata,
         findings,
         partitions: &Node {
-            stopped_cleanly: !formats::ignored_clean_stop(&outdated)
-                && path.join(boot::CLEAN_STOP).exists(),
+            stopped_cleanly,
             view: &view,
             partitions,
             foreign,
         },
     }))
+}
+
+/// A clean stop removes the tail log with its manifest, unless a partition never opened. So a
+/// manifest beside the mark of a clean stop is usually from another time than that mark.
+fn tail_finding(root: &Path, damage: &str, stopped_cleanly: bool) -> Finding {
+    if !(stopped_cleanly && root.join(TAIL_MANIFEST).exists()) {
+        return Finding::new(Data, None, damage);
+    }
+    let text = format!(
+        "{TAIL_MANIFEST} lies beside {}, although a clean stop removes it, and does not match the \
+         tail log ({damage}). The folder was probably copied over an earlier copy, as by rsync \
+         without --delete",
+        boot::CLEAN_STOP
+    );
+    Finding::new(Leftover, None, text)
 }
 
 /// Checks the files with writes that the prepare logs lack. Returns the kept writes, which a start
@@ -286,13 +303,19 @@ impl Node<'_> {
             Err(text) => findings.push(found(Data, &text)),
             Ok(damage) => findings.extend(damage.into_iter().map(|it| {
                 let severity = match &it.offsets {
+                    _ if it.is_unsynced => Unsynced,
                     Some(offsets) if offsets.end == u64::MAX => Tail,
                     None if it.is_redundant || it.file.ends_with(".index") => Bookkeeping,
                     _ => Data,
                 };
+                let cause = if it.is_unsynced {
+                    " lacks them, since the node crashed before it had synced them"
+                } else {
+                    ""
+                };
                 Finding {
                     offsets: it.offsets,
-                    ..found(severity, &it.file)
+                    ..found(severity, &format!("{}{cause}", it.file))
                 }
             })),
         }
@@ -334,7 +357,7 @@ impl Partitions for Node<'_> {
         let mut findings = self.findings(spec, &mut |_| {}).into_iter();
         let is_fatal = |finding: &Finding| match finding.severity {
             Bookkeeping => false,
-            Tail => !accept(finding),
+            Tail | Unsynced => !accept(finding),
             _ => true,
         };
         match findings.find(is_fatal) {

@@ -105,11 +105,9 @@ fn tell(source: &Source<'_>, summary: &Summary<'_>) {
     words::say(format_args!(
         "The {title} has {problems}; checked {partitions}, {bytes}."
     ));
-    if source
-        .findings
-        .iter()
-        .any(|it| it.severity != Severity::Bookkeeping)
-    {
+    let may_hide_partitions =
+        |it: &Finding| !matches!(it.severity, Severity::Bookkeeping | Severity::Leftover);
+    if source.findings.iter().any(may_hide_partitions) {
         words::say("Only the partitions that the readable metadata names were checked.");
     }
     words::say(advice);
