@@ -239,6 +239,8 @@ mod log {
     pub(crate) mod partition;
     pub(crate) mod receipts;
     pub(crate) mod resident;
+    // When this process has stamped messages, by a clock that cannot be set.
+    pub(crate) mod stamp_times;
     pub(crate) mod state;
     pub(crate) mod stats;
     #[cfg(test)]

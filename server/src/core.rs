@@ -222,6 +222,7 @@ impl Core {
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
+            Input::SinceBoot(micros) => self.shards.set_since_boot(micros),
             Input::Syncs(totals) => self.backlog.set_sync_totals(totals),
             Input::Unwritten(bytes) => self.shards.set_unread_reply_bytes(bytes),
             Input::Threads(threads) => self.shards.set_threads(threads),

@@ -193,6 +193,11 @@ impl PlanesNode {
         self.results.extend(inputs);
     }
 
+    /// Gives the node its time since boot with the next tick.
+    pub(crate) fn observe_since_boot(&mut self, micros: u64) {
+        self.results.push(Input::SinceBoot(micros));
+    }
+
     pub(crate) fn suffer(&mut self, mishap: Mishap, ticks: u64) {
         self.mishaps.begin(mishap, self.core.tick() + ticks);
     }

@@ -30,6 +30,7 @@ use crate::log::lease::Lease;
 use crate::log::message_status::{SegmentOverlap, StoredMessageStatus};
 use crate::log::receipts::Receipts;
 use crate::log::resident::{MessageSource, Resident};
+use crate::log::stamp_times::StampTimes;
 use crate::log::unapplied::Unapplied;
 
 /// The offsets of one partition's log, and its applied ops in memory.
@@ -45,6 +46,7 @@ pub(crate) struct LogState {
     /// only journal repair.
     pub(crate) retained_from: u64,
     pub(crate) drop_markers: DropMarkers,
+    pub(crate) stamp_times: StampTimes,
     /// A purge or a state transfer has already produced the state as of this op, so applying the
     /// ops up to it changes no messages or consumer offsets.
     pub(crate) no_effect_through: Op,
@@ -130,6 +132,7 @@ impl LogState {
             committed_next: 0,
             retained_from: 0,
             drop_markers: DropMarkers::default(),
+            stamp_times: StampTimes::default(),
             no_effect_through: Op::ZERO,
             has_pending_purge: false,
             log_storage: LogStorage::SingleNode,
@@ -383,6 +386,8 @@ impl vsr::Plane for LogState {
             self.next_offset = meta.next_offset();
             self.unapplied
                 .batch(header.op(), meta.base_offset, self.next_offset);
+            self.stamp_times
+                .on_stamped(meta.base_offset..self.next_offset, header.timestamp());
         } else {
             self.record_marker(header, body);
         }

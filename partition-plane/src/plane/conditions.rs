@@ -20,6 +20,10 @@ use crate::node::disk::write_backlog::DiskPace;
 pub struct Conditions {
     /// This node's wall clock, in microseconds since the Unix epoch.
     pub wall_micros: u64,
+    /// The microseconds since any fixed moment, by a clock that cannot be set and that runs on
+    /// while the machine is suspended, such as Linux's `CLOCK_BOOTTIME`. With it, a jump of the
+    /// wall clock expires no message early that this plane has stamped.
+    pub since_boot_micros: Option<u64>,
     /// Whether the plane or the host coordinates.
     pub coordination: Coordination,
     /// What the other replicas understand.
@@ -78,6 +82,7 @@ impl Conditions {
     pub fn new(wall_micros: u64, coordination: Coordination) -> Self {
         Self {
             wall_micros,
+            since_boot_micros: None,
             coordination,
             features: Features::ALL,
             is_disk_full: false,

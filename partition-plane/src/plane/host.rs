@@ -188,6 +188,9 @@ impl PartitionPlane {
     fn apply_conditions(&mut self, conditions: &Conditions) {
         let features = conditions.features;
         self.cx.retention.uses_drop_markers = features.retention_markers;
+        if let Some(micros) = conditions.since_boot_micros {
+            self.cx.retention.set_since_boot(micros);
+        }
         self.change_jumps(features.jumps && self.cx.is_replicated());
         self.cx.fingerprints.are_in_prepares = features.fingerprints;
         self.cx.peers.all_support_sums = features.segment_sums;

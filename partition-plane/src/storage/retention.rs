@@ -109,6 +109,8 @@ impl Retention {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
+        let elapsed = cx.retention.elapsed_micros().unwrap_or(0);
+        part.state.stamp_times.measure(elapsed, &part.segments);
         let is_pass = cx.now >= self.due;
         if is_pass {
             self.due = cx.now + cx.limits.retention_ticks;

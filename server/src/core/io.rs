@@ -81,6 +81,9 @@ pub enum Input {
     /// The free disk space for messages, in bytes. Sends are refused once they and the unwritten
     /// messages in memory exceed it.
     DiskRoom(u64),
+    /// The microseconds since the machine's boot, including suspensions. The driver sends it before
+    /// each tick. Retention uses it to tell a corrected wall clock from time that has passed.
+    SinceBoot(u64),
     /// An operator command about which node should lead, or whether the cluster is frozen.
     Steer(Steering),
     /// The traffic and the queueing delays of the link to this peer. The driver sends it before

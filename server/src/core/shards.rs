@@ -104,6 +104,7 @@ pub(super) struct Shards {
     /// The number of scrub passes that all shards have completed.
     scrub_passes: u64,
     wall_micros: u64,
+    since_boot_micros: Option<u64>,
     /// Inputs for one shard that result from the outputs of another. Empty between steps, like the
     /// next two fields.
     relayed: VecDeque<(usize, Input)>,
@@ -148,6 +149,7 @@ impl Shards {
             partial_answers: BTreeMap::new(),
             scrub_passes: 0,
             wall_micros: 0,
+            since_boot_micros: None,
             relayed: VecDeque::new(),
             shard_out: Vec::new(),
             disk_out,
@@ -162,6 +164,10 @@ impl Shards {
 
     pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {
         self.wall_micros = wall_micros;
+    }
+
+    pub(super) fn set_since_boot(&mut self, micros: u64) {
+        self.since_boot_micros = Some(micros);
     }
 
     pub(super) fn owns(&self, queue: QueueId) -> bool {

@@ -189,3 +189,27 @@ fn a_primary_whose_clock_is_behind_stamps_by_its_only_peer() {
     let stamp = kept[0]["header"]["timestamp"].as_u64().unwrap();
     assert!(u128::from(stamp) > earliest, "{stamp}");
 }
+
+#[test]
+fn a_single_node_keeps_the_messages_that_it_stamped_before_its_clock_was_corrected() {
+    let (mut site, shim) = with_shim(1, 0, &EAGER);
+    shim.set_clock_ahead(-240 * HOUR);
+    site.renew_token();
+    fill_expiring(&mut site, 7 * 24 * HOUR as u64);
+    shim.set_clock_ahead(0);
+    site.renew_token();
+    // Retention has had several passes once the messages of this topic have expired.
+    let witness = json!({
+        "name": "witness", "partitions_count": 1, "compression_algorithm": "none",
+        "message_expiry": 1_000_000, "max_topic_size": 0,
+    });
+    site.call("POST", &format!("/streams/{STREAM}/topics"), witness);
+    site.send(("witness", 0), 1, 1);
+    let target = format!("/streams/{STREAM}/topics/witness/messages?partition_id=0&kind=first");
+    let limit = crate::support::deployment::LIMIT;
+    crate::support::wait_until("the other topic's message to expire", limit, || {
+        let left = site.get(0, &target)["messages"].clone();
+        (left == json!([])).then_some(()).ok_or(left.to_string())
+    });
+    assert_eq!(first_offset(&mut site, 0), 0);
+}

@@ -83,6 +83,9 @@ impl World {
 
     /// A tick of a node that does not stand still.
     pub(super) fn tick(&mut self, node: u8, wall_micros: u64) {
+        if let Some(planes) = self.nodes[usize::from(node)].planes() {
+            planes.observe_since_boot(self.queue.now() / crate::time::MICROSECOND);
+        }
         let now = self.queue.now();
         let this = &mut self.nodes[usize::from(node)];
         match &mut this.slow {

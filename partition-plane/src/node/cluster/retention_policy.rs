@@ -11,6 +11,8 @@ pub(crate) struct RetentionPolicy {
     /// itself.
     pub(crate) uses_drop_markers: bool,
     clock_micros: Option<u64>,
+    /// The host's first and latest time since boot, if it supplies one.
+    since_boot_micros: Option<(u64, u64)>,
     /// The groups whose segments roll before they are full, so that messages expire on time.
     early_rolling: BTreeSet<GroupId>,
 }
@@ -25,6 +27,18 @@ impl RetentionPolicy {
     /// Sets the latest time that a majority of the nodes has reached.
     pub(crate) fn set_clock(&mut self, micros: u64) {
         self.clock_micros = Some(micros);
+    }
+
+    pub(crate) fn set_since_boot(&mut self, micros: u64) {
+        let first = self.since_boot_micros.map_or(micros, |(first, _)| first);
+        self.since_boot_micros = Some((first, micros));
+    }
+
+    /// Returns the time for which the plane has run, if the host measures it.
+    #[inline]
+    pub(crate) fn elapsed_micros(&self) -> Option<u64> {
+        let (first, latest) = self.since_boot_micros?;
+        Some(latest.saturating_sub(first))
     }
 
     /// Whether a group rolls segments before they are full. All replicas must roll at the same op,

@@ -11,6 +11,7 @@ use crate::config::limits::{Limits, TopicOptions};
 use crate::format::segments::{Segment, Segments};
 use crate::log::partition::Partition;
 use crate::log::resident::Resident;
+use crate::log::stamp_times::Moment;
 use crate::node::context::Context;
 
 /// How the size limit of a topic applies to one partition.
@@ -31,6 +32,9 @@ pub(crate) struct RetentionPass {
     pub(super) expired_count: usize,
     /// The age at which a message expires, in microseconds.
     expiry: Option<u64>,
+    /// The messages from this offset on have not expired, whatever their timestamps say, because
+    /// this process has stamped them more recently.
+    young_from: u64,
     size: Option<Size>,
     /// Whether the active segment may expire too.
     includes_active: bool,
@@ -42,12 +46,20 @@ impl RetentionPass {
         // A group that *rolls early* also rolls by age and by the topic's size limit, before a
         // segment is full. So even its active segment may expire.
         let rolls_early = cx.rolls_early(part.id());
+        // This is the time on which the nodes agree if that is known, or else this node's clock.
+        let now_micros = cx.retention.clock_or(cx.wall_micros);
+        let young_from = cx.retention.elapsed_micros().and_then(|elapsed_micros| {
+            let now = Moment {
+                wall_micros: now_micros,
+                elapsed_micros,
+            };
+            part.state.stamp_times.first_misdated(expiry(options)?, now)
+        });
         Self {
-            // This is the time on which the nodes agree if that is known, or else this node's
-            // clock.
-            now_micros: cx.retention.clock_or(cx.wall_micros),
+            now_micros,
             expired_count: 0,
             expiry: expiry(options),
+            young_from: young_from.unwrap_or(u64::MAX),
             size: if rolls_early {
                 share(options).map(Size::Keep)
             } else {
@@ -72,7 +84,9 @@ impl RetentionPass {
                 Some(Size::Keep(least)) => bytes - weight(segment) >= least.max(1),
                 None => false,
             };
-            if !(is_surplus || index < self.expired_count || self.has_expired(segment)) {
+            let is_expired = segment.next <= self.young_from
+                && (index < self.expired_count || self.has_expired(segment));
+            if !(is_surplus || is_expired) {
                 break;
             }
             bytes -= weight(segment);
@@ -105,7 +119,7 @@ impl RetentionPass {
 
     /// Returns [`unwritten_end`], if all the unwritten batches of the active segment have expired.
     pub(super) fn expired_end(&self, part: &Partition) -> Option<u64> {
-        let end = unwritten_end(part)?;
+        let end = unwritten_end(part).filter(|end| *end <= self.young_from)?;
         let last = part
             .unwritten_batches()
             .find(|batch| batch.next_offset == end)?;
@@ -220,6 +234,7 @@ mod tests {
         now_micros: 0,
         expired_count: 0,
         expiry: None,
+        young_from: u64::MAX,
         size: None,
         includes_active: false,
     };

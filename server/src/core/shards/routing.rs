@@ -158,6 +158,7 @@ impl Shards {
         for index in 0..self.slots.len() {
             let is_scrubbing = self.slots[index].scrub_passes.is_scrubbing;
             let mut of_shard = Box::new(*conditions);
+            of_shard.since_boot_micros = self.since_boot_micros;
             of_shard.others_scrubbing = scrubbing.saturating_sub(is_scrubbing.into());
             self.deliver(index, Input::Tick(of_shard), out);
         }

@@ -140,6 +140,7 @@ impl Node {
             if let Some(disk) = &self.disk {
                 self.step(Input::Syncs(disk.sync_totals()));
             }
+            self.step(Input::SinceBoot(clock::since_boot_micros()));
             self.tick_links();
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());

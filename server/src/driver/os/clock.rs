@@ -51,6 +51,12 @@ pub(crate) fn wall_micros() -> u64 {
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
 
+/// Microseconds since the machine's boot, including the time for which it was suspended.
+pub(crate) fn since_boot_micros() -> u64 {
+    let now = rustix::time::clock_gettime(super::platform::BOOT_CLOCK);
+    now.tv_sec.unsigned_abs() * 1_000_000 + now.tv_nsec.unsigned_abs() / 1_000
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

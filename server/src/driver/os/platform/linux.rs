@@ -19,3 +19,6 @@ pub(crate) use process::{
 pub(crate) use sockets::{
     HUNG_UP, abstract_address, give_up_after, limit_unsent, unanswered_sockets,
 };
+
+/// A clock that cannot be set, and that runs on while the machine is suspended.
+pub(crate) const BOOT_CLOCK: rustix::time::ClockId = rustix::time::ClockId::Boottime;

@@ -19,6 +19,8 @@ use rustix::fs::OFlags;
 use socket2::{SockRef, TcpKeepalive};
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 
+/// This clock counts suspensions on macOS. Where it does not, messages expire that much later.
+pub(crate) const BOOT_CLOCK: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
 /// macOS refuses more than its `OPEN_MAX`, although its hard limit reads as unlimited.
 pub(crate) const DESCRIPTORS_MAX: u64 = 10_240;
 pub(crate) const PIPE_BYTES: usize = 512;
