@@ -104,6 +104,8 @@ pub(crate) struct AuditEvent {
     detail: String,
     /// The object names no known user or token, so it is logged only if the request succeeds.
     is_unverified: bool,
+    /// The kind of object, and the name that the request gives it, if that name is a number.
+    numeric_name: Option<(&'static str, String)>,
 }
 
 impl AuditEvent {
@@ -118,6 +120,25 @@ impl AuditEvent {
             action: words,
             object: shortened(object.into()),
             ..Self::default()
+        }
+    }
+
+    /// For a request that creates or renames an object of this kind.
+    fn with_new_name(self, kind: &'static str, name: &str) -> Self {
+        Self {
+            numeric_name: name.parse::<u32>().is_ok().then(|| (kind, name.to_owned())),
+            ..self
+        }
+    }
+
+    /// The client protocol tells a name from an id, so an SDK does not notice such a name.
+    fn warn_of_numeric_name(&self) {
+        if let Some((kind, name)) = &self.numeric_name {
+            warn!(
+                object = self.object.as_str(),
+                "the {kind} name {name:?} is a number: the HTTP API takes it for an id, and \
+                 commands may need --by-name={kind}; put a letter into the name"
+            );
         }
     }
 
@@ -237,6 +258,9 @@ impl Audit {
         let window = match result {
             AuditResult::Done | AuditResult::Unknown => {
                 write(actor, event, result);
+                if result == AuditResult::Done {
+                    event.warn_of_numeric_name();
+                }
                 return true;
             }
             AuditResult::Exported(bytes) => {

@@ -83,7 +83,14 @@ pub(in crate::core) fn describe(
         (Some(command), _) => {
             let action = format!("{command:?}");
             return match ClientRequest::decode(command, body) {
-                Ok(request) => names.event(&action, request, owner),
+                Ok(request) => {
+                    let new_name = names.new_name(&request);
+                    let event = names.event(&action, request, owner);
+                    match new_name {
+                        Some((kind, name)) => event.with_new_name(kind, name),
+                        None => event,
+                    }
+                }
                 Err(_) => AuditEvent::new(&action, ""),
             };
         }
@@ -173,6 +180,32 @@ impl Names<'_> {
             .tokens_of(owner)
             .all(|(known, _)| known != name);
         event
+    }
+
+    /// Returns the kind of object that a request creates or renames, and its new name.
+    fn new_name<'r>(self, request: &ClientRequest<'r>) -> Option<(&'static str, &'r str)> {
+        use ClientRequest as R;
+        let streams = self.0.streams();
+        let (kind, name, present) = match request {
+            R::CreateStream(new) => ("stream", new.name, None),
+            R::CreateTopic(new) => ("topic", new.name, None),
+            R::CreateConsumerGroup(new) => ("group", new.name, None),
+            R::CreateUser(new) => ("user", new.username, None),
+            R::UpdateStream(update) => {
+                let stream = streams.stream(&update.stream)?;
+                ("stream", update.name, Some(stream.name.as_str()))
+            }
+            R::UpdateTopic(update) => {
+                let (_, topic) = streams.topic(&update.stream, &update.topic).ok()?;
+                ("topic", update.name, Some(topic.name.as_str()))
+            }
+            R::UpdateUser(update) => {
+                let user = self.0.users().user(&update.user)?;
+                ("user", update.username?, Some(user.username.as_str()))
+            }
+            _ => return None,
+        };
+        (present != Some(name.as_str())).then_some((kind, name.as_str()))
     }
 
     fn event(self, action: &str, request: ClientRequest<'_>, owner: u32) -> AuditEvent {
