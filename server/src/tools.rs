@@ -25,6 +25,7 @@ pub mod help;
 pub mod inspect;
 #[doc(hidden)]
 pub mod may_stop;
+mod names;
 mod progress;
 pub mod recover;
 pub mod restore;

@@ -18,6 +18,7 @@ mod lost_answers;
 mod manual;
 mod messages;
 mod nginx;
+mod numeric_names;
 mod operator_json;
 mod passwords;
 mod pipes;

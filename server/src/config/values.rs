@@ -150,6 +150,18 @@ impl ConfigSize {
     pub fn as_usize(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
+
+    /// How commands and warnings spell a size, such as `1.5 KiB`.
+    pub(crate) fn rounded(self) -> String {
+        const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
+        match (self.0.max(1).ilog2() as usize / 10).min(UNITS.len()) {
+            0 => format!("{} B", self.0),
+            step => {
+                let amount = self.0 as f64 / (1_u64 << (10 * step)) as f64;
+                format!("{amount:.1} {}", UNITS[step - 1])
+            }
+        }
+    }
 }
 
 impl fmt::Display for ConfigSize {

@@ -10,6 +10,7 @@ mod members;
 mod place;
 mod produce;
 mod profile;
+mod release;
 mod rights;
 mod stream;
 mod token;
@@ -54,6 +55,9 @@ enum Command {
     /// List or delete streams
     #[command(subcommand)]
     Stream(stream::StreamCommand),
+    /// Delete a consumer's offsets or a whole consumer group, so that retention deletes the
+    /// messages that they keep
+    Release(release::ReleaseArgs),
 }
 
 // What each of these commands takes. A doc comment would become their help.
@@ -101,6 +105,7 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
         Command::Logout(args) => login::log_out(&args),
         Command::Profile(command) => profile::run(command),
         Command::Stream(command) => stream::run(command),
+        Command::Release(args) => release::run(&args),
     };
     Some(words::exit_code(outcome))
 }

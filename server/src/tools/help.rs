@@ -1,6 +1,7 @@
 //! The front page of `biplane --help`, and `biplane completions`.
 
 mod secrets;
+mod topic_path;
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -68,7 +69,10 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
             ("lead", "Make one node lead everything"),
             ("may-stop", "Check that the cluster can do without a node"),
             ("evict", "End the session of a consumer"),
-            ("release", "Let retention delete what a consumer keeps"),
+            (
+                "release",
+                "Delete the offsets or the group that block retention",
+            ),
             ("freeze", "Refuse all applications, for a final backup"),
             ("backup", "Copy a running cluster"),
             ("verify", "Check a backup or a data folder"),
@@ -139,7 +143,7 @@ pub fn parse(command: clap::Command) -> clap::ArgMatches {
     let is_backup = std::env::args_os()
         .nth(1)
         .is_some_and(|word| word == super::backup::NAME);
-    let matches = arrange(command).try_get_matches().unwrap_or_else(|error| {
+    let matches = topic_path::parse(&arrange(command)).unwrap_or_else(|error| {
         let error = secrets::hide(error);
         let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
         let is_address = flag.is_some_and(|flag| flag.starts_with("--address"));

@@ -102,6 +102,9 @@ struct NodeStatus {
     report: Option<Value>,
     /// Bytes of its disk as it says them, free and in all.
     disk: Option<(String, String)>,
+    /// The same two sizes as numbers.
+    disk_free_bytes: Option<u64>,
+    disk_total_bytes: Option<u64>,
     /// Why it is not ready, as `/health/ready` lists it.
     reasons: Vec<Value>,
     /// Why there is no report, unless the node does not answer at all.

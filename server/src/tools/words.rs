@@ -1,4 +1,4 @@
-//! How `backup`, `restore` and `verify` put sizes, times and names into words.
+//! How the commands put sizes, times and names into words.
 
 use std::fmt::Display;
 use std::io::{self, Write as _};
@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use biplane_metadata_plane::state::MetadataState;
 use biplane_wire::GroupId;
 
+use crate::config::ConfigSize;
 pub(super) use crate::core::utc::text as time;
 
 /// Prints a line. A closed pipe changes neither the work nor the exit code.
@@ -37,14 +38,19 @@ fn printable(text: &str) -> String {
 }
 
 pub(super) fn bytes(count: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    match (count.max(1).ilog2() as usize / 10).min(UNITS.len()) {
-        0 => format!("{count} B"),
-        step => {
-            let amount = count as f64 / (1_u64 << (10 * step)) as f64;
-            format!("{amount:.1} {}", UNITS[step - 1])
-        }
-    }
+    ConfigSize(count).rounded()
+}
+
+/// The bytes in a size of the HTTP API, such as `1048.577 KB`. It has at most three decimals, and
+/// is exact, which floating point would spoil.
+pub(super) fn bytes_in(size: &str) -> Option<u64> {
+    let (amount, unit) = size.split_once(' ')?;
+    let (whole, decimals) = amount.split_once('.').unwrap_or((amount, ""));
+    let thousandths: u128 = format!("{whole}{decimals:0<3}").parse().ok()?;
+    let unit = ConfigSize::parse(&format!("1 {unit}")).ok()?.0;
+    (thousandths.checked_mul(unit.into())? / 1000)
+        .try_into()
+        .ok()
 }
 
 pub(super) fn messages(count: u64) -> String {

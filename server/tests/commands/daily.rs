@@ -90,13 +90,13 @@ fn more_partitions_delete_nothing_unasked() {
     assert_fails(
         site.output("topic alter s t --partitions 8"),
         1,
-        "--yes to delete about 2",
+        "delete up to 2.0 MiB",
     );
     site.run("topic alter s t --partitions 8 --max-size 32MiB");
     assert_fails(
         site.output("topic alter s t --max-size 16MiB -y"),
         0,
-        "delete about 1",
+        "delete up to 1.0 MiB",
     );
 }
 

@@ -1,7 +1,9 @@
 //! `biplane topic`.
 
-use super::site::{Site, assert_fails};
-use crate::support::deployment::{Deployment, Setup};
+use super::site::{Site, assert_fails, printed};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::wait_until;
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
@@ -53,7 +55,7 @@ fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
     for part in [
         "messages 2",
         "retention forever",
-        "max size 10GB",
+        "max size 9.3 GiB",
         "durability persisted",
     ] {
         assert!(shown.contains(part), "{shown}");
@@ -87,4 +89,78 @@ fn a_limit_below_the_segment_size_is_accepted_and_kept() {
             .then_some(())
             .ok_or(topic.to_string())
     });
+}
+
+#[test]
+fn an_existing_topic_is_compared_with_the_given_values() {
+    let site = Site::start(1);
+    let same = "--partitions 2 --retention 7d --max-size 10GB --option primaries=spread";
+    site.run(&format!("topic create s t {same}"));
+    let warnings = |flags: &str| {
+        let output = site.output(&format!("topic create s t --if-not-exists {flags}"));
+        let told = String::from_utf8(output.stderr.clone()).unwrap();
+        assert!(printed(output).contains("exists"));
+        told
+    };
+    for flags in [same, "--option message_expiry=168h --durability replicated"] {
+        assert_eq!(warnings(flags), "");
+    }
+    let told =
+        warnings("--partitions 3 --retention forever --max-size 8MiB --durability persisted");
+    for part in [
+        "it has 2 partitions, not 3",
+        "retention is 7d, not forever",
+        "max size is 9.3 GiB, not 8.0 MiB",
+        "durability is replicated, not persisted",
+    ] {
+        assert!(told.contains(part), "{told}");
+    }
+    assert_eq!(told.lines().count(), 4, "{told}");
+    assert!(warnings("--max-size 10.001GB").contains("10000000000 bytes"));
+    assert!(warnings("--segment-size 2MiB").contains("segment size is 1.0 GiB, not 2.0 MiB"));
+}
+
+#[test]
+fn a_lower_size_limit_promises_only_what_whole_segments_allow() {
+    let site = Site::start(1);
+    site.run("topic create s one");
+    site.run("topic create s many --segment-size 1MiB --option messages_required_to_save=1");
+    for topic in ["one", "many"] {
+        let lines = format!("{}\n", "x".repeat(1 << 20)).repeat(3);
+        site.produce(&format!("s {topic} --batch 1"), lines);
+    }
+    let alter = |topic: &str| site.output(&format!("topic alter s {topic} --max-size 2MiB"));
+    assert_fails(alter("one"), 1, "delete nothing until 2.0 MiB more arrive");
+    assert_fails(alter("one"), 1, "set --retention");
+    wait_until("several segments", LIMIT, || {
+        let told = text(&alter("many"));
+        let is_bounded = told.contains("delete up to 1.0 MiB beyond the 2.0 MiB");
+        is_bounded.then_some(()).ok_or(told)
+    });
+}
+
+#[test]
+fn sizes_have_one_spelling_and_are_numbers_in_json() {
+    let site = Site::start(1);
+    site.run("topic create s t --max-size 10GB");
+    site.produce("s t --raw", vec![b'x'; 1_234_567]);
+    let bytes = site.json("topic list")["topics"][0]["bytes"].clone();
+    let topic = site.json("topic describe s t");
+    assert!(topic["size"].is_string(), "{topic}");
+    assert_eq!(topic["size_bytes"], bytes);
+    assert_eq!(topic["partitions"][0]["size_bytes"], bytes);
+    assert_eq!(topic["segment_size_bytes"], 1 << 30);
+    for words in ["topic describe s t", "topic list", "stream list"] {
+        let shown = site.run(words);
+        assert!(shown.contains(" 1.2 MiB"), "{shown}");
+        assert!(
+            !["KB", "MB", "GB"].iter().any(|unit| shown.contains(unit)),
+            "{shown}"
+        );
+    }
+    let status: serde_json::Value =
+        serde_json::from_slice(&site.output("status --json").stdout).unwrap();
+    let node = &status["nodes"][0];
+    let free = node["disk_free_bytes"].as_u64().unwrap();
+    assert!(node["disk"][0].is_string() && Some(free) <= node["disk_total_bytes"].as_u64());
 }

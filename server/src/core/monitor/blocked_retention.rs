@@ -11,6 +11,7 @@ use biplane_vsr::constants::ticks_from_secs;
 
 use super::OperatorWarning;
 use super::planes::Planes;
+use crate::config::ConfigSize;
 
 /// The most consumers that get a warning. Those that pin the most bytes come first.
 const CONSUMERS_NAMED_MAX: usize = 10;
@@ -56,11 +57,16 @@ impl Planes<'_> {
                     None => (format!("deleted consumer group {id}"), "group", id),
                 },
             };
+            let size = ConfigSize(bytes).rounded();
+            let deleted = match key {
+                ConsumerKey::Consumer(_) => "that offset",
+                ConsumerKey::Group(_) => "the group",
+            };
             // Operators paste the command into a shell, so it contains ids, and no names that users
             // chose.
             let message = format!(
-                "the stored offset of {who} keeps {bytes} bytes of {:?}/{:?} from being deleted; \
-                 `biplane release {} {} --{flag} {id}` frees them",
+                "the stored offset of {who} keeps {size} of {:?}/{:?} from being deleted; \
+                 `biplane release {} {} --{flag} {id} --by-id` deletes {deleted}, and frees them",
                 stream.name, topic.name, stream.id, topic.id
             );
             Some(OperatorWarning::new("retention_blocked", message, ADVICE))

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use biplane_wire::Identifier;
 use clap::Args;
 
 use self::backlog::Backlog;
@@ -23,16 +24,17 @@ use self::member::Member;
 use self::output::{Format, Output, Written};
 use self::reader::Reader;
 use super::Common;
-use super::place::TopicAddress;
+use super::place::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::values::{self, Position};
 use crate::driver::os::signals;
-use crate::tools::connect::{Attempts, Outcome, Session};
-use crate::tools::deadline;
+use crate::tools::connect::{Attempts, Cluster, Outcome, Session};
+use crate::tools::names::{Intent, Target};
+use crate::tools::{deadline, words};
 
 #[derive(Args)]
 pub(super) struct ConsumeArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     /// Where to begin: start, end, an offset, an age such as 2h, a time such as
     /// 2026-01-31T09:00:00Z, or a timestamp of --json
     #[arg(
@@ -62,7 +64,8 @@ pub(super) struct ConsumeArgs {
     /// Only these partitions, with commas
     #[arg(long, value_delimiter = ',')]
     partition: Vec<u32>,
-    /// Read as a member of this consumer group, from its position; it is created if it is missing
+    /// Read as a member of this consumer group (name or id), and move its offsets; it is created
+    /// if it is missing
     #[arg(long, conflicts_with_all = ["from", "partition"], value_parser = values::name)]
     group: Option<String>,
     /// Most messages in a request; a reply also ends at 4 MiB
@@ -75,12 +78,48 @@ pub(super) struct ConsumeArgs {
     common: Common,
 }
 
+impl ConsumeArgs {
+    fn resolve(&self, cluster: &Cluster) -> Outcome<(TopicAddress, Option<Target>)> {
+        let place = self.place.resolve(cluster, Intent::Use)?;
+        let resolver = self.place.numbers.resolver(cluster, Intent::Use);
+        let resolve = |word| resolver.group(&place.stream, &place.topic, word);
+        let group = self.group.as_deref().map(resolve).transpose()?;
+        Ok((place, group))
+    }
+}
+
+/// Says which group a number stands for, because the user may have meant a new one of that name.
+fn announce(cluster: &Cluster, place: &TopicAddress, group: &Target) {
+    let path = format!("{}/consumer-groups/{}", place.path(), group.segment());
+    if !matches!(group, Target::Name(_))
+        && let Ok(record) = cluster.read(&path)
+    {
+        words::complain(format_args!(
+            "this moves the offsets of group {} (id {})",
+            record["name"], record["id"]
+        ));
+    }
+}
+
+/// A group keeps its name, but not its id, if the topic is created again.
+fn group_identifier(group: &Target) -> Identifier<'_> {
+    match group {
+        Target::Found { name, .. } => Identifier::named(name).unwrap_or(group.identifier()),
+        _ => group.identifier(),
+    }
+}
+
 pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
     span::check_order(args.from, args.until)?;
     let cluster = args.common.connect()?;
-    let session = Session::new(&cluster, args.place.identifiers())?;
-    let outcome = Reader::open(session, args).and_then(|reader| copy(reader, args));
-    outcome.map_err(|error| args.place.explain(error, "read"))?;
+    let (place, group) = cluster.patiently(FAILOVER_TIMEOUT, || args.resolve(&cluster))?;
+    if let Some(group) = &group {
+        announce(&cluster, &place, group);
+    }
+    let session = Session::new(&cluster, place.identifiers())?;
+    let reader = Reader::open(session, args, &place, group.as_ref().map(group_identifier));
+    let outcome = reader.and_then(|reader| copy(reader, args));
+    outcome.map_err(|error| place.explain(error, "read"))?;
     if deadline::has_passed() {
         Err("stopped reading".into())
     } else {

@@ -10,11 +10,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::list::{self, ListArgs};
-use super::place::{TopicAddress, segment};
+use super::place::{TopicAddress, TopicArgs};
 use super::values::{self, Destination, Position};
 use super::{Common, distance, members};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Node, Outcome};
+use crate::tools::names::{Intent, Target};
 use crate::tools::status::table::{columns, items, number, word};
 use crate::tools::status::usage::table;
 use crate::tools::terminal::Consent;
@@ -44,7 +45,7 @@ pub(super) struct DeleteArgs {
 #[derive(Args)]
 pub(super) struct GroupArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     /// The consumer group, by name or id
     #[arg(value_parser = values::name)]
     group: String,
@@ -93,7 +94,9 @@ struct Group {
 
 impl Group {
     fn has_external_offsets(&self) -> bool {
-        (self.partitions.iter()).any(|progress_of| progress_of.external_offset.is_some())
+        self.partitions
+            .iter()
+            .any(|progress| progress.external_offset.is_some())
     }
 }
 
@@ -138,9 +141,23 @@ impl Group {
 }
 
 impl GroupArgs {
+    fn resolve(&self, cluster: &Cluster, intent: Intent) -> Outcome<GroupAddress> {
+        let place = self.place.resolve(cluster, intent)?;
+        let resolver = self.place.numbers.resolver(cluster, intent);
+        let group = resolver.group(&place.stream, &place.topic, &self.group)?;
+        Ok(GroupAddress { place, group })
+    }
+}
+
+struct GroupAddress {
+    place: TopicAddress,
+    group: Target,
+}
+
+impl GroupAddress {
     fn has_members(&self) -> Error {
         let advice = "stop them first; `biplane evict` ends a member that was killed";
-        format!("group {:?} has members: {advice}", self.group).into()
+        format!("group {} has members: {advice}", self.group).into()
     }
 
     /// Succeeds if the user agrees, and `group` is then still the same and has no members.
@@ -170,8 +187,8 @@ impl GroupArgs {
         let topic_record = block_on(cluster.get(node, &place.path()))?;
         let list = format!("consumers?partitions={}", u32::MAX);
         let figures = block_on(place.reader(cluster).figures_of(node, &list))?.exact()?;
-        let missing = || format!("{place} has no group {name:?}; `biplane lag` lists the groups");
-        let target = format!("{}/consumer-groups/{}", place.path(), segment(name));
+        let missing = || format!("{place} has no group {name}; `biplane lag` lists the groups");
+        let target = format!("{}/consumer-groups/{}", place.path(), name.segment());
         let record = match block_on(cluster.get(node, &target)) {
             Err(error) if error.has_status(404) => return Err(missing().into()),
             record => record?,
@@ -230,8 +247,9 @@ impl GroupArgs {
 
 fn describe(args: &GroupArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let group = cluster.at_current_node(|node| args.read(&cluster, node));
-    let group = group.map_err(|error| args.place.explain(error, "read"))?;
+    let address = args.resolve(&cluster, Intent::Use)?;
+    let group = cluster.at_current_node(|node| address.read(&cluster, node));
+    let group = group.map_err(|error| address.place.explain(error, "read"))?;
     let clients = match group.members {
         0 => Vec::new(),
         _ => members::of_group(&cluster, [&group.stream, &group.topic, &group.group]),
@@ -259,15 +277,21 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
 }
 
 impl SeekArgs {
-    fn plan(&self, cluster: &Cluster, node: &Node) -> Outcome<(Group, Vec<Move>)> {
-        let group = self.of.read(cluster, node)?;
+    fn plan(
+        &self,
+        cluster: &Cluster,
+        address: &GroupAddress,
+        node: &Node,
+    ) -> Outcome<(Group, Vec<Move>)> {
+        let group = address.read(cluster, node)?;
         let exists = |id: &&u64| group.partitions.iter().any(|it| it.partition == **id);
         if let Some(id) = self.partition.iter().find(|id| !exists(id)) {
-            return Err(format!("--partition: {} has no partition {id}", self.of.place).into());
+            return Err(format!("--partition: {} has no partition {id}", address.place).into());
         }
         let mut moves = Vec::new();
-        for progress_of in &group.partitions {
-            let (partition, end_offset) = (progress_of.partition, progress_of.end_offset);
+        for progress in &group.partitions {
+            let partition = progress.partition;
+            let end_offset = progress.end_offset;
             if !self.partition.is_empty() && !self.partition.contains(&partition) {
                 continue;
             }
@@ -278,7 +302,7 @@ impl SeekArgs {
                 let offset = polled["messages"][0]["header"]["offset"].as_u64();
                 Ok(offset.unwrap_or(end_offset))
             };
-            let from = progress_of.next_offset;
+            let from = progress.next_offset;
             let position = match self.to {
                 Destination::At(position) => position,
                 Destination::By(count) => {
@@ -309,37 +333,32 @@ impl SeekArgs {
         }
         Ok((group, moves))
     }
-
-    fn apply(&self, cluster: &Cluster, group: &Group, moves: &[Move]) -> Outcome<()> {
-        apply::moves(cluster, group, moves, |error| match error {
-            Error::Refused { id: 409, .. } => self.of.has_members(),
-            error => self.of.place.explain(error, "manage"),
-        })
-    }
 }
 
 fn seek(args: &SeekArgs) -> Outcome<()> {
-    let (common, name) = (&args.of.common, &args.of.group);
+    let common = &args.of.common;
     let cluster = common.connect()?;
-    let plan = cluster.at_current_node(|node| args.plan(&cluster, node));
-    let (group, moves) = plan.map_err(|error| args.of.place.explain(error, "manage"))?;
+    let address = args.of.resolve(&cluster, Intent::Use)?;
+    let plan = cluster.at_current_node(|node| args.plan(&cluster, &address, node));
+    let (group, moves) = plan.map_err(|error| address.place.explain(error, "manage"))?;
     if group.members > 0 && !args.dry_run {
-        return Err(args.of.has_members());
+        return Err(address.has_members());
     }
     let change = table(&["partition", "from", "to", "end_offset"], &rows(&moves));
-    if common.json {
-        if args.dry_run {
-        } else {
-            eprint!("{change}")
-        }
-    } else {
-        print!("{change}")
+    if !common.json {
+        print!("{change}");
+    } else if !args.dry_run {
+        eprint!("{change}");
     }
+    let name = group.group.as_str().unwrap_or_default();
     let partitions = words::counted(moves.len() as u64, "partition");
     if !args.dry_run {
         let action = format!("move group {name:?} in {partitions}");
-        args.of.confirm(&cluster, &args.consent, &group, &action)?;
-        args.apply(&cluster, &group, &moves)?;
+        address.confirm(&cluster, &args.consent, &group, &action)?;
+        apply::moves(&cluster, &group, &moves, |error| match error {
+            Error::Refused { id: 409, .. } => address.has_members(),
+            error => address.place.explain(error, "manage"),
+        })?;
     }
     let json = json!({
         "stream": group.stream, "topic": group.topic, "group": group.group,
@@ -357,24 +376,25 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.of.common.connect()?;
-    let place = &args.of.place;
+    let address = args.of.resolve(&cluster, Intent::DeleteOrGrant)?;
+    let place = &address.place;
     let explain = |error| place.explain(error, "manage");
     let group = cluster
-        .at_current_node(|node| args.of.read(&cluster, node))
+        .at_current_node(|node| address.read(&cluster, node))
         .map_err(explain)?;
     if group.members > 0 {
-        return Err(args.of.has_members());
+        return Err(address.has_members());
     }
-    let name = word(&group.group);
+    let name = group.group.as_str().unwrap_or_default();
     let unread = words::messages(group.lag);
-    let action = format!("delete group {name} of {place}, which has {unread} to read");
-    args.of.confirm(&cluster, &args.consent, &group, &action)?;
+    let action = format!("delete group {name:?} of {place} and its offsets, with {unread} to read");
+    address.confirm(&cluster, &args.consent, &group, &action)?;
     cluster
         .delete(&group.topic_record, &group.path())
         .map_err(explain)?;
     let json = json!({ "group": group.group, "deleted": true });
     args.of
         .common
-        .show(&json, || format!("Deleted group {name}."));
+        .show(&json, || format!("Deleted group {name:?} and its offsets."));
     Ok(())
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Common, values};
 use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::names::{Intent, Numbers, Target, stream_records};
 use crate::tools::status::table::{items, number};
 use crate::tools::status::usage::{Figures, Reader, table};
 
@@ -19,6 +20,8 @@ pub(super) struct ListArgs {
     #[arg(value_parser = values::name)]
     topic: Option<String>,
     #[command(flatten)]
+    numbers: Numbers,
+    #[command(flatten)]
     common: Common,
 }
 
@@ -28,6 +31,7 @@ pub(super) fn streams(common: Common) -> Outcome<()> {
     let args = ListArgs {
         stream: None,
         topic: None,
+        numbers: Numbers::default(),
         common,
     };
     let records = stream_records(&cluster)?;
@@ -62,27 +66,6 @@ pub(super) fn streams(common: Common) -> Outcome<()> {
     args.common
         .show(&json!({ "streams": rows }), || table(&keys, &rows));
     figures.iter().try_for_each(Figures::check_complete)
-}
-
-/// All streams, or for a user who may not list them, those that the user's permissions name.
-fn stream_records(cluster: &Cluster) -> Outcome<Vec<Value>> {
-    match cluster.read("/streams") {
-        Err(error) if error.has_status(403) => {}
-        listed => return Ok(items(&listed?).cloned().collect()),
-    }
-    let user = cluster.read("/users/me")?;
-    let mut records = Vec::new();
-    for (id, _) in user["permissions"]["streams"]
-        .as_object()
-        .into_iter()
-        .flatten()
-    {
-        match cluster.read(&format!("/streams/{id}")) {
-            Err(error) if error.has_status(403) || error.has_status(404) => {}
-            record => records.push(record?),
-        }
-    }
-    Ok(records)
 }
 
 pub(super) fn topics(args: &ListArgs) -> Outcome<()> {
@@ -122,19 +105,18 @@ impl ListArgs {
 
     /// The nodes list only for a user who may see everything. Others ask topic by topic.
     fn figures(&self, cluster: &Cluster, list: &str) -> Outcome<Vec<Figures>> {
-        match Reader::new(cluster, self.stream.as_deref(), self.topic.as_deref()).figures(list) {
-            Err(error) if error.has_status(403) && self.topic.is_none() => {}
+        let resolver = self.numbers.resolver(cluster, Intent::Monitor);
+        let (stream, topic) = resolver.filter(self.stream.as_deref(), self.topic.as_deref())?;
+        match Reader::of(cluster, stream.as_ref(), topic.as_ref()).figures(list) {
+            Err(error) if error.has_status(403) && topic.is_none() => {}
             whole => return Ok(vec![whole?]),
         }
         let user = cluster.read("/users/me")?;
         let granted = &user["permissions"]["streams"];
-        let is_wanted = |row: &Value| {
-            self.stream
-                .as_ref()
-                .is_none_or(|name| match name.parse::<u32>() {
-                    Ok(id) => row["stream_id"] == id,
-                    Err(_) => row["stream"] == *name,
-                })
+        let is_wanted = |row: &Value| match &stream {
+            None => true,
+            Some(Target::Name(name)) => row["stream"] == *name,
+            Some(Target::Id(id) | Target::Found { id, .. }) => row["stream_id"] == *id,
         };
         let mut parts = Vec::new();
         for stream in ids(cluster, "/streams", granted)? {

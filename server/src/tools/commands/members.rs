@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::place::segment;
 use crate::tools::connect::Cluster;
+use crate::tools::names::Target;
 use crate::tools::status::table::{items, number};
 use crate::tools::words;
 
@@ -61,7 +61,7 @@ pub(super) fn of_group(cluster: &Cluster, names: [&Value; 3]) -> Vec<Value> {
 }
 
 /// Tells the user to stop the consumers of `topics`, and names the members that the user may see.
-pub(super) fn warn(cluster: &Cluster, stream: &str, topics: &[&Value]) {
+pub(super) fn warn(cluster: &Cluster, stream: &Target, topics: &[&Value]) {
     if topics.is_empty() {
         return;
     }
@@ -69,7 +69,7 @@ pub(super) fn warn(cluster: &Cluster, stream: &str, topics: &[&Value]) {
         "stop the consumers first: offsets begin at 0 again after a purge or in a new topic, and a \
          running consumer skips those that it has seen",
     );
-    let path = format!("/streams/{}", segment(stream));
+    let path = format!("/streams/{}", stream.segment());
     let lines = members(cluster, &path, topics).unwrap_or_else(|| groups(cluster, &path, topics));
     for line in lines.iter().take(NAMED_MAX) {
         words::complain(line);

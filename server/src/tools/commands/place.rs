@@ -1,29 +1,43 @@
 //! The topic that a command is about: its names in paths and requests, and its errors in words.
 
 use std::fmt;
+use std::time::Duration;
 
 use biplane_wire::{ErrorCode, Identifier};
 
 use super::values;
 pub(super) use crate::tools::connect::segment;
-use crate::tools::connect::{Cluster, Error};
+use crate::tools::connect::{Cluster, Error, Outcome};
+use crate::tools::names::{Intent, Numbers, Resolver, Target};
 use crate::tools::status::usage::Reader;
 
+/// How long `produce` and `consume` wait for a failover before they begin, as their sessions do.
+pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
+
 // A doc comment would become the help of each command that has these.
-#[derive(Clone, clap::Args)]
-pub(super) struct TopicAddress {
-    /// The stream, by name or id
+#[derive(clap::Args)]
+pub(super) struct TopicArgs {
+    /// The stream, by name or id. STREAM/TOPIC gives the topic too
     #[arg(value_parser = values::name)]
-    pub(super) stream: String,
+    stream: String,
     /// The topic, by name or id
     #[arg(value_parser = values::name)]
-    pub(super) topic: String,
+    topic: String,
+    #[command(flatten)]
+    pub(super) numbers: Numbers,
 }
 
-/// As over HTTP, a number is an id. The name has passed [`values::name`].
-pub(super) fn identifier(name: &str) -> Identifier<'_> {
-    let named = |_| Identifier::named(name).expect("a name of 1 to 255 bytes");
-    name.parse().map_or_else(named, Identifier::Numeric)
+impl TopicArgs {
+    pub(super) fn resolve(&self, cluster: &Cluster, intent: Intent) -> Outcome<TopicAddress> {
+        let resolver = self.numbers.resolver(cluster, intent);
+        let stream = resolver.stream(&self.stream)?;
+        TopicAddress::within(resolver, stream, &self.topic)
+    }
+}
+
+pub(super) struct TopicAddress {
+    pub(super) stream: Target,
+    pub(super) topic: Target,
 }
 
 pub(super) fn is_forbidden(error: &Error) -> bool {
@@ -31,20 +45,26 @@ pub(super) fn is_forbidden(error: &Error) -> bool {
 }
 
 impl TopicAddress {
+    pub(super) fn within(resolver: Resolver<'_>, stream: Target, topic: &str) -> Outcome<Self> {
+        let topic = resolver.topic(&stream, topic)?;
+        Ok(Self { stream, topic })
+    }
+
     pub(super) fn path(&self) -> String {
-        format!(
-            "/streams/{}/topics/{}",
-            segment(&self.stream),
-            segment(&self.topic)
-        )
+        format!("{}/{}", self.topics_path(), self.topic.segment())
+    }
+
+    /// The path of the list of its stream's topics.
+    pub(super) fn topics_path(&self) -> String {
+        format!("/streams/{}/topics", self.stream.segment())
     }
 
     pub(super) fn identifiers(&self) -> (Identifier<'_>, Identifier<'_>) {
-        (identifier(&self.stream), identifier(&self.topic))
+        (self.stream.identifier(), self.topic.identifier())
     }
 
     pub(super) fn reader<'a>(&self, cluster: &'a Cluster) -> Reader<'a> {
-        Reader::new(cluster, Some(&self.stream), Some(&self.topic))
+        Reader::of(cluster, Some(&self.stream), Some(&self.topic))
     }
 
     /// Names the topic in an error of the cluster. `action` is what the user tried, such as "read".
@@ -65,19 +85,19 @@ impl TopicAddress {
 
 impl fmt::Display for TopicAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "topic {:?} in stream {:?}", self.topic, self.stream)
+        write!(f, "topic {} in stream {}", self.topic, self.stream)
     }
 }
 
 /// The refusal of a request that a manager makes for `user`. `rule` says who may make it.
-pub(super) fn explain_managed(error: Error, user: &str, rule: &str) -> Error {
+pub(super) fn explain_managed(error: Error, user: &Target, rule: &str) -> Error {
     match error {
         _ if is_forbidden(&error) => format!("{error}: {rule}").into(),
         Error::Refused {
             status: 404, id: 0, ..
         } => "a node runs an older release, which cannot do this: upgrade it first".into(),
         Error::Refused { status: 404, .. } => {
-            format!("there is no user {user:?}; see `biplane user list`").into()
+            format!("there is no user {user}; see `biplane user list`").into()
         }
         error => error,
     }

@@ -23,9 +23,10 @@ use serde_json::json;
 use self::input::{Batcher, Chunk, Framing, Input, Spread};
 use self::sender::Sender;
 use self::stop::{CHECK_PERIOD, STOPPED, Stop};
-use super::place::TopicAddress;
+use super::place::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::{Common, topic, values};
 use crate::tools::connect::{Cluster, Error, Outcome, Session};
+use crate::tools::names::Intent;
 use crate::tools::{deadline, terminal, words};
 
 /// The largest payload that the official clients handle.
@@ -38,7 +39,7 @@ const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Args)]
 pub(super) struct ProduceArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     /// Read this file in place of standard input
     #[arg(long)]
     file: Option<PathBuf>,
@@ -113,11 +114,11 @@ impl ProduceArgs {
         }
     }
 
-    fn spread(&self, partitions: u32) -> Outcome<Spread> {
+    fn spread(&self, place: &TopicAddress, partitions: u32) -> Outcome<Spread> {
         Ok(match (self.partition, &self.key, &self.key_separator) {
             (Some(id), ..) if id >= partitions => {
                 let last = partitions - 1;
-                return Err(format!("--partition: {} has 0 to {last}", self.place).into());
+                return Err(format!("--partition: {place} has 0 to {last}").into());
             }
             (Some(id), ..) => Spread::One(id),
             (_, Some(key), _) => Spread::Key(key.clone().into_bytes()),
@@ -127,10 +128,15 @@ impl ProduceArgs {
     }
 
     /// The number of partitions. A user who may only send can pass `--create` too.
-    fn find_topic(&self, cluster: &Cluster, session: &mut Session<'_>) -> Outcome<u32> {
+    fn find_topic(
+        &self,
+        cluster: &Cluster,
+        place: &TopicAddress,
+        session: &mut Session<'_>,
+    ) -> Outcome<u32> {
         let found = session.patiently(Session::partitions);
         if found.is_err() && self.create {
-            topic::ensure(cluster, &self.place, &topic::Shape::default())?;
+            topic::ensure(cluster, place, &topic::Shape::default())?;
             return session.patiently(Session::partitions);
         }
         found
@@ -140,12 +146,17 @@ impl ProduceArgs {
 pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     let (headers, input) = (args.headers()?, Input::open(args.file.as_deref())?);
     let cluster = args.common.connect()?;
-    let explain = |error| args.place.explain(error, "send to");
-    let mut session = Session::new(&cluster, args.place.identifiers())?;
-    let partitions = args.find_topic(&cluster, &mut session).map_err(explain)?;
+    let place = cluster.patiently(FAILOVER_TIMEOUT, || {
+        args.place.resolve(&cluster, Intent::Use)
+    })?;
+    let explain = |error| place.explain(error, "send to");
+    let mut session = Session::new(&cluster, place.identifiers())?;
+    let partitions = args
+        .find_topic(&cluster, &place, &mut session)
+        .map_err(explain)?;
     let request_capacity = cluster.list().request_size_max as usize;
     let request_capacity = request_capacity.saturating_sub(REQUEST_OVERHEAD + headers.len());
-    let spread = args.spread(partitions)?;
+    let spread = args.spread(&place, partitions)?;
     let partitions = Arc::new(AtomicU32::new(partitions));
     let mut progress = Progress::default();
     // Without a grace period, a signal would end the process with the first lines unsent.

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::place::{TopicAddress, segment};
+use super::place::TopicAddress;
 use super::values;
 use crate::tools::connect::{Cluster, Outcome};
+use crate::tools::names::{Kind, Resolver, Target};
 use crate::tools::status::table::word;
 use crate::tools::words;
 
@@ -98,13 +99,13 @@ fn entry<'a>(parent: &'a mut Value, id: &Value, flags: &[&str]) -> &'a mut Value
 
 impl Rights {
     /// Adds these rights to `permissions`, which are null for a user without any.
-    pub(super) fn add_to(&self, permissions: &mut Value, cluster: &Cluster) -> Outcome<()> {
-        self.set(permissions, cluster, true)
+    pub(super) fn add_to(&self, permissions: &mut Value, resolver: Resolver<'_>) -> Outcome<()> {
+        self.set(permissions, resolver, true)
     }
 
-    pub(super) fn take_from(&self, permissions: &mut Value, cluster: &Cluster) -> Outcome<()> {
+    pub(super) fn take_from(&self, permissions: &mut Value, resolver: Resolver<'_>) -> Outcome<()> {
         let before = count_granted(permissions);
-        self.set(permissions, cluster, false)?;
+        self.set(permissions, resolver, false)?;
         if count_granted(permissions) == before {
             return Err("the user was not granted that; see `biplane user describe`".into());
         }
@@ -113,21 +114,23 @@ impl Rights {
             .flatten()
             .map(|scope| &scope.stream)
             .collect();
-        for stream in streams {
+        for word in streams {
+            let stream = resolver.stream(word)?;
             let rights = entry(
                 &mut permissions["streams"],
-                &stream_id(cluster, stream)?,
+                &stream_id(resolver.cluster(), &stream)?,
                 &OF_STREAM,
             );
-            let ends_reading = self.consume.iter().any(|scope| scope.stream == *stream);
+            let ends_reading = self.consume.iter().any(|scope| scope.stream == *word);
             // 0.3.0 added `read_stream` to every grant. It would let a revoked reader read on.
             if ends_reading && !self.exact && count_granted(rights) == 1 {
                 rights["read_stream"] = false.into();
             }
             if rights["read_stream"] == true {
                 words::complain(format_args!(
-                    "the user can still read every topic of stream {stream:?}; revoking \
-                     --consume {stream} ends that"
+                    "the user can still read every topic of stream {stream}; revoking \
+                     --consume {} ends that",
+                    stream.argument(Kind::Stream)
                 ));
             }
         }
@@ -135,7 +138,7 @@ impl Rights {
     }
 
     /// Says where an older node demands more of the official SDKs than these rights.
-    pub(super) fn explain(&self, cluster: &Cluster) {
+    pub(super) fn explain(&self, resolver: Resolver<'_>) {
         let readers = self.consume.iter().chain(&self.manage);
         let (narrow, whole): (Vec<_>, Vec<_>) = readers.partition(|scope| scope.topic.is_some());
         let mut streams: BTreeSet<_> = self
@@ -148,21 +151,28 @@ impl Rights {
         if streams.is_empty() {
             return;
         }
-        let older = cluster.nodes_without(|node| node.narrow_lookups);
+        let older = resolver.cluster().nodes_without(|node| node.narrow_lookups);
         if older.is_empty() {
             return;
         }
-        for stream in streams {
+        for stream in streams.iter().filter_map(|word| resolver.stream(word).ok()) {
             words::complain(format_args!(
-                "at the older nodes {older:?} these rights cannot look stream {stream:?} up, as \
+                "at the older nodes {older:?} these rights cannot look stream {stream} up, as \
                  the producers and consumers of the official SDKs do. Upgrade those nodes, or \
-                 grant --consume {stream}, which allows reading all its topics and deleting their \
-                 groups"
+                 grant --consume {}, which allows reading all its topics and deleting their \
+                 groups",
+                stream.argument(Kind::Stream)
             ));
         }
     }
 
-    fn set(&self, permissions: &mut Value, cluster: &Cluster, is_granted: bool) -> Outcome<()> {
+    fn set(
+        &self,
+        permissions: &mut Value,
+        resolver: Resolver<'_>,
+        is_granted: bool,
+    ) -> Outcome<()> {
+        let cluster = resolver.cluster();
         if permissions.is_null() {
             *permissions = json!({ "global": denied(&GLOBAL) });
         }
@@ -177,19 +187,17 @@ impl Rights {
             (&self.manage, "manage_stream", "manage_topic"),
         ] {
             for Scope { stream, topic } in scopes {
+                let stream = resolver.stream(stream)?;
                 let rights = entry(
                     &mut permissions["streams"],
-                    &stream_id(cluster, stream)?,
+                    &stream_id(cluster, &stream)?,
                     &OF_STREAM,
                 );
-                let Some(topic) = topic.clone() else {
+                let Some(topic) = topic else {
                     rights[of_stream] = is_granted.into();
                     continue;
                 };
-                let place = TopicAddress {
-                    stream: stream.clone(),
-                    topic,
-                };
+                let place = TopicAddress::within(resolver, stream, topic)?;
                 let found = cluster
                     .read(&place.path())
                     .map_err(|it| place.explain(it, "read"))?;
@@ -200,10 +208,10 @@ impl Rights {
     }
 }
 
-fn stream_id(cluster: &Cluster, stream: &str) -> Outcome<Value> {
-    match cluster.read(&format!("/streams/{}", segment(stream))) {
+fn stream_id(cluster: &Cluster, stream: &Target) -> Outcome<Value> {
+    match cluster.read(&format!("/streams/{}", stream.segment())) {
         Err(error) if error.has_status(404) => {
-            Err(format!("there is no stream {stream:?}; create its topic first").into())
+            Err(format!("there is no stream {stream}; create its topic first").into())
         }
         found => Ok(found?["id"].take()),
     }

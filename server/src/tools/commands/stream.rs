@@ -3,9 +3,9 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::place::segment;
 use super::{Common, list, members, values};
 use crate::tools::connect::Outcome;
+use crate::tools::names::{Intent, Numbers};
 use crate::tools::status::table::{items, number};
 use crate::tools::terminal::Consent;
 use crate::tools::words;
@@ -14,7 +14,7 @@ use crate::tools::words;
 pub(super) enum StreamCommand {
     /// List the streams that you may see, with their topics, messages and size
     List(Common),
-    /// Delete a stream with all its topics. Stop their consumers first
+    /// Delete a stream with all its topics and their messages. Stop their consumers first
     Delete(DeleteArgs),
 }
 
@@ -23,6 +23,8 @@ pub(super) struct DeleteArgs {
     /// The stream, by name or id
     #[arg(value_parser = values::name)]
     stream: String,
+    #[command(flatten)]
+    numbers: Numbers,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -38,10 +40,12 @@ pub(super) fn run(command: StreamCommand) -> Outcome<()> {
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let path = format!("/streams/{}", segment(&args.stream));
+    let resolver = args.numbers.resolver(&cluster, Intent::DeleteOrGrant);
+    let target = resolver.stream(&args.stream)?;
+    let path = format!("/streams/{}", target.segment());
     let stream = match cluster.read(&path) {
         Err(error) if error.has_status(404) => {
-            return Err(format!("there is no stream {:?}", args.stream).into());
+            return Err(format!("there is no stream {target}").into());
         }
         stream => stream?,
     };
@@ -49,16 +53,13 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     let topics = words::counted(number(&stream["topics_count"]), "topic");
     let messages = words::messages(number(&stream["messages_count"]));
     let action = format!("delete stream {name:?} with {topics} and {messages}");
-    members::warn(
-        &cluster,
-        &args.stream,
-        &Vec::from_iter(items(&stream["topics"])),
-    );
+    members::warn(&cluster, &target, &Vec::from_iter(items(&stream["topics"])));
     args.consent
         .require_for(&cluster, &path, &stream, &action)?;
     cluster.delete(&stream, &format!("/streams/{}", stream["id"]))?;
     let json = json!({ "stream": name, "deleted": true });
-    args.common
-        .show(&json, || format!("Deleted stream {name:?}."));
+    args.common.show(&json, || {
+        format!("Deleted stream {name:?} with {topics} and {messages}.")
+    });
     Ok(())
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::place::{explain_managed, segment};
 use super::{Common, values};
 use crate::tools::connect::{Cluster, Error, Outcome};
+use crate::tools::names::{Intent, Numbers, Target};
 use crate::tools::status::table::{items, word};
 use crate::tools::status::usage::table;
 use crate::tools::terminal::Consent;
@@ -24,7 +25,7 @@ pub(super) enum TokenCommand {
     /// Print a new token. For one with fewer rights, see `biplane user create --with-token`
     Create(CreateArgs),
     /// List your tokens, or those of another user
-    List(Owner),
+    List(OwnerArgs),
     /// Delete a token, and end the sessions that logged in with it
     Delete(DeleteArgs),
 }
@@ -49,32 +50,46 @@ pub(super) struct DeleteArgs {
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
-    owner: Owner,
+    owner: OwnerArgs,
 }
 
 #[derive(Args)]
-pub(super) struct Owner {
+pub(super) struct OwnerArgs {
     /// The tokens of this user, by name or id. It takes manage_users, and only root may name root
     #[arg(long, value_parser = values::name)]
     user: Option<String>,
     #[command(flatten)]
+    numbers: Numbers,
+    #[command(flatten)]
     common: Common,
+}
+
+impl OwnerArgs {
+    fn resolve(&self, cluster: &Cluster, intent: Intent) -> Outcome<Owner> {
+        let resolver = self.numbers.resolver(cluster, intent);
+        let user = self.user.as_deref().map(|word| resolver.user(word));
+        Ok(Owner {
+            user: user.transpose()?,
+        })
+    }
+}
+
+struct Owner {
+    /// `None` for the user who runs the command.
+    user: Option<Target>,
 }
 
 impl Owner {
     fn path(&self) -> String {
         match &self.user {
-            Some(user) => format!("/users/{}{TOKENS}", segment(user)),
+            Some(user) => format!("/users/{}{TOKENS}", user.segment()),
             None => TOKENS.to_owned(),
         }
     }
 
     /// Returns what to tell the operator if a deletion may miss some sessions of this user.
     fn unknown_logins(&self, cluster: &Cluster) -> Option<String> {
-        let user = self
-            .user
-            .as_deref()
-            .map_or("me".to_owned(), |it| segment(it).to_string());
+        let user = self.user.as_ref().map_or("me".to_owned(), Target::segment);
         let answer = cluster.read(&format!("/users/{user}/sessions"));
         // A node of an older release has no such route, and records no logins.
         let sessions = match answer.ok().and_then(|it| it["unknown_logins"].as_u64()) {
@@ -92,10 +107,8 @@ impl Owner {
     /// Whether the command has logged in with one of these tokens, and that one is valid now.
     fn has_token_in_use(&self, cluster: &Cluster) -> bool {
         let is_owner = |me: Value| match &self.user {
-            Some(user) => match user.parse::<u32>() {
-                Ok(id) => me["id"] == id,
-                Err(_) => me["username"] == *user,
-            },
+            Some(Target::Name(name)) => me["username"] == *name,
+            Some(Target::Id(id) | Target::Found { id, .. }) => me["id"] == *id,
             None => true,
         };
         !cluster.has_password() && cluster.read("/users/me").is_ok_and(is_owner)
@@ -190,7 +203,8 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
         }
         TokenCommand::List(owner) => {
             let common = &owner.common;
-            let tokens = owner.tokens(&common.connect()?)?;
+            let cluster = common.connect()?;
+            let tokens = owner.resolve(&cluster, Intent::Use)?.tokens(&cluster)?;
             let row = |token: &Value| {
                 let expires = token["expiry_at"]
                     .as_u64()
@@ -209,8 +223,9 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
         }) => {
             let common = &owner.common;
             let cluster = common.connect()?;
+            let owner = owner.resolve(&cluster, Intent::DeleteOrGrant)?;
             let (has, whose) = match &owner.user {
-                Some(user) => (format!("user {user:?} has"), format!(" of user {user:?}")),
+                Some(user) => (format!("user {user} has"), format!(" of user {user}")),
                 None => ("you have".to_owned(), String::new()),
             };
             if !items(&owner.tokens(&cluster)?).any(|token| token["name"] == name) {
@@ -221,7 +236,10 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
                 );
                 return Err(text.into());
             }
-            consent.require(&cluster, &format!("delete token {name:?}{whose}"))?;
+            consent.require(
+                &cluster,
+                &format!("delete token {name:?}{whose}, and end its sessions"),
+            )?;
             // Asked first: the command may have logged in with this very token.
             let older = cluster.nodes_without(|node| node.ends_token_sessions);
             let unknown_logins = owner.unknown_logins(&cluster);
@@ -237,7 +255,7 @@ pub(super) fn run(command: TokenCommand) -> Outcome<()> {
                 words::complain(warning);
             }
             let json = json!({ "name": name, "deleted": true });
-            common.show(&json, || format!("Deleted token {name:?}."));
+            common.show(&json, || format!("Deleted token {name:?}{whose}."));
         }
     }
     Ok(())

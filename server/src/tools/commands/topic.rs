@@ -1,19 +1,23 @@
 //! `biplane topic`: create, describe, alter, purge and delete.
 
+mod description;
+mod losses;
+
 use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting};
 use biplane_wire::request::OptionScope;
 use biplane_wire::{ErrorCode, TlvField};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
+use self::description::{OptionText, description, with_numbers};
+use self::losses::Losses;
 use super::list::{self, ListArgs};
-use super::place::{TopicAddress, segment};
-use super::values::{self, UNLIMITED};
-use super::{Common, members};
+use super::place::{TopicAddress, TopicArgs};
+use super::{Common, members, values};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Outcome};
-use crate::tools::status::table::{columns, items, number, word};
-use crate::tools::status::usage::table;
+use crate::tools::names::{Intent, Target};
+use crate::tools::status::table::{items, number};
 use crate::tools::terminal::Consent;
 use crate::tools::words;
 
@@ -28,7 +32,8 @@ pub(super) enum TopicCommand {
     Create(CreateArgs),
     /// Show the options and the partitions of a topic
     Describe(DescribeArgs),
-    /// Change the limits, the name or the number of partitions of a topic
+    /// Change the limits, the name or the number of partitions of a topic. Lower limits and
+    /// another number of partitions can delete messages
     Alter(AlterArgs),
     /// Delete a topic with its messages and its consumer groups. Stop its consumers first
     Delete(DeleteArgs),
@@ -70,10 +75,10 @@ pub(super) struct Shape {
 #[derive(Args)]
 pub(super) struct CreateArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     #[command(flatten)]
     shape: Shape,
-    /// Succeed if the topic exists already, and leave it as it is
+    /// Succeed if the topic exists already, and leave it as it is; warn of options that differ
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
@@ -83,7 +88,7 @@ pub(super) struct CreateArgs {
 #[derive(Args)]
 pub(super) struct DescribeArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -91,10 +96,11 @@ pub(super) struct DescribeArgs {
 #[derive(Args)]
 pub(super) struct AlterArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     #[command(flatten)]
     limits: Limits,
-    /// The new number of partitions; keys then map to other partitions
+    /// The new number of partitions; keys then map to other partitions. A lower number deletes the
+    /// last partitions with their messages
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     partitions: Option<u32>,
     /// The new name
@@ -109,7 +115,7 @@ pub(super) struct AlterArgs {
 #[derive(Args)]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    place: TopicAddress,
+    place: TopicArgs,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -142,8 +148,10 @@ pub(super) fn run(command: TopicCommand) -> Outcome<()> {
     match command {
         TopicCommand::Create(args) => create(&args),
         TopicCommand::Describe(args) => {
-            let topic = details(&args.common.connect()?, &args.place)?;
-            args.common.show(&topic, || description(&topic));
+            let cluster = args.common.connect()?;
+            let topic = details(&cluster, &args.place.resolve(&cluster, Intent::Use)?)?;
+            args.common
+                .show(&with_numbers(&topic), || description(&topic));
             Ok(())
         }
         TopicCommand::Alter(args) => alter(&args),
@@ -181,6 +189,38 @@ impl Shape {
         }
         options
     }
+
+    /// A sentence for each value that the user gave, and that `topic` does not have.
+    fn differences(&self, topic: &Value) -> Vec<String> {
+        let mut differences = Vec::new();
+        let count = &topic["partitions_count"];
+        if let Some(wanted) = self.partitions.filter(|wanted| *count != *wanted) {
+            differences.push(format!(
+                "it has {}, not {wanted}",
+                words::counted(number(count), "partition")
+            ));
+        }
+        let mut given = self.options();
+        if self.segment_size.is_none() && self.option.iter().all(|(key, _)| key != "segment_size") {
+            // It was derived from --max-size.
+            given.remove("segment_size");
+        }
+        for (key, wanted) in &given {
+            let wanted = OptionText::of(key, wanted);
+            let present = topic.get(key).unwrap_or(&topic["options"][key]["value"]);
+            let OptionText {
+                label,
+                shown,
+                exact,
+            } = OptionText::of(key, present);
+            if shown != wanted.shown {
+                differences.push(format!("{label} is {shown}, not {}", wanted.shown));
+            } else if exact != wanted.exact {
+                differences.push(format!("{label} is {exact} bytes, not {}", wanted.exact));
+            }
+        }
+        differences
+    }
 }
 
 /// Creates the topic and its stream. `None` if the topic exists already.
@@ -189,12 +229,15 @@ pub(super) fn ensure(
     place: &TopicAddress,
     shape: &Shape,
 ) -> Outcome<Option<Value>> {
+    if matches!(place.topic, Target::Found { .. }) {
+        return Ok(None);
+    }
     let body = json!({
-        "name": values::new_name(&place.topic)?,
+        "name": values::new_name(&place.topic.word())?,
         "partitions_count": shape.partitions.unwrap_or(1),
         "options": shape.options(),
     });
-    let topics = format!("/streams/{}/topics", segment(&place.stream));
+    let topics = place.topics_path();
     // After a lost answer, a topic counts as created only if it was missing before.
     let is_missing = |error: &Error| error.has_status(404) || error.has_status(403);
     let was_missing = (cluster.read(&place.path())).is_err_and(|error| is_missing(&error));
@@ -214,7 +257,7 @@ pub(super) fn ensure(
         .as_ref()
         .is_err_and(|error| lacks_stream(error.code()))
     {
-        let stream = json!({ "name": values::new_name(&place.stream)? });
+        let stream = json!({ "name": values::new_name(&place.stream.word())? });
         created = match cluster.repeat(|| cluster.ask("POST", "/streams", &stream)) {
             Err(error) if error.code() != Some(ErrorCode::StreamNameAlreadyExists) => Err(error),
             _ => create(),
@@ -229,13 +272,20 @@ pub(super) fn ensure(
 }
 
 fn create(args: &CreateArgs) -> Outcome<()> {
-    let (cluster, place) = (args.common.connect()?, &args.place);
+    let cluster = args.common.connect()?;
+    let place = &args.place.resolve(&cluster, Intent::Use)?;
     let (topic, sentence) = match ensure(&cluster, place, &args.shape)? {
         Some(topic) => (topic, format!("Created {place}.")),
-        None if args.if_not_exists => (details(&cluster, place)?, format!("The {place} exists.")),
+        None if args.if_not_exists => {
+            let topic = details(&cluster, place)?;
+            for difference in args.shape.differences(&topic) {
+                words::complain(format_args!("the existing topic differs: {difference}"));
+            }
+            (topic, format!("The {place} exists."))
+        }
         None => return Err(format!("{place} exists already; --if-not-exists allows that").into()),
     };
-    args.common.show(&topic, || sentence);
+    args.common.show(&with_numbers(&topic), || sentence);
     Ok(())
 }
 
@@ -249,43 +299,6 @@ pub(super) fn details(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value>
     found.map_err(|error| place.explain(error, "read"))
 }
 
-fn description(topic: &Value) -> String {
-    let mut lines = vec![
-        vec!["name".to_owned(), word(&topic["name"])],
-        vec!["id".to_owned(), topic["id"].to_string()],
-        vec![
-            "created".to_owned(),
-            words::time(number(&topic["created_at"])),
-        ],
-        vec!["messages".to_owned(), topic["messages_count"].to_string()],
-        vec!["size".to_owned(), word(&topic["size"])],
-    ];
-    for (key, option) in topic["options"].as_object().into_iter().flatten() {
-        let text = word(&option["value"]);
-        let (label, text) = match (key.as_str(), text.parse()) {
-            ("message_expiry", Ok(micros)) => ("retention", values::duration_text(micros)),
-            ("max_topic_size", Ok(bytes)) => ("max size", values::size_text(bytes)),
-            ("segment_size", Ok(bytes)) => ("segment size", values::size_text(bytes)),
-            (key, _) if key == "durability" || option["explicit"] == true => (key, text),
-            _ => continue,
-        };
-        lines.push(vec![word(&json!(label)), text]);
-    }
-    let row = |partition: &Value| {
-        let is_unused = partition["messages_count"] == 0 && partition["current_offset"] == 0;
-        json!({
-            "partition": partition["id"],
-            "messages": partition["messages_count"],
-            "last_offset": (!is_unused).then_some(&partition["current_offset"]),
-            "size": partition["size"],
-            "segments": partition["segments_count"],
-        })
-    };
-    let rows: Vec<Value> = items(&topic["partitions"]).map(row).collect();
-    let keys = ["partition", "messages", "last_offset", "size", "segments"];
-    format!("{}\n{}", columns(&lines), table(&keys, &rows))
-}
-
 /// The topic without its counts, which a partition in trouble must not keep from being changed.
 fn record(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value> {
     (cluster.read(&place.path())).map_err(|error| place.explain(error, "manage"))
@@ -293,51 +306,7 @@ fn record(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value> {
 
 /// By its id, which a new name does not change.
 fn path_of(place: &TopicAddress, topic: &Value) -> String {
-    format!("/streams/{}/topics/{}", segment(&place.stream), topic["id"])
-}
-
-/// What new limits and a new number of partitions delete, in words.
-fn losses(topic: &Value, limits: &Limits, after: u64) -> Vec<String> {
-    let before = number(&topic["partitions_count"]);
-    let present = |key: &str| {
-        Some(number(&topic[key]))
-            .filter(|limit| *limit != 0)
-            .unwrap_or(UNLIMITED)
-    };
-    let size = |partition: &Value| values::size(&word(&partition["size"])).unwrap_or(0);
-    let sizes: Vec<u64> = items(&topic["partitions"]).map(size).collect();
-    let (kept, removed) = sizes.split_at(sizes.len().min(after as usize));
-    let mut losses = Vec::new();
-    if after < before {
-        let last = words::counted(before - after, "partition");
-        losses.push(format!(
-            "{} in the last {last}",
-            words::bytes(removed.iter().sum())
-        ));
-    }
-    // The limit is divided evenly, so more partitions leave less to each.
-    let old_limit = present("max_topic_size");
-    let new_limit = limits.max_size.unwrap_or(old_limit);
-    let share = new_limit / after.max(1);
-    let excess: u64 = kept.iter().map(|size| size.saturating_sub(share)).sum();
-    if new_limit < old_limit || excess > 0 && share < old_limit / before.max(1) {
-        losses.push(format!(
-            "about {} beyond the {} left to each partition",
-            words::bytes(excess),
-            words::bytes(share)
-        ));
-    }
-    if let Some(age) = limits
-        .retention
-        .filter(|age| *age < present("message_expiry"))
-    {
-        losses.push(format!(
-            "all that is older than {} among the {}",
-            values::duration_text(age),
-            words::bytes(kept.iter().sum())
-        ));
-    }
-    losses
+    format!("{}/{}", place.topics_path(), topic["id"])
 }
 
 /// Purges or resizes the topic only while its partitions are as `seen`, so that a repeat after a
@@ -397,14 +366,20 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     if patch.is_empty() && args.partitions.is_none() {
         return Err("say what to change: --retention, --max-size, --partitions or --name".into());
     }
-    let (cluster, place) = (args.common.connect()?, &args.place);
+    let cluster = args.common.connect()?;
+    let place = &args.place.resolve(&cluster, Intent::Use)?;
     let topic = record(&cluster, place)?;
+    let place = &named(place, &topic);
     let (before, path) = (number(&topic["partitions_count"]), path_of(place, &topic));
     let after = args.partitions.map_or(before, u64::from);
-    let losses = losses(&topic, &args.limits, after);
-    if !losses.is_empty() {
-        let action = format!("delete {} of {place}", losses.join(", and "));
+    let losses = Losses::of(&topic, &args.limits, after);
+    let deleted = losses.parts.join(", and ");
+    if !deleted.is_empty() {
+        args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
+        losses.explain_delays(&cluster, place);
+        let action = format!("alter {place}, and delete {deleted}");
         args.consent.require_for(&cluster, &path, &topic, &action)?;
+        // A later step may fail after partitions have been deleted.
         words::complain(format_args!("this will {action}"));
     }
     let explain = |error| place.explain(error, "manage");
@@ -430,31 +405,38 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     if after > before {
         resize("POST", &partitions, json!({ "partitions_count": count }))?;
     }
-    args.common
-        .show(&cluster.read(&path)?, || format!("Altered {place}."));
+    let altered = with_numbers(&cluster.read(&path)?);
+    args.common.show(&altered, || match deleted.as_str() {
+        "" => format!("Altered {place}."),
+        _ => format!("Altered {place}. This deletes {deleted}."),
+    });
     Ok(())
 }
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {
-    let (cluster, place) = (args.common.connect()?, &args.place);
+    let cluster = args.common.connect()?;
+    let place = &args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
     let topic = record(&cluster, place)?;
     let place = &named(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
-    let action = format!("delete {place} with {messages}");
+    let action = format!("delete {place} and its consumer groups, with {messages}");
     members::warn(&cluster, &place.stream, &[&topic]);
     args.consent
         .require_for(&cluster, &path_of(place, &topic), &topic, &action)?;
     let deleted = cluster.delete(&topic, &path_of(place, &topic));
     deleted.map_err(|error| place.explain(error, "manage"))?;
-    let json = json!({ "stream": place.stream, "topic": topic["name"], "deleted": true });
-    args.common.show(&json, || format!("Deleted {place}."));
+    let json = json!({ "stream": place.stream.word(), "topic": topic["name"], "deleted": true });
+    args.common.show(&json, || {
+        format!("Deleted {place} and its consumer groups, with {messages}.")
+    });
     Ok(())
 }
 
 fn purge(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let topic = record(&cluster, &args.place)?;
-    let place = &named(&args.place, &topic);
+    let place = &args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
+    let topic = record(&cluster, place)?;
+    let place = &named(place, &topic);
     let path = path_of(place, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
     let action = format!("delete the {messages} of {place}");
@@ -479,8 +461,10 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
         is_done,
     );
     purged.map_err(|error| place.explain(error, "manage"))?;
-    let json = json!({ "stream": place.stream, "topic": topic["name"], "purged": true });
-    args.common.show(&json, || format!("Purged {place}."));
+    let json = json!({ "stream": place.stream.word(), "topic": topic["name"], "purged": true });
+    args.common.show(&json, || {
+        format!("Purged {place}, which deleted {messages}.")
+    });
     Ok(())
 }
 
@@ -488,6 +472,9 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
 fn named(place: &TopicAddress, topic: &Value) -> TopicAddress {
     TopicAddress {
         stream: place.stream.clone(),
-        topic: topic["name"].as_str().unwrap_or_default().to_owned(),
+        topic: Target::Found {
+            id: number(&topic["id"]) as u32,
+            name: topic["name"].as_str().unwrap_or_default().to_owned(),
+        },
     }
 }

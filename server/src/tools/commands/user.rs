@@ -10,6 +10,7 @@ use super::place::{explain_managed, is_forbidden, segment};
 use super::rights::{self, Rights};
 use super::{Common, token, values};
 use crate::tools::connect::{Cluster, Credential, Error, Outcome, random_text};
+use crate::tools::names::{Intent, Numbers, Target};
 use crate::tools::status::table::{items, number, word};
 use crate::tools::status::usage::table;
 use crate::tools::terminal::{self, Consent};
@@ -26,13 +27,14 @@ pub(super) enum UserCommand {
     List(Common),
     /// Show the rights of a user
     Describe(UserArgs),
-    /// Add rights to a user, or replace them
+    /// Add rights to a user, or replace them, which deletes all others
     Grant(GrantArgs),
     /// Take rights away, named as they were granted, and show those that remain
     Revoke(RevokeArgs),
     /// Change a password. It asks for the present and the new one, or reads them as two lines
     Password(PasswordArgs),
-    /// End all sessions, access tokens and HTTP tokens of a user at once. The password stays valid
+    /// End all sessions and HTTP tokens of a user at once, and delete their access tokens. The
+    /// password stays valid
     EndAccess(DeleteArgs),
     /// Delete a user with their tokens
     Delete(DeleteArgs),
@@ -61,6 +63,8 @@ pub(super) struct CreateArgs {
     #[arg(long)]
     password_stdin: bool,
     #[command(flatten)]
+    numbers: Numbers,
+    #[command(flatten)]
     common: Common,
 }
 
@@ -69,6 +73,8 @@ pub(super) struct UserArgs {
     /// The user, by name or id
     #[arg(value_parser = values::name)]
     name: String,
+    #[command(flatten)]
+    numbers: Numbers,
     #[command(flatten)]
     common: Common,
 }
@@ -123,7 +129,7 @@ pub(super) fn run(command: UserCommand) -> Outcome<()> {
     let outcome = match command {
         UserCommand::Create(args) => create(&args),
         UserCommand::List(common) => list(&common),
-        UserCommand::Describe(args) => args.common.connect().and_then(|it| args.describe(&it)),
+        UserCommand::Describe(args) => describe(&args),
         UserCommand::Grant(args) => grant(&args),
         UserCommand::Revoke(args) => revoke(&args),
         UserCommand::Password(args) => change_password(&args),
@@ -150,8 +156,9 @@ fn create(args: &CreateArgs) -> Outcome<()> {
     } else {
         random_text::<16>()?
     };
+    let resolver = args.numbers.resolver(&cluster, Intent::DeleteOrGrant);
     let mut permissions = Value::Null;
-    args.rights.add_to(&mut permissions, &cluster)?;
+    args.rights.add_to(&mut permissions, resolver)?;
     let body = json!({
         "username": name, "password": password, "status": "active", "permissions": permissions,
     });
@@ -163,7 +170,7 @@ fn create(args: &CreateArgs) -> Outcome<()> {
         }
         user => user?,
     };
-    args.rights.explain(&cluster);
+    args.rights.explain(resolver);
     let secret = match (args.with_token, args.password_stdin) {
         (true, _) => Some(("token", first_token(&cluster, args, &password)?)),
         (false, false) => Some(("password", password)),
@@ -230,23 +237,27 @@ fn list(common: &Common) -> Outcome<()> {
     Ok(())
 }
 
+fn read(cluster: &Cluster, user: &Target) -> Outcome<Value> {
+    match cluster.read(&format!("/users/{}", user.segment())) {
+        Err(error) if error.has_status(404) => {
+            Err(format!("there is no user {user}; see `biplane user list`").into())
+        }
+        record => record,
+    }
+}
+
+fn describe(args: &UserArgs) -> Outcome<()> {
+    let cluster = args.common.connect()?;
+    args.show_rights(&cluster, &args.resolve(&cluster, Intent::Use)?)
+}
+
 impl UserArgs {
-    fn read(&self, cluster: &Cluster) -> Outcome<Value> {
-        let user = cluster.read(&format!("/users/{}", segment(&self.name)));
-        user.map_err(|error| {
-            if error.has_status(404) {
-                Error::from(format!(
-                    "there is no user {:?}; see `biplane user list`",
-                    self.name
-                ))
-            } else {
-                error
-            }
-        })
+    fn resolve(&self, cluster: &Cluster, intent: Intent) -> Outcome<Target> {
+        self.numbers.resolver(cluster, intent).user(&self.name)
     }
 
-    fn describe(&self, cluster: &Cluster) -> Outcome<()> {
-        let user = self.read(cluster)?;
+    fn show_rights(&self, cluster: &Cluster, user: &Target) -> Outcome<()> {
+        let user = read(cluster, user)?;
         self.common.show(&user, || {
             let (name, status) = (word(&user["username"]), word(&user["status"]));
             let rights = table(
@@ -261,33 +272,46 @@ impl UserArgs {
 
 fn grant(args: &GrantArgs) -> Outcome<()> {
     let cluster = args.user.common.connect()?;
-    let user = args.user.read(&cluster)?;
+    let resolver = args.user.numbers.resolver(&cluster, Intent::DeleteOrGrant);
+    let target = resolver.user(&args.user.name)?;
+    let user = read(&cluster, &target)?;
     let mut permissions = if args.only {
         Value::Null
     } else {
         user["permissions"].clone()
     };
-    args.rights.add_to(&mut permissions, &cluster)?;
+    args.rights.add_to(&mut permissions, resolver)?;
     if args.only {
-        let action = format!("replace the rights of user {}", user["username"]);
+        let action = format!(
+            "replace the rights of user {}, and delete all others",
+            user["username"]
+        );
         args.consent
             .require_for(&cluster, &path_of(&user), &user, &action)?;
         // Rights go by ids, which other topics may have taken while the question waited.
         permissions = Value::Null;
-        args.rights.add_to(&mut permissions, &cluster)?;
+        args.rights.add_to(&mut permissions, resolver)?;
     }
     store_rights(&cluster, &user, &permissions)?;
-    args.rights.explain(&cluster);
-    args.user.describe(&cluster)
+    if args.only {
+        words::complain(format_args!(
+            "deleted all other rights of user {}",
+            user["username"]
+        ));
+    }
+    args.rights.explain(resolver);
+    args.user.show_rights(&cluster, &target)
 }
 
 fn revoke(args: &RevokeArgs) -> Outcome<()> {
     let cluster = args.user.common.connect()?;
-    let user = args.user.read(&cluster)?;
+    let resolver = args.user.numbers.resolver(&cluster, Intent::Use);
+    let target = resolver.user(&args.user.name)?;
+    let user = read(&cluster, &target)?;
     let mut permissions = user["permissions"].clone();
-    args.rights.take_from(&mut permissions, &cluster)?;
+    args.rights.take_from(&mut permissions, resolver)?;
     store_rights(&cluster, &user, &permissions)?;
-    args.user.describe(&cluster)
+    args.user.show_rights(&cluster, &target)
 }
 
 fn path_of(user: &Value) -> String {
@@ -343,6 +367,7 @@ fn replace_password(cluster: &Cluster, path: &str, present: &str, new: &str) -> 
 
 fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
+    let user = args.resolve(&cluster, Intent::Use)?;
     let name = &args.name;
     let present = if *reset {
         None
@@ -356,7 +381,7 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
     if io::stdin().is_terminal() && read_password(&cluster, "New password again")? != new {
         return Err("nothing was changed: the new passwords differ".into());
     }
-    let path = format!("/users/{}", segment(name));
+    let path = format!("/users/{}", user.segment());
     if let Some(present) = present {
         replace_password(&cluster, &path, &present, &new)?;
     } else {
@@ -365,11 +390,11 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
         let body = json!({ "new_password": new });
         cluster
             .ask("PUT", &format!("{path}/password-reset"), &body)
-            .map_err(|error| explain_managed(error, name, rule))?;
+            .map_err(|error| explain_managed(error, &user, rule))?;
     }
     let json = json!({ "username": name, "changed": true });
     args.common
-        .show(&json, || format!("Changed the password of {name:?}."));
+        .show(&json, || format!("Changed the password of user {user}."));
     Ok(())
 }
 
@@ -380,12 +405,11 @@ fn is_caller(cluster: &Cluster, user: &Value) -> bool {
 
 fn end_access(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.user.common.connect()?;
-    let user = args.user.read(&cluster)?;
-    let (name, path) = (
-        user["username"].as_str().unwrap_or_default(),
-        path_of(&user),
-    );
-    let action = format!("end all sessions and tokens of user {name:?}");
+    let named = args.user.resolve(&cluster, Intent::DeleteOrGrant)?;
+    let user = read(&cluster, &named)?;
+    let name = user["username"].as_str().unwrap_or_default();
+    let path = path_of(&user);
+    let action = format!("end all sessions and delete all tokens of user {name:?}");
     args.consent.require_for(&cluster, &path, &user, &action)?;
     // This is asked first, because the command may end its own access.
     let older = cluster.nodes_without(|node| node.ends_user_access);
@@ -395,7 +419,7 @@ fn end_access(args: &DeleteArgs) -> Outcome<()> {
     match cluster.ask("PUT", &target, &Value::Null) {
         // This refuses the repeat after a lost answer, because the token has ended.
         Err(error) if ends_own_token && error.has_status(401) => {}
-        ended => drop(ended.map_err(|error| explain_managed(error, name, rule))?),
+        ended => drop(ended.map_err(|error| explain_managed(error, &named, rule))?),
     }
     if !older.is_empty() {
         words::complain(format_args!(
@@ -405,14 +429,17 @@ fn end_access(args: &DeleteArgs) -> Outcome<()> {
     }
     let json = json!({ "username": name, "ended": true });
     args.user.common.show(&json, || {
-        format!("Ended all sessions and tokens of user {name:?}. The password still works.")
+        format!("Ended all sessions and deleted all tokens of user {name:?}. The password stays.")
     });
     Ok(())
 }
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.user.common.connect()?;
-    let user = args.user.read(&cluster)?;
+    let user = read(
+        &cluster,
+        &args.user.resolve(&cluster, Intent::DeleteOrGrant)?,
+    )?;
     let name = user["username"].as_str().unwrap_or_default();
     let action = format!("delete user {name:?} with their tokens");
     args.consent
@@ -423,8 +450,8 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
         is_own && error.refuses_credential()
     })?;
     let json = json!({ "username": name, "deleted": true });
-    args.user
-        .common
-        .show(&json, || format!("Deleted user {name:?}."));
+    args.user.common.show(&json, || {
+        format!("Deleted user {name:?} with their tokens.")
+    });
     Ok(())
 }

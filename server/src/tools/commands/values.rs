@@ -22,7 +22,7 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     }
 }
 
-/// A number would be taken for an id wherever it is used afterwards.
+/// The HTTP API would take a number for an id wherever it is used afterwards.
 pub(super) fn new_name(text: &str) -> Result<String, String> {
     match text.parse::<u32>() {
         Ok(_) => Err(format!(
@@ -77,30 +77,13 @@ pub(super) fn duration_text(micros: u64) -> String {
         ("ms", 1_000),
         ("us", 1),
     ];
-    exact(micros, &units).unwrap_or_else(|| "forever".to_owned())
-}
-
-/// In the largest unit that is exact.
-pub(super) fn size_text(bytes: u64) -> String {
-    let units = [
-        ("TiB", 1 << 40),
-        ("TB", 1_000_000_000_000),
-        ("GiB", 1 << 30),
-        ("GB", 1_000_000_000),
-        ("MiB", 1 << 20),
-        ("MB", 1_000_000),
-        ("KiB", 1 << 10),
-        ("B", 1),
-    ];
-    exact(bytes, &units).unwrap_or_else(|| "unlimited".to_owned())
-}
-
-/// `None` for no limit, which a topic stores as zero too.
-fn exact(amount: u64, units: &[(&str, u64)]) -> Option<String> {
-    let (unit, size) = units
-        .iter()
-        .find(|(_, size)| amount.is_multiple_of(*size))?;
-    (![0, UNLIMITED].contains(&amount)).then(|| format!("{}{unit}", amount / size))
+    match units.iter().find(|(_, size)| micros.is_multiple_of(*size)) {
+        // A topic stores no limit as zero too.
+        Some((unit, size)) if ![0, UNLIMITED].contains(&micros) => {
+            format!("{}{unit}", micros / size)
+        }
+        _ => "forever".to_owned(),
+    }
 }
 
 /// `KEY=VALUE`.

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use super::{ClusterStatus, NodeStatus};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, NOT_ASKED, Node, Outcome};
+use crate::tools::words;
 
 /// A survey that took longer is repeated before it may say that all is well.
 const FRESH_FOR: Duration = Duration::from_secs(1);
@@ -61,6 +62,8 @@ async fn ask(cluster: &Cluster, node: &Node) -> Outcome<NodeStatus> {
         Ok(stats) => {
             let text = |key: &str| stats[key].as_str().unwrap_or("?").to_owned();
             status.disk = Some((text("free_disk_space"), text("total_disk_space")));
+            status.disk_free_bytes = words::bytes_in(&text("free_disk_space"));
+            status.disk_total_bytes = words::bytes_in(&text("total_disk_space"));
         }
         Err(Error::Refused { .. }) => {}
         Err(error) => {

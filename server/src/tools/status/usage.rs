@@ -1,20 +1,19 @@
-//! `biplane lag`, `biplane topics` and `biplane release`: consumers and topics, as tables or JSON.
+//! `biplane lag` and `biplane topics`: consumers and topics, as tables or JSON.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use biplane_wire::ErrorCode;
 use clap::{ArgMatches, Args, FromArgMatches as _, Subcommand};
 use serde_json::{Value, json};
 
 use super::table::{columns, items, number, word};
 use crate::core::monitor::usage::ROWS_MAX;
 use crate::driver::os::runtime;
-use crate::tools::connect::{Access, Cluster, Error, Node, Outcome, of_incarnation};
-use crate::tools::terminal::{self, Consent};
-use crate::tools::words;
+use crate::tools::connect::{Access, Cluster, Error, Node, Outcome};
+use crate::tools::names::{Intent, Numbers, Target};
+use crate::tools::{terminal, words};
 
 /// Least time over which `topics` measures rates and latencies.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(1);
@@ -32,8 +31,6 @@ enum Command {
     },
     /// Show the size, message rates and request latencies of topics
     Topics(Listing),
-    /// Let retention delete the messages that a stored offset keeps
-    Release(Release),
 }
 
 #[derive(Args)]
@@ -42,6 +39,8 @@ struct Listing {
     stream: Option<String>,
     /// Only this topic, by name or id
     topic: Option<String>,
+    #[command(flatten)]
+    numbers: Numbers,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -49,23 +48,12 @@ struct Listing {
     access: Access,
 }
 
-#[derive(Args)]
-struct Release {
-    /// The stream, by name or id
-    stream: String,
-    /// The topic, by name or id
-    topic: String,
-    /// Delete the offsets of this consumer (name or id) in the partitions where they block
-    /// retention
-    #[arg(long, required_unless_present = "group", conflicts_with = "group")]
-    consumer: Option<String>,
-    /// Delete this consumer group (name or id) with all its offsets; it must have no members
-    #[arg(long)]
-    group: Option<String>,
-    #[command(flatten)]
-    consent: Consent,
-    #[command(flatten)]
-    access: Access,
+impl Listing {
+    fn reader<'a>(&self, cluster: &'a Cluster) -> Outcome<Reader<'a>> {
+        let resolver = self.numbers.resolver(cluster, Intent::Monitor);
+        let (stream, topic) = resolver.filter(self.stream.as_deref(), self.topic.as_deref())?;
+        Ok(Reader::of(cluster, stream.as_ref(), topic.as_ref()))
+    }
 }
 
 /// The subcommands, for the binary's parser.
@@ -83,7 +71,6 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
             partitions,
         } => lag(listing, partitions),
         Command::Topics(listing) => topics(listing),
-        Command::Release(args) => release(args),
     };
     Some(words::exit_code(outcome))
 }
@@ -127,6 +114,16 @@ impl Figures {
 }
 
 impl<'a> Reader<'a> {
+    pub(in crate::tools) fn of(
+        cluster: &'a Cluster,
+        stream: Option<&Target>,
+        topic: Option<&Target>,
+    ) -> Self {
+        let [stream, topic] = [stream, topic].map(|target| target.map(Target::key));
+        Self::new(cluster, stream.as_deref(), topic.as_deref())
+    }
+
+    /// A number is an id here.
     pub(in crate::tools) fn new(
         cluster: &'a Cluster,
         stream: Option<&str>,
@@ -180,7 +177,7 @@ impl<'a> Reader<'a> {
         exact.or_else(|error| partial.take().ok_or(error))
     }
 
-    fn consumers(&self, with_partitions: bool) -> Outcome<Figures> {
+    pub(in crate::tools) fn consumers(&self, with_partitions: bool) -> Outcome<Figures> {
         let partitions = if with_partitions { u32::MAX } else { 0 };
         self.figures(&format!("consumers?partitions={partitions}"))
     }
@@ -202,7 +199,7 @@ pub(in crate::tools) fn table(keys: &[&str], rows: &[Value]) -> String {
 
 fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
-    let reader = Reader::new(&cluster, args.stream.as_deref(), args.topic.as_deref());
+    let reader = args.reader(&cluster)?;
     let mut figures = reader.consumers(with_partitions)?;
     (figures.rows).sort_by_key(|row| std::cmp::Reverse(number(&row["lag"])));
     if args.json {
@@ -232,7 +229,7 @@ fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
 /// Each node counts the requests that it serves, so all are asked, twice.
 fn topics(args: Listing) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
-    let reader = &Reader::new(&cluster, args.stream.as_deref(), args.topic.as_deref());
+    let reader = &args.reader(&cluster)?;
     let mut figures = reader.figures("topics?")?;
     let id = |row: &Value| (number(&row["stream_id"]), number(&row["topic_id"]));
     let sample = async |node| {
@@ -288,65 +285,4 @@ fn topics(args: Listing) -> Outcome<()> {
         ));
     }
     figures.check_complete()
-}
-
-fn release(args: Release) -> Outcome<()> {
-    let cluster = Cluster::connect(&args.access)?;
-    let reader = Reader::new(&cluster, Some(&args.stream), Some(&args.topic));
-    let figures = reader.consumers(args.consumer.is_some())?;
-    figures.check_complete()?;
-    let rows = figures.rows;
-    let (kind, name) = match args.group {
-        Some(group) => ("group", group),
-        None => ("consumer", args.consumer.unwrap_or_default()),
-    };
-    let is_meant = |row: &&Value| match name.parse::<u32>() {
-        Ok(id) => row["id"] == id,
-        Err(_) if kind == "group" => row["consumer"] == *name,
-        Err(_) => row["id"] == biplane_wire::checksum::xxh32(name.as_bytes()),
-    };
-    let row = rows.iter().filter(|row| row["kind"] == kind).find(is_meant);
-    let row = row.ok_or(format!("the topic has no {kind} {name}; see `biplane lag`"))?;
-    let (id, held) = (&row["id"], number(&row["held_bytes"]));
-    if held == 0 {
-        return Err(format!("{kind} {name} does not block retention").into());
-    }
-    if number(&row["members"]) > 0 {
-        return Err(format!("group {name} has members; stop them, or see `biplane evict`").into());
-    }
-    let path = format!("/streams/{}/topics/{}", row["stream_id"], row["topic_id"]);
-    let topic = match cluster.read(&path) {
-        // An older node hides the topic from a user who may only poll it.
-        Err(error) if error.has_status(403) => Value::Null,
-        record => record?,
-    };
-    // Scripts have always run it without --yes.
-    if Consent::can_be_asked() {
-        let bytes = words::bytes(held);
-        (args.consent).require(
-            &cluster,
-            &format!("let retention delete {bytes} that {name} has not read"),
-        )?;
-    }
-    let holding = items(&row["partitions"]).filter(|it| it["held_bytes"] != 0);
-    for progress in holding {
-        let partition = &progress["partition"];
-        let offset = format!("{path}/consumer-offsets/{id}?partition_id={partition}");
-        let target = of_incarnation(&topic, &offset);
-        cluster.repeat(|| match cluster.ask("DELETE", &target, &Value::Null) {
-            Err(error) if error.code() == Some(ErrorCode::ConsumerOffsetNotFound) => Ok(()),
-            Err(error) if error.has_status(404) => {
-                Err("the topic was deleted in the meantime".into())
-            }
-            deleted => deleted.map(drop),
-        })?;
-    }
-    if kind == "group" {
-        cluster.delete(&topic, &format!("{path}/consumer-groups/{id}"))?;
-    }
-    words::say(format!(
-        "{kind} {name} no longer keeps {}",
-        words::bytes(held)
-    ));
-    Ok(())
 }

@@ -19,7 +19,7 @@ use super::ConsumeArgs;
 use super::output::Delivery;
 use super::span::{self, Span};
 use super::unstored::{Delivered, Unstored};
-use crate::tools::commands::place::identifier;
+use crate::tools::commands::place::TopicAddress;
 use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
 use crate::tools::words;
@@ -77,6 +77,7 @@ pub(super) enum Stored {
 pub(super) struct Reader<'a> {
     session: Session<'a>,
     args: &'a ConsumeArgs,
+    place: &'a TopicAddress,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
     /// It outlasts the cursor of a partition that moves to another member, because the new owner
@@ -91,12 +92,18 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn open(mut session: Session<'a>, args: &'a ConsumeArgs) -> Outcome<Self> {
+    pub(super) fn open(
+        mut session: Session<'a>,
+        args: &'a ConsumeArgs,
+        place: &'a TopicAddress,
+        group: Option<Identifier<'a>>,
+    ) -> Outcome<Self> {
         let count = session.patiently(Session::partitions)?;
         let mut reader = Self {
             session,
             args,
-            group: args.group.as_deref().map(identifier),
+            place,
+            group,
             cursors: BTreeMap::new(),
             unstored: Unstored::default(),
             reviewed: None,
@@ -105,7 +112,7 @@ impl<'a> Reader<'a> {
         };
         if let Some(id) = args.partition.iter().find(|id| **id >= count) {
             let last = count - 1;
-            return Err(format!("--partition {id}: {} has 0 to {last}", args.place).into());
+            return Err(format!("--partition {id}: {place} has 0 to {last}").into());
         }
         let from = args.last.map_or(args.from, Position::BeforeEnd);
         let is_wanted = |id: &u32| args.partition.is_empty() || args.partition.contains(id);
@@ -332,7 +339,7 @@ impl<'a> Reader<'a> {
                     Ok(_) => {}
                     Err(error) => return error,
                 }
-                let change = format!("{} was purged or created again", self.args.place);
+                let change = format!("{} was purged or created again", self.place);
                 if !self.args.follow {
                     return change.into();
                 }

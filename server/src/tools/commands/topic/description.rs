@@ -1,0 +1,113 @@
+//! How the record of a topic is shown, as text and as JSON.
+
+use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, Setting};
+use biplane_wire::{TlvField, TlvKind};
+use serde_json::{Value, json};
+
+use crate::tools::commands::values::{self, UNLIMITED};
+use crate::tools::status::table::{columns, items, number, word};
+use crate::tools::status::usage::table;
+use crate::tools::words;
+
+/// The options that are shown even if the user has not set them.
+const BASIC_OPTIONS: [&str; 4] = [
+    "message_expiry",
+    "max_topic_size",
+    "segment_size",
+    "durability",
+];
+
+/// An option of a topic in words.
+pub(super) struct OptionText<'a> {
+    pub(super) label: &'a str,
+    /// The value, with a size rounded.
+    pub(super) shown: String,
+    /// The value, equal for all of its spellings.
+    pub(super) exact: String,
+}
+
+impl<'a> OptionText<'a> {
+    /// `value` is a number, or any text that the option takes.
+    pub(super) fn of(key: &'a str, value: &Value) -> Self {
+        let text = match value {
+            Value::Null => "not set".to_owned(),
+            Value::String(_) => word(value),
+            other => other.to_string(),
+        };
+        let plain = |label, text: String| Self {
+            label,
+            shown: text.clone(),
+            exact: text,
+        };
+        let size = |label, bytes: u64| Self {
+            label,
+            shown: words::bytes(bytes),
+            exact: bytes.to_string(),
+        };
+        let setting = match text.parse::<u64>() {
+            Ok(amount) => Setting::parse(
+                key,
+                &TlvField {
+                    kind: TlvKind::U64,
+                    data: &amount.to_le_bytes(),
+                },
+            ),
+            Err(_) => Setting::parse(key, &TlvField::string(&text)),
+        };
+        match setting.flatten() {
+            Some(Setting::MessageExpiry(time)) => plain("retention", values::duration_text(time)),
+            Some(Setting::MaxTopicSize(0 | UNLIMITED)) => plain("max size", "unlimited".to_owned()),
+            Some(Setting::MaxTopicSize(bytes)) => size("max size", bytes),
+            Some(Setting::SegmentSize(0)) => size("segment size", SEGMENT_BYTES_MAX),
+            Some(Setting::SegmentSize(bytes)) => size("segment size", bytes),
+            Some(Setting::BytesToSave(bytes)) => size(key, bytes),
+            _ => plain(key, text),
+        }
+    }
+}
+
+fn size(record: &Value) -> Option<u64> {
+    words::bytes_in(record["size"].as_str()?)
+}
+
+/// The record, with a number beside each size that the HTTP API gives as text.
+pub(super) fn with_numbers(topic: &Value) -> Value {
+    let add_size = |record: &mut Value| record["size_bytes"] = json!(size(record));
+    let mut topic = topic.clone();
+    add_size(&mut topic);
+    let segment_size = word(&topic["options"]["segment_size"]["value"]);
+    topic["segment_size_bytes"] = json!(values::size(&segment_size).ok());
+    let partitions = topic.get_mut("partitions").and_then(Value::as_array_mut);
+    partitions.into_iter().flatten().for_each(add_size);
+    topic
+}
+
+pub(super) fn description(topic: &Value) -> String {
+    let created = words::time(number(&topic["created_at"]));
+    let mut lines = vec![
+        vec!["name".to_owned(), word(&topic["name"])],
+        vec!["id".to_owned(), topic["id"].to_string()],
+        vec!["created".to_owned(), created],
+        vec!["messages".to_owned(), topic["messages_count"].to_string()],
+        vec!["size".to_owned(), words::bytes(size(topic).unwrap_or(0))],
+    ];
+    for (key, option) in topic["options"].as_object().into_iter().flatten() {
+        if BASIC_OPTIONS.contains(&key.as_str()) || option["explicit"] == true {
+            let text = OptionText::of(key, &option["value"]);
+            lines.push(vec![word(&json!(text.label)), text.shown]);
+        }
+    }
+    let row = |partition: &Value| {
+        let is_unused = partition["messages_count"] == 0 && partition["current_offset"] == 0;
+        json!({
+            "partition": partition["id"],
+            "messages": partition["messages_count"],
+            "last_offset": (!is_unused).then_some(&partition["current_offset"]),
+            "size": size(partition).map(words::bytes),
+            "segments": partition["segments_count"],
+        })
+    };
+    let rows: Vec<Value> = items(&topic["partitions"]).map(row).collect();
+    let keys = ["partition", "messages", "last_offset", "size", "segments"];
+    format!("{}\n{}", columns(&lines), table(&keys, &rows))
+}

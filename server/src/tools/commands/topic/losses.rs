@@ -1,0 +1,142 @@
+//! Predicts what `topic alter` deletes.
+//!
+//! Retention removes whole segments, and a size limit removes one only when the later segments of
+//! its partition fill that partition's share. So a partition with one segment loses nothing until
+//! that much more has arrived, and any other may lose less than its excess.
+
+use serde_json::Value;
+
+use super::Limits;
+use crate::tools::commands::place::TopicAddress;
+use crate::tools::commands::values::{self, UNLIMITED};
+use crate::tools::connect::Cluster;
+use crate::tools::status::table::{items, number, word};
+use crate::tools::words;
+
+/// The most consumers that are named.
+const NAMED_MAX: usize = 20;
+
+#[derive(Default)]
+pub(super) struct Losses {
+    /// Each continues the word "delete".
+    pub(super) parts: Vec<String>,
+    /// Retention deletes some of them, and so waits for consumers.
+    is_by_retention: bool,
+    /// A partition exceeds its share, and stays as it is while no messages arrive.
+    has_idle_excess: bool,
+}
+
+fn size(partition: &Value) -> u64 {
+    words::bytes_in(&word(&partition["size"])).unwrap_or(0)
+}
+
+fn total(partitions: &[&Value]) -> String {
+    words::bytes(partitions.iter().copied().map(size).sum())
+}
+
+impl Losses {
+    /// What new `limits` delete, if the topic has `after` partitions.
+    pub(super) fn of(topic: &Value, limits: &Limits, after: u64) -> Self {
+        let before = number(&topic["partitions_count"]);
+        let present = |key: &str| {
+            Some(number(&topic[key]))
+                .filter(|limit| *limit != 0)
+                .unwrap_or(UNLIMITED)
+        };
+        let partitions = Vec::from_iter(items(&topic["partitions"]));
+        let (kept, removed) = partitions.split_at(partitions.len().min(after as usize));
+        let mut losses = Self::default();
+        if after < before {
+            let last = words::counted(before - after, "partition");
+            let part = format!("{} in the last {last}", total(removed));
+            losses.parts.push(part);
+        }
+        let expiry = limits.retention;
+        if let Some(age) = expiry.filter(|age| *age < present("message_expiry")) {
+            losses.is_by_retention = true;
+            losses.parts.push(format!(
+                "all that is older than {} among the {}",
+                values::duration_text(age),
+                total(kept)
+            ));
+        }
+        // The limit is divided evenly, so more partitions leave less to each.
+        let old_limit = present("max_topic_size");
+        let new_limit = limits.max_size.unwrap_or(old_limit);
+        let share = new_limit / after.max(1);
+        let has_excess = kept.iter().any(|it| size(it) > share);
+        if new_limit < old_limit || has_excess && share < old_limit / before.max(1) {
+            losses.add_size_limit(kept, share);
+        }
+        losses
+    }
+
+    fn add_size_limit(&mut self, partitions: &[&Value], share: u64) {
+        let mut excess = 0;
+        let mut in_single_segments = 0;
+        for partition in partitions.iter().filter(|it| size(it) > share) {
+            match number(&partition["segments_count"]) {
+                0 | 1 => in_single_segments += size(partition),
+                _ => excess += size(partition) - share,
+            }
+        }
+        self.is_by_retention = true;
+        self.has_idle_excess = in_single_segments > 0;
+        let share = words::bytes(share);
+        let at_once = format!(
+            "up to {} beyond the {share} left to each partition",
+            words::bytes(excess)
+        );
+        let later = words::bytes(in_single_segments);
+        let nothing = if self.parts.is_empty() {
+            "nothing"
+        } else {
+            "nothing else"
+        };
+        self.parts.push(match (excess, in_single_segments) {
+            (0, 0) => format!("{nothing} until a partition exceeds the {share} left to it"),
+            (0, _) => format!(
+                "{nothing} until {share} more arrive in a partition, and then its older messages \
+                 ({later} in all)"
+            ),
+            (_, 0) => at_once,
+            _ => format!("{at_once}, and another {later} once {share} more arrive in each"),
+        });
+    }
+
+    /// Tells the user what delays these deletions.
+    pub(super) fn explain_delays(&self, cluster: &Cluster, place: &TopicAddress) {
+        if self.has_idle_excess {
+            words::complain(
+                "a size limit never deletes a partition's only segment; to empty an idle \
+                 partition, set --retention for a while",
+            );
+        }
+        if !self.is_by_retention {
+            return;
+        }
+        // A partition in trouble must not keep the topic from being changed.
+        let Ok(figures) = place.reader(cluster).consumers(true) else {
+            return;
+        };
+        let blocks = |partition: &Value| {
+            partition["stored_offset"].is_u64() && number(&partition["lag"]) > 0
+                || number(&partition["held_bytes"]) > 0
+        };
+        let rows = figures.rows.iter();
+        let blocking = Vec::from_iter(rows.filter(|row| items(&row["partitions"]).any(blocks)));
+        for row in blocking.iter().take(NAMED_MAX) {
+            let who = match row["kind"].as_str() {
+                Some("group") => format!("group {}", row["consumer"]),
+                _ => format!("consumer {}", row["id"]),
+            };
+            let unread = words::messages(number(&row["lag"]));
+            words::complain(format_args!(
+                "retention waits for {who}, which has {unread} to read; see `biplane release`"
+            ));
+        }
+        if blocking.len() > NAMED_MAX {
+            words::complain(format_args!("and for {} more", blocking.len() - NAMED_MAX));
+        }
+    }
+}
