@@ -124,7 +124,7 @@ impl Leaf {
         {
             "STREAM" => Some((Some("stream"), "s")),
             "TOPIC" => Some((Some("topic"), "t")),
-            "GROUP" => Some((Some("group"), "g")),
+            "GROUP" if line.contains("consumer group") => Some((Some("group"), "g")),
             _ if line.contains("The user,") => Some((Some("user"), "ada")),
             _ => line.starts_with('<').then_some((None, "fresh")),
         };
