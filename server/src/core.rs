@@ -219,6 +219,7 @@ impl Core {
                 self.queue_shard(shard::Input::Disk(done));
             }
             Input::Disk(_) => {}
+            Input::FileLost(loss) => self.on_file_lost(loss, out),
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
@@ -367,6 +368,7 @@ impl Core {
         let conditions = NodeConditions {
             stopping: self.stop.is_stopping(),
             disk_full: self.is_disk_full,
+            lost_file: self.agreement.lost_file(),
             disk_stalled: self.agreement.is_stalled(),
             disk_failure: self.backlog.failure(),
             peer_mismatch: peer_mismatch.as_ref(),

@@ -1,5 +1,6 @@
 //! Real nodes on damaged files: what they serve, report and repair.
 
+mod deleted_files;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod failed_syncs;

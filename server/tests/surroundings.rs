@@ -1,5 +1,7 @@
 //! Nodes with failing name servers, and in a container. `surroundings/shim.c` stands in for both.
 
+mod file_systems;
+
 use std::fs;
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -273,6 +273,12 @@ impl Agreement {
         self.condition.is_stalled
     }
 
+    /// Returns a sentence about a data file that is lost, after which the node accepts no writes.
+    #[inline]
+    pub(super) fn lost_file(&self) -> Option<&str> {
+        self.disk_health.lost_file()
+    }
+
     /// Whether the cluster uses another encryption key, so that this node must serve no messages.
     pub(super) fn cluster_uses_other_key(&self) -> bool {
         self.settings.cluster_uses_other_key()

@@ -17,6 +17,7 @@ mod failures;
 mod reserve;
 mod scheduler;
 mod sync_rate;
+pub(super) mod volatile_folder;
 
 pub(super) use self::backlog::Backlog;
 pub(crate) use self::backlog::DiskReport;

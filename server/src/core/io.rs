@@ -95,6 +95,10 @@ pub enum Input {
     /// The totals of what the disk has synced so far. The driver sends them before each tick.
     #[doc(hidden)]
     Syncs(super::disk::SyncTotals),
+    /// Another program has deleted or replaced a file with acknowledged data, as this sentence
+    /// says. The driver repeats it before each tick.
+    #[doc(hidden)]
+    FileLost(String),
 }
 
 /// An operator command of `biplane drain`, `biplane lead` or `biplane freeze`.
@@ -208,6 +212,8 @@ pub enum Halt {
     /// The data folder is an old copy. The host starts the node again, which then recovers from its
     /// peers.
     OldCopy,
+    /// Another program has deleted or replaced a file with acknowledged data. The text names it.
+    FileLost(String),
 }
 
 /// Work that the core cannot do itself.

@@ -95,6 +95,8 @@ pub struct Policy {
     /// Whether the nodes accept each other's HTTP login tokens. If so, the HTTP listener forwards a
     /// request that this node's core refuses to another node.
     pub(crate) shares_http_tokens: bool,
+    /// Whether the data folder is on a file system without a disk, such as a tmpfs.
+    pub(crate) is_folder_in_memory: bool,
 }
 
 /// What a node learns from its machine, and not from its configuration.
@@ -211,6 +213,7 @@ impl Setup {
                 shared_address: config.front(),
                 is_encrypted: false,
                 shares_http_tokens: true,
+                is_folder_in_memory: false,
             },
         }
     }

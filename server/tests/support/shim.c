@@ -14,6 +14,7 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <ucontext.h>
@@ -64,7 +65,14 @@ static void wait_for_disk(void) {
     if (rate) take_turn(rate);
 }
 
+// With $SHIM_FOLDER_SYNCS, the sync of a folder fails with that error number.
 int fsync(int fd) {
+    const char *error = getenv("SHIM_FOLDER_SYNCS");
+    struct stat file;
+    if (error && !fstat(fd, &file) && S_ISDIR(file.st_mode)) {
+        errno = atoi(error);
+        return -1;
+    }
     wait_for_disk();
     return syscall(SYS_fsync, fd);
 }

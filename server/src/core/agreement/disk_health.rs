@@ -24,7 +24,7 @@ use super::LOG_TARGET;
 use super::peers::{Peer, Peers};
 use super::report::Condition;
 use super::small_file::FileQueue;
-use crate::core::Output;
+use crate::core::{Halt, Output};
 
 const TEST_WRITE_QUEUE: QueueId = FileQueue::DiskTestWrite.id();
 /// The file of the test write. A sync with nothing to write might never reach the device.
@@ -61,9 +61,23 @@ enum TestWrite {
 pub(super) struct DiskHealth {
     queues: BTreeMap<QueueId, Queue>,
     test_write: TestWrite,
+    lost_file: Option<String>,
 }
 
 impl DiskHealth {
+    #[inline]
+    pub(super) fn lost_file(&self) -> Option<&str> {
+        self.lost_file.as_deref()
+    }
+
+    /// Records that another program has deleted or replaced a data file. Returns the reason to
+    /// halt, if the node has peers: they replace it, and its next start gets the data from them. A
+    /// single node keeps running, so that it can serve what is left and show why it is not ready.
+    pub(super) fn on_file_lost(&mut self, loss: String, has_peers: bool) -> Option<Halt> {
+        let loss = self.lost_file.get_or_insert(loss);
+        has_peers.then(|| Halt::FileLost(loss.clone()))
+    }
+
     /// Records a disk request, if replication waits for its queue (`is_urgent`) or it is the test
     /// write.
     pub(super) fn on_request(&mut self, queue: QueueId, now: u64) {

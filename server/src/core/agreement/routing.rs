@@ -27,6 +27,7 @@ use super::peers::Peer;
 use super::{Agreement, LOG_TARGET, commands};
 use crate::core::clients::Work;
 use crate::core::cluster_identity::ClusterIdentity;
+use crate::core::disk::volatile_folder;
 use crate::core::freeze::FreezeReport;
 use crate::core::monitor::Planes;
 use crate::core::network::Moment;
@@ -181,6 +182,7 @@ impl Core {
                 self.wall_micros,
             ));
             warnings.extend(self.network.warnings());
+            warnings.extend(volatile_folder::warning(&self.metadata, &self.policy));
             warnings.extend(self.disk_failures.warnings(self.tick));
             // Spread topics have no effect if clients use one address in front of the cluster
             // (`shared_address`), because it leads only to the metadata primary.
@@ -305,6 +307,13 @@ impl Core {
         if it.freezing.admission().is_frozen() {
             // `serve` runs a handler of client requests.
             self.serve(out, |clients, step| clients.end_all_waiting_reads(step));
+        }
+    }
+
+    pub(in crate::core) fn on_file_lost(&mut self, loss: String, out: &mut Vec<Output>) {
+        let has_peers = self.policy.identity.replica_count() > 1;
+        if let Some(halt) = self.agreement.disk_health.on_file_lost(loss, has_peers) {
+            self.stop.halt(halt, out);
         }
     }
 

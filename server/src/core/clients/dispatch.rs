@@ -298,7 +298,7 @@ impl Clients {
             (Operation::Logout, None) => step.succeed(&info, &[]),
             (Operation::Logout, Some(bound)) => login::log_out(step, info, bound),
             (_, None) => return Err(Refusal::Evict(EvictionReason::NoSession)),
-            (_, Some(_)) if step.metadata.is_recovering() => return TRY_AGAIN,
+            (_, Some(_)) if step.refuses_writes() => return TRY_AGAIN,
             (_, Some(_)) if step.admission().is_frozen() => self.frozen.refuse(step, info),
             (SendMessages, Some(_)) if step.agreement.refuses_sends() => return TRY_AGAIN,
             (SendMessages, Some(bound)) => self.sends.send(step, request, bound)?,

@@ -162,6 +162,12 @@ impl Step<'_> {
         self.agreement.freezing.admission()
     }
 
+    /// Whether the node lacks its metadata, or has lost a file that a write might go to.
+    #[inline]
+    pub(super) fn refuses_writes(&self) -> bool {
+        self.metadata.is_recovering() || self.agreement.lost_file().is_some()
+    }
+
     /// Fails with `refusal` unless the cluster's feature level includes `feature`. Just after the
     /// node's start, an undecided level gives a transient error instead.
     pub(super) fn require_feature(

@@ -30,6 +30,8 @@ enum Cause {
     DiskFull,
     /// The node's disk hangs or fails.
     DiskStalled,
+    /// Another program has deleted or replaced a data file.
+    FileLost,
     /// The node's settings differ from its peers', or its data folder is an old copy.
     Settings,
     /// The metadata group is not ready, or this node does not lead it.
@@ -172,6 +174,8 @@ pub(crate) struct Readiness {
 pub(crate) struct NodeConditions<'a> {
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
+    /// A sentence about a data file that another program has deleted or replaced.
+    pub(crate) lost_file: Option<&'a str>,
     pub(crate) disk_stalled: bool,
     /// The error of a stalled disk, or `None` if the disk only hangs.
     pub(crate) disk_failure: Option<&'a DiskError>,
@@ -201,6 +205,15 @@ impl Readiness {
         if node.stopping {
             let message = "the node is stopping";
             reasons.push(Reason::of_node(Cause::Stopping, "stopping", message));
+        }
+        if let Some(loss) = node.lost_file {
+            let advice = "the node refuses writes until it restarts. Keep cleanup jobs out of the \
+                data folder, and see docs/operations.md, \"Files are deleted while a node runs\"";
+            reasons.push(Reason {
+                needs_operator: true,
+                advice: Some(advice.to_owned()),
+                ..Reason::of_node(Cause::FileLost, "file_lost", loss)
+            });
         }
         if node.disk_full {
             let message =

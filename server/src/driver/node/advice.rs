@@ -10,6 +10,7 @@ use biplane_journal::{
 use biplane_metadata_plane::OpenError;
 use biplane_metadata_plane::io::HaltReason;
 use biplane_metadata_plane::snapshot::SnapshotError;
+use rustix::io::Errno;
 
 use crate::config::ConfigError;
 use crate::core::boot::{FRESH_UNFINISHED, OrderKind, RESTORE_UNFINISHED, levels};
@@ -43,6 +44,9 @@ const KIND: &str = "there is a file where a folder should be, or the other way r
 const DISK: &str = "the disk of the data folder is failing or missing: check the kernel log and \
     the mount, then start again. If the disk is lost, see docs/operations.md, \"Replace a dead \
     node\"";
+const UNSUPPORTED: &str = "the file system of the data folder lacks an operation that a node needs. \
+    Network shares and the shared folders of virtual machines often cannot sync a folder: put the \
+    data on a local disk or a block device (docs/deployment.md, \"Disks\")";
 pub(crate) const LIMITS: &str = "the system refuses threads or descriptors: raise its limits \
      (ulimit -n, ulimit -u, LimitNOFILE= of the unit) and start again";
 
@@ -54,7 +58,24 @@ fn of_io(error: &io::Error) -> &'static str {
         ErrorKind::NotFound => {
             "a parent folder is missing: create it, or mount what should be there"
         }
-        _ => DISK,
+        _ => of_error_code(error.raw_os_error()),
+    }
+}
+
+/// Tells a file system that lacks an operation from a disk that fails.
+fn of_error_code(code: Option<i32>) -> &'static str {
+    // `fsync` answers `EINVAL` for a file that it does not support.
+    let unsupported = [
+        Errno::INVAL,
+        Errno::NOSYS,
+        Errno::NOTSUP,
+        Errno::OPNOTSUPP,
+        Errno::NOLCK,
+    ];
+    if unsupported.iter().any(|it| Some(it.raw_os_error()) == code) {
+        UNSUPPORTED
+    } else {
+        DISK
     }
 }
 
@@ -64,7 +85,7 @@ fn of_disk(error: &DiskError) -> &'static str {
         DiskErrorKind::Permission => PERMISSION,
         DiskErrorKind::WrongKind => KIND,
         DiskErrorKind::NotFound => REPLACE,
-        DiskErrorKind::Io(_) => DISK,
+        DiskErrorKind::Io(code) => of_error_code(code),
     }
 }
 
@@ -261,6 +282,10 @@ pub(crate) fn metadata_halt(reason: &HaltReason) -> (String, &'static str) {
 }
 
 pub(crate) const OLD_COPY: &str = "start it again, and the other nodes refill it";
+
+pub(crate) const FILE_LOST: &str = "keep cleanup jobs and other programs out of the data folder, \
+    and start again. A node of a cluster gets the data from its peers; a single node needs a copy \
+    of the file, or its backup (docs/operations.md, \"Files are deleted while a node runs\")";
 
 /// What to do about two histories of the metadata group.
 pub(crate) const CONFLICT: &str = "the other nodes formed a new cluster or were forced to lead; \

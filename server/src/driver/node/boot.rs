@@ -181,6 +181,7 @@ impl Node {
         };
         let mut setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
         setup.policy.shares_http_tokens = web.as_ref().is_some_and(|door| door.tokens.cluster_wide);
+        setup.policy.is_folder_in_memory = folder.is_in_memory();
         setup.reserve_bytes = space::reserve_bytes(folder.path());
         let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
         let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());

@@ -23,6 +23,7 @@ use crate::driver::node::supervised::Report;
 use crate::driver::os::{clock, mailbox, notify, runtime};
 use crate::driver::peer::{self, PeerEvent};
 use crate::driver::storage::boot_folder::BootFolder;
+use crate::driver::storage::file_disk::FileDisk;
 
 /// Items of one kind served before the others get their turn.
 const BUDGET: usize = 128;
@@ -52,7 +53,7 @@ impl Node {
         // Only now can the caller's stop handle act on a signal that follows at once.
         notify::ready();
         self.inbox.bell.ring();
-        let (end, is_clean) = 'run: loop {
+        let (mut end, mut is_clean) = 'run: loop {
             runtime::after_others(self.wait()).await;
             self.turn();
             if !self.core.waits_for_shard() {
@@ -91,10 +92,13 @@ impl Node {
             }
         };
         self.space.shut_down();
-        if let Some(disk) = self.disk.take() {
-            disk.shut_down();
+        // A lost file comes first, because it may be the cause of another halt.
+        if let Some(loss) = self.disk.take().and_then(FileDisk::shut_down) {
+            end = end_of(Halt::FileLost(loss));
+            is_clean = false;
         }
-        if is_clean && let Err(error) = BootFolder::of(self.folder.path()).run(boot::end_run) {
+        let mut folder = BootFolder::of(self.folder.current_path());
+        if is_clean && let Err(error) = folder.run(boot::end_run) {
             warn!(%error, "cannot record the clean stop; the next start runs crash recovery");
         }
         info!(folder = %self.folder.path().display(), "stopped");
@@ -141,6 +145,9 @@ impl Node {
                 self.step(Input::Syncs(disk.sync_totals()));
             }
             self.step(Input::SinceBoot(clock::since_boot_micros()));
+            if let Some(loss) = self.disk.as_ref().and_then(FileDisk::lost_file) {
+                self.step(Input::FileLost(loss.to_owned()));
+            }
             self.tick_links();
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());
@@ -437,6 +444,7 @@ fn end_of(halt: Halt) -> NodeEnd {
             format!("its metadata conflicts with the cluster's: {how}"),
             advice::CONFLICT,
         ),
+        Halt::FileLost(loss) => (loss, advice::FILE_LOST),
         Halt::OldCopy => (
             "its data folder is an old copy".to_owned(),
             advice::OLD_COPY,

@@ -3,10 +3,14 @@
 //! Requests of a queue run in order; different queues run side by side. Completions go to one
 //! channel that never refuses: a plane would wait for a lost completion forever.
 
+mod data_paths;
 mod direct;
 mod execute;
 mod file_systems;
+mod folder_watch;
 mod handles;
+mod inventory;
+mod location;
 mod page_cache;
 mod pieces;
 mod pool;
@@ -33,6 +37,7 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 
 use crate::core::disk::{Scheduler, SyncTotals};
+use crate::core::monitor::OperatorWarning;
 use crate::driver::limits::Borrower;
 use crate::driver::limits::descriptors::{self, retrying};
 use crate::driver::os::mailbox::Post;
@@ -40,7 +45,10 @@ use crate::driver::os::platform;
 use execute::{Files, Worker};
 use file_systems::FileSystems;
 pub(crate) use file_systems::sync_inherited;
+use folder_watch::FolderWatch;
 use handles::Handles;
+use inventory::Inventory;
+use location::Location;
 use pool::Pool;
 use reserve_guard::ReserveGuard;
 use sync_meter::{SyncMeter, SyncTimes};
@@ -83,6 +91,7 @@ pub enum FolderError {
 #[derive(Debug)]
 pub struct DataFolder {
     root: PathBuf,
+    location: Arc<Location>,
     lock: File,
     systems: Arc<FileSystems>,
 }
@@ -115,6 +124,7 @@ impl DataFolder {
                 space::release_if_full(&root);
                 let systems = Arc::new(FileSystems::of(&root));
                 Ok(Self {
+                    location: Arc::new(Location::following(&root)),
                     root,
                     lock,
                     systems,
@@ -135,9 +145,23 @@ impl DataFolder {
         &self.root
     }
 
+    /// A path that leads to the folder even if it has been moved, while this value lives.
+    pub(crate) fn current_path(&self) -> &Path {
+        self.location.current()
+    }
+
+    /// Whether a reboot takes any of the data.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        let is_in_memory = |name: &&str| platform::is_in_memory(&self.root.join(name));
+        file_systems::FOLDERS.iter().any(is_in_memory)
+    }
+
     /// Blocking reads, for opening.
     pub(crate) fn view(&self) -> FileView {
-        FileView::for_node(&self.root)
+        FileView {
+            location: Arc::clone(&self.location),
+            needs: Access::WRITE_OK,
+        }
     }
 }
 
@@ -167,6 +191,7 @@ pub(crate) struct FileDisk {
     /// The small writes that a busy caller has submitted since [`Self::hand_over`].
     gathered: Vec<DiskRequest>,
     tick: u64,
+    watch: FolderWatch,
 }
 
 impl std::fmt::Debug for FileDisk {
@@ -194,7 +219,8 @@ impl FileDisk {
             scheduler.stop_sharing();
         }
         let files = Arc::new(Files {
-            root: folder.path().to_owned(),
+            location: Arc::clone(&folder.location),
+            inventory: Inventory::new(Arc::clone(&folder.location), !replica.is_alone),
             replica,
             handles: Arc::new(Handles::new(handles_max)),
             systems: Arc::clone(&folder.systems),
@@ -205,6 +231,7 @@ impl FileDisk {
             memory: Arc::clone(memory),
         });
         Ok(Self {
+            watch: FolderWatch::start(&files)?,
             pool: Pool::start(scheduler, Arc::clone(&files), completions.clone())?,
             caller: Worker::new(files),
             completions: completions.clone(),
@@ -277,12 +304,24 @@ impl FileDisk {
         }
     }
 
-    /// Executes what is queued and ends the threads.
-    pub(crate) fn shut_down(mut self) {
+    /// Returns a sentence about a data file that another program has deleted or replaced.
+    pub(crate) fn lost_file(&self) -> Option<&str> {
+        self.caller.files().inventory.loss()
+    }
+
+    pub(crate) fn warning(&self) -> Option<OperatorWarning> {
+        self.watch.warning()
+    }
+
+    /// Executes what is queued and ends the threads. Returns the [lost file](Self::lost_file), if
+    /// there is one by then.
+    pub(crate) fn shut_down(mut self) -> Option<String> {
         self.hand_over();
         for thread in self.pool.close() {
             let _ = thread.join();
         }
+        self.watch.check_now();
+        self.lost_file().map(str::to_owned)
     }
 }
 
@@ -295,7 +334,7 @@ impl Drop for FileDisk {
 /// Blocking reads of a data folder.
 #[derive(Debug, Clone)]
 pub(crate) struct FileView {
-    root: PathBuf,
+    location: Arc<Location>,
     /// What the reader must be able to do with the files of partitions.
     needs: Access,
 }
@@ -304,7 +343,7 @@ impl FileView {
     /// Returns a view of a folder that the caller has locked.
     pub(crate) fn of(root: &Path) -> Self {
         Self {
-            root: root.into(),
+            location: Arc::new(Location::fixed(root)),
             needs: Access::READ_OK,
         }
     }
@@ -312,7 +351,7 @@ impl FileView {
     /// A partition that the node could not write to fails as one that it cannot read.
     pub(crate) fn for_node(root: &Path) -> Self {
         Self {
-            root: root.into(),
+            location: Arc::new(Location::fixed(root)),
             needs: Access::WRITE_OK,
         }
     }
@@ -330,7 +369,7 @@ impl FileView {
     }
 
     fn real(&self, path: &DiskPath) -> PathBuf {
-        self.root.join(path.as_str())
+        self.location.current().join(path.as_str())
     }
 }
 

@@ -191,6 +191,16 @@ pub(crate) fn hides_unsynced(_path: &Path) -> bool {
     false
 }
 
+/// Assumed of no file system, so a node does not warn of a RAM disk.
+pub(crate) fn is_in_memory(_path: &Path) -> bool {
+    false
+}
+
+/// There is none, so a node takes the files of a moved data folder for lost.
+pub(crate) fn descriptor_path(_folder: &File) -> Option<std::path::PathBuf> {
+    None
+}
+
 /// The size of the socket's buffer stays the only limit.
 pub(crate) fn limit_unsent(_socket: &impl AsFd, _bytes: u32) -> io::Result<()> {
     Ok(())

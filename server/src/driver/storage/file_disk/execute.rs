@@ -18,6 +18,8 @@ use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 use super::direct::{Direct, read_at};
 use super::file_systems::FileSystems;
 use super::handles::Handles;
+use super::inventory::{Inventory, OpenFile};
+use super::location::Location;
 use super::pieces::Portion;
 use super::reserve_guard::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
@@ -43,7 +45,8 @@ pub(super) enum Route {
 
 /// What all disk threads share.
 pub(super) struct Files {
-    pub(super) root: PathBuf,
+    pub(super) location: Arc<Location>,
+    pub(super) inventory: Inventory,
     pub(super) replica: OwnReplica,
     pub(super) handles: Arc<Handles>,
     pub(super) systems: Arc<FileSystems>,
@@ -59,11 +62,12 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn real(&self, path: &DiskPath) -> PathBuf {
-        self.root.join(path.as_str())
+        self.location.current().join(path.as_str())
     }
 
-    pub(super) fn open(&self, queue: QueueId, path: &DiskPath) -> io::Result<Arc<File>> {
-        self.handles.get(&self.root, queue, path, false)
+    pub(super) fn open(&self, queue: QueueId, path: &DiskPath) -> io::Result<Arc<OpenFile>> {
+        let open = || self.inventory.open(path, false);
+        self.handles.get(queue, path, open)
     }
 
     /// Whether a request only copies from the page cache of an open file.
@@ -71,7 +75,7 @@ impl Files {
         let DiskOp::Read { path, offset, len } = &request.op else {
             return false;
         };
-        let has_all = |file: Arc<File>| page_cache::has_all(&file, *offset, (*len).into());
+        let has_all = |file: Arc<OpenFile>| page_cache::has_all(&file, *offset, (*len).into());
         self.handles.peek(request.queue, path).and_then(has_all) == Some(true)
     }
 
@@ -87,7 +91,7 @@ impl Files {
     }
 
     pub(super) fn temporary(&self, path: &DiskPath) -> PathBuf {
-        self.root.join(format!("{path}.tmp"))
+        self.location.current().join(format!("{path}.tmp"))
     }
 
     /// The file that will replace `path`, not yet synced.
@@ -105,9 +109,28 @@ impl Files {
     }
 
     pub(super) fn put_in_place(&self, path: &DiskPath) -> io::Result<()> {
-        fs::rename(self.temporary(path), self.real(path))?;
+        self.rewrite(path, || fs::rename(self.temporary(path), self.real(path)))
+    }
+
+    /// Runs `action`, which replaces or truncates the file `path`.
+    fn rewrite(&self, path: &DiskPath, action: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let result = self.inventory.change(&[path], action);
         self.handles.close_beside(path);
-        Ok(())
+        self.inventory.add_tree(path);
+        result
+    }
+
+    fn rename(&self, from: &DiskPath, to: &DiskPath) -> io::Result<()> {
+        let rename = || fs::rename(self.real(from), self.real(to));
+        let result = self.inventory.change(&[from, to], rename);
+        if result.is_ok() && !self.real(to).is_file() {
+            self.handles.close_all();
+        } else {
+            self.handles.close_beside(from);
+            self.handles.close_beside(to);
+        }
+        self.inventory.add_tree(to);
+        result
     }
 
     fn replace(&self, path: &DiskPath, data: &[Chunk], of: Synced) -> io::Result<()> {
@@ -184,7 +207,7 @@ impl Worker {
             }
             DiskOp::Truncate { path, len } => {
                 let file = files.open(queue, path)?;
-                file.set_len(*len)?;
+                files.rewrite(path, || file.set_len(*len))?;
                 files.meter.time(of, || file.sync_all())?;
             }
             DiskOp::Read { path, offset, len } => {
@@ -192,22 +215,16 @@ impl Worker {
                 return self.read(&file, *offset, *len).map(DiskReply::Data);
             }
             DiskOp::Replace { path, data } => files.replace(path, data, of)?,
-            DiskOp::Rename { from, to } => {
-                fs::rename(files.real(from), files.real(to))?;
-                if files.real(to).is_file() {
-                    files.handles.close_beside(from);
-                    files.handles.close_beside(to);
-                } else {
-                    files.handles.close_all();
-                }
-            }
+            DiskOp::Rename { from, to } => files.rename(from, to)?,
             DiskOp::Remove { path } => {
-                absent_is_fine(fs::remove_file(files.real(path)))?;
+                let remove = || fs::remove_file(files.real(path));
+                absent_is_fine(files.inventory.change(&[path], remove))?;
                 files.handles.close_beside(path);
             }
             DiskOp::RemoveTree { path } => {
                 let sync = |folder: &Path| files.sync_dir(folder, of);
-                absent_is_fine(retrying(|| remove_tree::run(&files.real(path), sync)))?;
+                let remove = || retrying(|| remove_tree::run(&files.real(path), sync));
+                absent_is_fine(files.inventory.change(&[path], remove))?;
                 files.handles.close_all();
             }
             DiskOp::CreateDirs { path } => {
@@ -226,12 +243,13 @@ impl Worker {
         offset: u64,
         data: &[Chunk],
         route: Route,
-    ) -> io::Result<Arc<File>> {
+    ) -> io::Result<Arc<OpenFile>> {
         let files = &*self.files;
         let len = data.iter().map(Chunk::len).sum();
         let growth = || growth(&files.real(path), offset + len as u64);
         let grant = files.guard.admit(path, false, growth)?;
-        let file = files.handles.get(&files.root, queue, path, true)?;
+        let open = || files.inventory.open(path, true);
+        let file = files.handles.get(queue, path, open)?;
         if len == 0 && offset > 0 {
             if let Err(error) = super::preallocate::reserve(&file, offset) {
                 tracing::warn!(%path, %error, "no disk space was reserved");
@@ -246,6 +264,7 @@ impl Worker {
             write_at(&file, offset, data)?;
         }
         grant.record_written(len as u64);
+        file.record_written(offset + len as u64);
         Ok(file)
     }
 

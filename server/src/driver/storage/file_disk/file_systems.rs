@@ -17,7 +17,7 @@ use tracing::warn;
 use crate::driver::os::platform::{self, FileSystem};
 
 /// The data folder and those of its folders that may be mount points.
-const FOLDERS: [&str; 3] = ["", "metadata", "streams"];
+pub(super) const FOLDERS: [&str; 3] = ["", "metadata", "streams"];
 /// A sync waits so long for one that has lost its race, so that few threads gather behind that.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
 

@@ -4,19 +4,17 @@
 //! through a handle whose name is gone would be lost silently. So a rename or a removal of a file
 //! closes the files of its folder, and that of a folder closes all files.
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use biplane_journal::{DiskPath, QueueId};
 use biplane_vsr::constants::ticks_from_secs;
 use parking_lot::Mutex;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use super::inventory::OpenFile;
 use crate::driver::limits::Borrower;
-use crate::driver::limits::descriptors::retrying;
 
 /// A full cache closes one file in so many beyond its surplus, and at most this many.
 const CLOSED_SHARE: usize = 8;
@@ -37,7 +35,7 @@ pub(super) struct Handles {
 #[derive(Default)]
 struct Cache {
     /// Each file with the clock at its last use.
-    open: FxHashMap<Key, (Arc<File>, u64)>,
+    open: FxHashMap<Key, (Arc<OpenFile>, u64)>,
     by_folder: FxHashMap<Option<DiskPath>, FxHashSet<Key>>,
     borrowed: usize,
     clock: u64,
@@ -48,21 +46,21 @@ struct Cache {
 }
 
 impl Cache {
-    fn find(&mut self, key: &Key) -> Option<Arc<File>> {
+    fn find(&mut self, key: &Key) -> Option<Arc<OpenFile>> {
         self.clock += 1;
         let (file, used) = self.open.get_mut(key)?;
         *used = self.clock;
         Some(Arc::clone(file))
     }
 
-    fn insert(&mut self, key: Key, file: Arc<File>) {
+    fn insert(&mut self, key: Key, file: Arc<OpenFile>) {
         let siblings = self.by_folder.entry(key.1.parent()).or_default();
         siblings.insert(key.clone());
         self.open.insert(key, (file, self.clock));
     }
 
     /// Takes the oldest files if there are more than `own` and the borrowed ones.
-    fn take_surplus(&mut self, own: usize) -> Vec<Arc<File>> {
+    fn take_surplus(&mut self, own: usize) -> Vec<Arc<OpenFile>> {
         let most = own + self.borrowed;
         if self.open.len() <= most {
             return Vec::new();
@@ -73,7 +71,7 @@ impl Cache {
         self.take_unused_after(*last)
     }
 
-    fn take_unused_after(&mut self, clock: u64) -> Vec<Arc<File>> {
+    fn take_unused_after(&mut self, clock: u64) -> Vec<Arc<OpenFile>> {
         let mut files = Vec::new();
         for (key, (file, _)) in self.open.extract_if(|_, (_, used)| *used <= clock) {
             let folder = key.1.parent();
@@ -142,18 +140,26 @@ impl Handles {
     }
 
     /// The file `path` if it is open. Nothing is opened or closed.
-    pub(super) fn peek(&self, queue: QueueId, path: &DiskPath) -> Option<Arc<File>> {
+    pub(super) fn peek(&self, queue: QueueId, path: &DiskPath) -> Option<Arc<OpenFile>> {
         self.cache.lock().find(&(queue, path.clone()))
     }
 
-    /// The file `path` below `root`, opened for reading and writing; created when `create`.
+    /// Returns the open data files that have been written.
+    pub(super) fn written_files(&self) -> Vec<(DiskPath, Weak<OpenFile>)> {
+        let cache = self.cache.lock();
+        let written = cache.open.iter().filter(|(_, (file, _))| file.is_written());
+        written
+            .map(|((_, path), (file, _))| (path.clone(), Arc::downgrade(file)))
+            .collect()
+    }
+
+    /// The file `path` from the cache, or else from `open`.
     pub(super) fn get(
         &self,
-        root: &Path,
         queue: QueueId,
         path: &DiskPath,
-        create: bool,
-    ) -> io::Result<Arc<File>> {
+        open: impl FnOnce() -> io::Result<OpenFile>,
+    ) -> io::Result<Arc<OpenFile>> {
         let key = (queue, path.clone());
         let mut cache = self.cache.lock();
         if let Some(file) = cache.find(&key) {
@@ -162,13 +168,7 @@ impl Handles {
         let generation = cache.generation;
         drop(cache);
 
-        let mut options = OpenOptions::new();
-        options
-            .read(true)
-            .write(true)
-            .create(create)
-            .truncate(false);
-        let file = Arc::new(retrying(|| options.open(root.join(path.as_str())))?);
+        let file = Arc::new(open()?);
 
         self.close(|cache| {
             if cache.generation == generation {
@@ -199,13 +199,9 @@ mod tests {
     }
 
     fn use_files(handles: &Handles, queues: &[u64]) {
-        let root = tempfile::tempdir().unwrap();
-        for folder in ["0", "1"] {
-            std::fs::create_dir(root.path().join(folder)).unwrap();
-        }
         for &queue in queues {
-            let file = handles.get(root.path(), QueueId(queue), &path_of(queue), true);
-            file.unwrap();
+            let open = || tempfile::tempfile().map(OpenFile::from);
+            handles.get(QueueId(queue), &path_of(queue), open).unwrap();
         }
     }
 

@@ -57,7 +57,10 @@ impl Staged {
             DiskOp::Replace { .. } => sync(&files.temporary(path)),
             DiskOp::CreateDirs { .. } => self.made.iter().try_for_each(sync_name),
             DiskOp::SyncDir { .. } => sync(&files.real(path)),
-            _ => sync_or_forget(&*files.open(self.request.queue, path)?, path),
+            _ => {
+                let file = files.open(self.request.queue, path)?;
+                sync_or_forget(&file, path)
+            }
         }
     }
 

@@ -13,9 +13,10 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
 
+use super::file_system::TMPFS;
+
 /// A mount id that is never used again (Linux 6.8); older kernels give the ordinary one.
 const MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
-const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
 /// A number that stays the same while `lock` is the same file, in the same boot, on a file
 /// system that has stayed mounted; 0 where the operating system does not tell.
@@ -30,7 +31,7 @@ pub(crate) fn cache_id(lock: &File) -> u64 {
     let mount = match instance(Path::new("/sys"), device) {
         Some(instance) => format!("instance {instance}"),
         // Its files end with it, so the same file is on the same instance.
-        None if has_birth && fstatfs(lock).is_ok_and(|it| it.f_type == TMPFS_MAGIC) => {
+        None if has_birth && fstatfs(lock).is_ok_and(|it| it.f_type == TMPFS) => {
             "memory".to_owned()
         }
         None => file.stx_mnt_id.to_string(),

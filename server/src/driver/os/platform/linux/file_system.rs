@@ -2,13 +2,16 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags, fallocate, fstatfs, syncfs};
 
 const BTRFS: FsWord = 0x9123_683E;
 const EXT4: FsWord = 0xEF53;
+const RAMFS: FsWord = 0x8584_58F6;
+pub(super) const TMPFS: FsWord = 0x0102_1994;
 const XFS: FsWord = 0x5846_5342;
 
 /// A file system whose sync reports a failed write, and so can stand for those of its files.
@@ -83,6 +86,16 @@ pub(crate) fn occupy(file: &File, bytes: u64) -> io::Result<()> {
 /// synced. The sync of a file is not enough.
 pub(crate) fn hides_unsynced(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|stats| stats.f_type == BTRFS)
+}
+
+/// Whether `path` is on a file system that has no disk.
+pub(crate) fn is_in_memory(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|stats| [TMPFS, RAMFS].contains(&stats.f_type))
+}
+
+/// Returns a path that leads to an open folder, wherever that is moved.
+pub(crate) fn descriptor_path(folder: &File) -> Option<PathBuf> {
+    Some(format!("/proc/self/fd/{}", folder.as_raw_fd()).into())
 }
 
 #[cfg(test)]

@@ -1,0 +1,59 @@
+//! File systems that cannot keep a node's promises.
+
+use std::path::PathBuf;
+
+use rustix::io::Errno;
+use serde_json::json;
+
+use crate::backup::site::{STREAM, Site, assert_says};
+use crate::support::deployment::{Deployment, Setup};
+use crate::support::shim::Shim;
+
+#[test]
+fn a_persisted_topic_on_a_tmpfs_gets_a_warning() {
+    let mut site = Site::new(1);
+    site.cluster = Deployment::new(Setup {
+        parent_folder: PathBuf::from("/dev/shm"),
+        ..Setup::new(1)
+    });
+    site.start();
+    site.call("POST", "/streams", json!({ "name": STREAM }));
+    site.create_topic("replicated");
+    site.create_topic("persisted");
+    let warning = site.cluster.wait("the warning", |cluster| {
+        let warnings = cluster.report(0)?["warnings"].clone();
+        let mut all = warnings.as_array().into_iter().flatten();
+        let found = all.find(|it| it["code"] == "folder_in_memory");
+        found.cloned().ok_or(warnings.to_string())
+    });
+    assert_says(warning["message"].as_str().unwrap(), "topic \"persisted\"");
+    site.cluster.wait_status(0);
+    site.cluster.stop_all();
+    assert_says(&site.cluster.log(0), "tmpfs");
+}
+
+#[test]
+fn a_file_system_that_cannot_sync_folders_is_told_from_a_failing_disk() {
+    let shim = Shim::new();
+    for (error, has_run) in [
+        (Errno::INVAL, false),
+        (Errno::NOTSUP, true),
+        (Errno::IO, false),
+    ] {
+        let mut site = Site::new(1);
+        if has_run {
+            site.start();
+            site.cluster.stop_all();
+        }
+        for (name, value) in shim.variables() {
+            site.cluster.set_all(name, &value);
+        }
+        let code = error.raw_os_error().to_string();
+        site.cluster.set_all("SHIM_FOLDER_SYNCS", &code);
+        site.cluster.start(0);
+        assert_eq!(site.cluster.wait_exit(0).code(), Some(1));
+        let log = site.cluster.log(0);
+        assert_eq!(log.contains("is failing"), error == Errno::IO, "{log}");
+        assert_eq!(log.contains("sync a folder"), error != Errno::IO, "{log}");
+    }
+}
