@@ -184,11 +184,12 @@ groups:
         annotations:
           summary: "The standby on {{ $labels.instance }} lacks more than the last 30 minutes"
           description: "The feed or the standby has stopped, or cannot reach the backup. Their output says why."
+      # A short-lived certificate is usually renewed with a third of its lifetime left.
       - alert: BiplaneCertificateExpires
-        expr: biplane_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: biplane_certificate_expiry_timestamp_seconds - time() < 14 * 86400 unless biplane_certificate_expiry_timestamp_seconds - time() > biplane_certificate_lifetime_seconds / 4
         labels: { severity: warning }
         annotations:
-          summary: "The {{ $labels.listener }} certificate of {{ $labels.instance }} has less than 14 days left"
+          summary: "The {{ $labels.listener }} certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left"
           description: "Replace its files; the node needs no restart."
       - alert: BiplaneTokenExpires
         expr: min by (job, user, token) (biplane_token_expiry_timestamp_seconds) - time() < 7 * 86400

@@ -4,6 +4,7 @@ mod absences;
 mod deletions;
 mod folders;
 mod foreign_files;
+mod foreign_logs;
 mod healed;
 mod interface;
 mod mounts;

@@ -66,7 +66,9 @@ impl KeptWrites {
 pub fn kept_writes(replay: &Replay, disk: &dyn DiskView) -> Result<KeptWrites, DiskError> {
     let mut plan = KeptWrites::default();
     for entry in disk.list(&DiskPath::root())? {
+        // The data folder may also have a user's files, so the name must be a partition folder's.
         if let Some(name) = entry.name.strip_suffix(paths::KEPT_WRITES_FLAG_SUFFIX)
+            && name.starts_with("streams-")
             && let Ok(file) = paths::kept_writes_dir().join(name)
             && !entry.is_dir
             && disk.len(&file)?.is_none()

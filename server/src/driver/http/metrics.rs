@@ -134,10 +134,16 @@ fn node(page: &mut Page, report: &NodeReport) {
         "1 for the version of this node",
         version,
     );
+    let certificates = || report.certificates.iter();
     page.series(
         "biplane_certificate_expiry_timestamp_seconds",
         "When the certificate in use, or an issuer above it, expires",
-        by("listener", &report.certificates),
+        certificates().map(|(listener, expiry, _)| (label("listener", listener), *expiry)),
+    );
+    page.series(
+        "biplane_certificate_lifetime_seconds",
+        "The whole period of validity of the certificate that expires then",
+        certificates().map(|(listener, _, lifetime)| (label("listener", listener), *lifetime)),
     );
     page.single(
         "biplane_backup_completed_timestamp_seconds",
@@ -166,6 +172,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "clock_skew",
         "log_ahead",
         "log_files_large",
+        "log_file_unwritable",
         "old_key_in_use",
         "retired_key_needed",
         "older_peer",

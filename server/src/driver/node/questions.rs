@@ -254,7 +254,7 @@ impl Node {
             |(code, text)| OperatorWarning::new(code, text, "correct the file before a restart");
         core.warnings
             .extend(reload::failures().into_iter().map(failed));
-        core.warnings.extend(observe::log_space().warning());
+        core.warnings.extend(observe::log_space().warnings());
         let ignored = self.questions.security_warnings.iter().map(|text| {
             let advice = "correct or remove the setting, run `biplane config check`, and restart";
             OperatorWarning::new("security_setting_ignored", text.clone(), advice)

@@ -6,8 +6,10 @@
 //!   logs/iggy-server.log.00017612345678  closed, by the milliseconds since 1970 of that moment
 //! ```
 //!
-//! An operator may delete, move or truncate any of them while the node runs.
+//! An operator may delete, move or truncate any of them while the node runs. Files with other
+//! names, such as logrotate's archives, are neither counted nor removed.
 
+use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, BufRead as _, Seek as _, Write};
 use std::os::unix::fs::MetadataExt as _;
@@ -24,6 +26,8 @@ use crate::driver::storage::file_disk::space::Headroom;
 
 /// The file being written.
 const NAME: &str = "iggy-server.log";
+/// The length of the number in the name of a closed file.
+const CLOSED_DIGITS: usize = 14;
 /// Age at which a file is closed, unless sizes are unlimited.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 /// The default of `logging.max_total_size`. It is recognized by its value, because many
@@ -76,15 +80,16 @@ impl LogFiles {
     /// # Errors
     /// One sentence that names the folder.
     pub fn open(self) -> Result<Writer, String> {
+        let folder = self.folder.display().to_string();
         let failed = |error: io::Error| {
-            let folder = self.folder.display();
             format!("configuration key logging.path: {folder} cannot be written: {error}")
         };
         create_durably(&self.folder).map_err(failed)?;
-        let current = Current::open(&self.folder.join(NAME)).map_err(failed)?;
         let now = SystemTime::now();
         let mut state = State {
-            current: Some(current),
+            current: None,
+            failure: None,
+            notice: None,
             opened: now,
             checked: now,
             closed_millis: 0,
@@ -95,7 +100,7 @@ impl LogFiles {
             volume: Headroom::of(&self.folder, self.min_free),
             files: self,
         };
-        state.sweep(now, 0);
+        state.follow_name(now).map_err(failed)?;
         Ok(Writer(Arc::new(Mutex::new(state))))
     }
 
@@ -141,6 +146,18 @@ fn id_of(file: &Metadata) -> (u64, u64) {
     (file.dev(), file.ino())
 }
 
+/// Whether the node gives this name to a closed file. The number begins with 0 until the year 2286,
+/// unlike a date and time that logrotate appends.
+fn is_closed_name(name: &OsStr) -> bool {
+    let suffix = name.to_str().and_then(|it| it.strip_prefix(NAME));
+    suffix
+        .and_then(|it| it.strip_prefix('.'))
+        .is_some_and(|number| {
+            let is_number = number.bytes().all(|it| it.is_ascii_digit());
+            is_number && number.len() == CLOSED_DIGITS && number.starts_with('0')
+        })
+}
+
 /// Shortens a file to its last whole lines within `len` bytes. It works in place, because the
 /// disk may be full.
 fn keep_end(path: &Path, len: u64) -> io::Result<()> {
@@ -168,6 +185,8 @@ pub(crate) struct LogSpace {
     pub(crate) removed: u64,
     /// A sentence that names the files, while they take space that their file system lacks.
     pub(crate) shortage: Option<String>,
+    /// A sentence that names the file and the error, while no file can be opened.
+    pub(crate) failure: Option<String>,
 }
 
 /// Where log lines are written to.
@@ -179,6 +198,12 @@ impl Writer {
     pub(super) fn maintain(&self) -> LogSpace {
         self.0.lock().maintain(SystemTime::now())
     }
+
+    /// Returns what the log should say about its own files. The writer cannot log, because the line
+    /// would come back to it.
+    pub(super) fn take_notice(&self) -> Option<String> {
+        self.0.lock().notice.take()
+    }
 }
 
 #[derive(Debug)]
@@ -186,6 +211,9 @@ struct State {
     files: LogFiles,
     /// `None` while no file can be opened.
     current: Option<Current>,
+    /// Why no file can be opened.
+    failure: Option<String>,
+    notice: Option<String>,
     opened: SystemTime,
     checked: SystemTime,
     /// The number in the name of the file that was closed last.
@@ -257,14 +285,50 @@ impl State {
         }
         // Closing comes first: the new file may need the old one's space or descriptor.
         self.current = None;
+        let opened = self.open_current(&path, now);
+        let describe = |error| format!("the log file {} cannot be opened: {error}", path.display());
+        self.failure = opened.as_ref().err().map(describe);
+        self.current = Some(opened?);
+        self.opened = now;
+        self.sweep(now, 0);
+        Ok(())
+    }
+
+    fn open_current(&mut self, path: &Path, now: SystemTime) -> io::Result<Current> {
         // A data folder that was moved or deleted must not come back.
         if self.files.data.is_dir() {
             fs::create_dir_all(&self.files.folder)?;
         }
-        self.current = Some(Current::open(&path)?);
-        self.opened = now;
-        self.sweep(now, 0);
-        Ok(())
+        let error = match Current::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error,
+            opened => return opened,
+        };
+        // Root has created the file, perhaps through logrotate. Renaming it loses no line, and takes
+        // only the right to the folder.
+        let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
+        let Some(closed) = is_file.then(|| self.rename_to_closed(now)).flatten() else {
+            return Err(error);
+        };
+        self.notice = Some(format!(
+            "the log file {} could not be opened: {error}; the node has renamed it to {}",
+            path.display(),
+            closed.display()
+        ));
+        Current::open(path)
+    }
+
+    /// Gives the current file the name of a closed one, and returns that path if it succeeds.
+    fn rename_to_closed(&mut self, now: SystemTime) -> Option<PathBuf> {
+        let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        // Small files can fill within one millisecond, and must not replace each other.
+        let millis = since_1970.as_millis().max(self.closed_millis + 1);
+        let closed = self
+            .files
+            .folder
+            .join(format!("{NAME}.{millis:0CLOSED_DIGITS$}"));
+        fs::rename(self.files.folder.join(NAME), &closed).ok()?;
+        self.closed_millis = millis;
+        Some(closed)
     }
 
     /// Begins a new file. If the old one cannot be renamed it goes on: a long file is better than
@@ -277,24 +341,17 @@ impl State {
         if let Some(total) = total_max.filter(|total| size > total - total / TOTAL_PARTS) {
             let _ = keep_end(&self.files.folder.join(NAME), total / 2);
         }
-        let since_1970 = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        // Small files can fill within one millisecond, and must not replace each other.
-        let millis = since_1970.as_millis().max(self.closed_millis + 1);
-        let closed = self.files.folder.join(format!("{NAME}.{millis:014}"));
-        if fs::rename(self.files.folder.join(NAME), closed).is_ok() {
-            self.closed_millis = millis;
-        }
+        self.rename_to_closed(now);
         self.follow_name(now)
     }
 
     /// Removes closed files that are too old, and the oldest until `more` bytes fit the limit.
     fn sweep(&mut self, now: SystemTime, more: u64) {
         self.checked = now;
-        let prefix = format!("{NAME}.");
         let entries = fs::read_dir(&self.files.folder).into_iter().flatten();
         let mut closed: Vec<_> = entries
             .flatten()
-            .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+            .filter(|entry| is_closed_name(&entry.file_name()))
             .filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)))
             .collect();
         closed.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -337,6 +394,7 @@ impl State {
             bytes_max: self.total_max(),
             removed: self.removed,
             shortage: self.volume.filter(|_| self.is_short()).map(describe),
+            failure: self.failure.clone(),
         }
     }
 

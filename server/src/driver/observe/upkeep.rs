@@ -1,5 +1,6 @@
 //! The thread that looks after the log files between lines, and publishes the space that they take.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::thread;
@@ -12,7 +13,7 @@ use super::files::{LogSpace, Writer};
 use crate::core::monitor::OperatorWarning;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Between two log lines about a shortage that lasts.
+/// Between two log lines about a warning that lasts.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The thread's last measurement. Reading it never waits for the disk.
@@ -23,16 +24,22 @@ impl Upkeep {
     pub(super) fn start(files: Writer) -> io::Result<Self> {
         let latest = Arc::new(Mutex::new(files.maintain()));
         let shared = Arc::clone(&latest);
-        let mut warned_at: Option<Instant> = None;
+        let mut warned_at = BTreeMap::<&str, Instant>::new();
         let run = move || {
             loop {
                 thread::sleep(PERIOD);
                 let space = files.maintain();
-                if let Some(it) = space.warning()
-                    && warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY)
-                {
-                    warned_at = Some(Instant::now());
-                    warn!(warning = it.code, advice = it.advice, "{}", it.message);
+                if let Some(notice) = files.take_notice() {
+                    warn!("{notice}");
+                }
+                for it in space.warnings() {
+                    if warned_at
+                        .get(it.code)
+                        .is_none_or(|at| at.elapsed() >= WARN_EVERY)
+                    {
+                        warned_at.insert(it.code, Instant::now());
+                        warn!(warning = it.code, advice = it.advice, "{}", it.message);
+                    }
                 }
                 *shared.lock() = space;
             }
@@ -49,10 +56,17 @@ impl Upkeep {
 }
 
 impl LogSpace {
-    pub(crate) fn warning(&self) -> Option<OperatorWarning> {
-        let advice = "delete the files in that folder, which is safe while the node runs; \
-                      logging.max_total_size limits them";
-        let message = self.shortage.clone()?;
-        Some(OperatorWarning::new("log_files_large", message, advice))
+    pub(crate) fn warnings(&self) -> Vec<OperatorWarning> {
+        let large = self.shortage.clone().map(|message| {
+            let advice = "delete the files in that folder, which is safe while the node runs; \
+                          logging.max_total_size limits them";
+            OperatorWarning::new("log_files_large", message, advice)
+        });
+        let unwritable = self.failure.clone().map(|message| {
+            let advice = "let the node's user write that file and its folder; until then the node \
+                          logs only to standard error";
+            OperatorWarning::new("log_file_unwritable", message, advice)
+        });
+        large.into_iter().chain(unwritable).collect()
     }
 }

@@ -27,8 +27,9 @@ pub(crate) struct NodeReport {
     pub(crate) core: CoreReport,
     /// The version of Biplane. Clients are told the version of Apache Iggy that it matches.
     pub(crate) version: &'static str,
-    /// When each listener's certificate expires, in seconds since the epoch.
-    pub(crate) certificates: Vec<(&'static str, i64)>,
+    /// When each listener's certificate expires, in seconds since the epoch, and its lifetime in
+    /// seconds.
+    pub(crate) certificates: Vec<(&'static str, i64, i64)>,
     /// When a backup was last completed, in microseconds since the epoch; 0 if not since the start.
     #[serde(skip)]
     pub(crate) backed_up_at: u64,

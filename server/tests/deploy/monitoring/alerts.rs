@@ -389,6 +389,43 @@ fn one_node(fired: &mut Fired) {
     fired.expect(&disk(9), &["DiskFills"], ".*");
 }
 
+#[test]
+#[ignore = "needs promtool: scripts/test-long system"]
+fn the_certificate_alert_waits_until_a_renewal_is_overdue() {
+    let hours = time::Duration::hours;
+    for (lifetime, left, fires) in [
+        (24, 8, false),
+        (7 * 24, 7 * 24, false),
+        (7 * 24, 56, false),
+        (7 * 24, 36, true),
+        (7 * 24, -1, true),
+        (90 * 24, 15 * 24, false),
+        (90 * 24, 13 * 24, true),
+    ] {
+        let node = &mut Deployment::new(Setup::new(1));
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = time::OffsetDateTime::now_utc() + hours(left);
+        params.not_before = params.not_after - hours(lifetime);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let files = ["0.cert", "0.key"].map(|name| node.folder().join(name));
+        fs::write(&files[0], params.self_signed(&key).unwrap().pem()).unwrap();
+        fs::write(&files[1], key.serialize_pem()).unwrap();
+        node.use_files(0, &["TCP_TLS"]);
+        node.start(0);
+        node.wait_ready(0);
+        node.renew_token(0);
+        let pages = scrapes(node);
+        let alert = ["CertificateExpires"];
+        let firing = if fires { &alert[..] } else { &[] };
+        Fired::default().expect(std::slice::from_ref(&pages), firing, alert[0]);
+        if left == 13 * 24 {
+            // An earlier release has no such series.
+            let older = pages[0].replace("certificate_lifetime", "other");
+            Fired::default().expect(&[vec![older]], &alert, "");
+        }
+    }
+}
+
 fn incident(fired: &mut Fired) {
     let node = &mut Deployment::new(Setup::new(1));
     node.open_shop();

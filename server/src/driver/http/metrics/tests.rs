@@ -95,7 +95,7 @@ fn report(groups: usize) -> NodeReport {
     NodeReport {
         core,
         version: "1.2.3",
-        certificates: vec![("http", 9)],
+        certificates: vec![("http", 9, 5)],
         backed_up_at: 0,
         links: vec![link(1), link(2)],
         counters: vec![("dropped_no_link", 3), ("dropped_queue_full", 4)],

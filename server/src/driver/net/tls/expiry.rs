@@ -24,6 +24,8 @@ pub(super) struct Expiry {
     /// Seconds since the epoch.
     pub(super) at: i64,
     role: Role,
+    /// The seconds for which the certificate that expires first was issued.
+    pub(super) lifetime: i64,
 }
 
 impl Expiry {
@@ -152,6 +154,7 @@ impl Fields {
         let own = Expiry {
             at: self.not_after,
             role,
+            lifetime: self.not_after - self.not_before,
         };
         if is_root || depth == DEPTH_MAX {
             return own;

@@ -63,17 +63,17 @@ pub(super) fn watch(served: Arc<Served>, authorities: Option<Arc<Reloaded<Bundle
     })
 }
 
-/// When the chains in use expire, in seconds since the epoch, by their section of the
-/// configuration. Of several nodes in one process the earliest counts.
-pub(crate) fn expiries() -> Vec<(&'static str, i64)> {
+/// When the chains in use expire, in seconds since the epoch, and the lifetime of the certificate
+/// that expires then, by their section of the configuration. Of several nodes in one process the
+/// earliest counts.
+pub(crate) fn expiries() -> Vec<(&'static str, i64, i64)> {
     let row = |lifetime: &Arc<Lifetime>| {
-        Some((
-            lifetime.served.key.split('.').next()?,
-            lifetime.expiry()?.at,
-        ))
+        let section = lifetime.served.key.split('.').next()?;
+        let expiry = lifetime.expiry()?;
+        Some((section, expiry.at, expiry.lifetime))
     };
     let mut all: Vec<_> = reload::living(&ALL).iter().filter_map(row).collect();
     all.sort_unstable();
-    all.dedup_by_key(|(section, _)| *section);
+    all.dedup_by_key(|(section, ..)| *section);
     all
 }
