@@ -8,7 +8,7 @@
 //! The files whose names do not explain them are:
 //!
 //! - `fresh.unfinished`: exists while `--fresh` deletes the data.
-//! - `runtime/shared-with-other-files`: the runtime folder had a user's files before the first start.
+//! - `runtime/shared-with-other-files`: the runtime folder had a user's files before any start.
 //! - `*.order`: an *order*, which is an operator's command that waits for the next start.
 //! - `disk.probe`: the target of the writes that test the disk.
 //! - `reserve.*`: the disk space and the inodes of the reserve.
@@ -40,8 +40,8 @@ const PARTITION: &str = "P/";
 const PARTITION_FOLDER: &str = "streams/#/topics/#/partitions/#/";
 /// The table's name for the folder of the log files, wherever the configuration puts it.
 pub(crate) const LOGS: &str = "logs";
-/// What else belongs to a node: a file of Apache Iggy, the temporary file of a restore's record, and
-/// anything in the folder of a partition, whichever server or release wrote it.
+/// What else belongs to a node: a file of Apache Iggy, the temporary file of a restore's record,
+/// and anything in the folder of a partition, whichever server or release wrote it.
 const ALSO_OWN: [&str; 3] = [
     "state/log",
     "restore.tmp",

@@ -57,6 +57,8 @@ pub(super) enum SourceError {
     Unknown(PathBuf),
     #[error("a node is running on {}: stop it first, or use `biplane backup`", .0.display())]
     Running(PathBuf),
+    #[error("{} is partly deleted: a start with --fresh was interrupted", .0.display())]
+    PartlyDeleted(PathBuf),
     #[error(
         "{} holds an interrupted restore or a standby: run `biplane restore` into it again",
         .0.display()

@@ -303,8 +303,8 @@ impl State {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error,
             opened => return opened,
         };
-        // Root has created the file, perhaps through logrotate. Renaming it loses no line, and takes
-        // only the right to the folder.
+        // Root has created the file, perhaps through logrotate. Renaming it loses no line, and
+        // takes only the right to the folder.
         let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
         let Some(closed) = is_file.then(|| self.rename_to_closed(now)).flatten() else {
             return Err(error);

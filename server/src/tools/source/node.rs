@@ -43,6 +43,9 @@ struct Node<'a> {
 pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result<T, SourceError> {
     let lock = Lock::shared(&path.join(LOCK))?;
     let _lock = lock.ok_or_else(|| SourceError::Running(path.to_owned()))?;
+    if path.join(boot::FRESH_UNFINISHED).exists() {
+        return Err(SourceError::PartlyDeleted(path.to_owned()));
+    }
     if path.join(boot::RESTORE_UNFINISHED).exists() {
         return Err(SourceError::Unfinished(path.to_owned()));
     }

@@ -410,10 +410,10 @@ fn the_certificate_alert_waits_until_a_renewal_is_overdue() {
         let files = ["0.cert", "0.key"].map(|name| node.folder().join(name));
         fs::write(&files[0], params.self_signed(&key).unwrap().pem()).unwrap();
         fs::write(&files[1], key.serialize_pem()).unwrap();
-        node.use_files(0, &["TCP_TLS"]);
-        node.start(0);
-        node.wait_ready(0);
-        node.renew_token(0);
+        node.use_files(0, &["WEBSOCKET_TLS"]);
+        node.set(0, "IGGY_WEBSOCKET_ENABLED", "true");
+        node.set(0, "IGGY_WEBSOCKET_ADDRESS", "127.0.0.1:0");
+        node.open_shop();
         let pages = scrapes(node);
         let alert = ["CertificateExpires"];
         let firing = if fires { &alert[..] } else { &[] };
