@@ -179,7 +179,7 @@ fn unknown_keys() {
         ("[nonsense]", "nonsense"),
         ("[cluster]\ntypo = 1", "cluster.typo"),
         ("[cluster.auth]\ntypo = 1", "cluster.auth.typo"),
-        ("[cluster.tls]\nca = \"typo\"", "cluster.tls.ca"),
+        ("[cluster.tls]\ntypo = 1", "cluster.tls.typo"),
         (
             "[cluster.coordinator]\ntypo = 1",
             "cluster.coordinator.typo",
