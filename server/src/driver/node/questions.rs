@@ -255,6 +255,8 @@ impl Node {
         core.warnings
             .extend(reload::failures().into_iter().map(failed));
         core.warnings.extend(observe::log_space().warnings());
+        core.warnings
+            .extend(self.disk.as_ref().and_then(FileDisk::warning));
         let ignored = self.questions.security_warnings.iter().map(|text| {
             let advice = "correct or remove the setting, run `biplane config check`, and restart";
             OperatorWarning::new("security_setting_ignored", text.clone(), advice)
