@@ -1,5 +1,5 @@
-//! Warns about a `persisted` topic in a data folder that exists only in memory. Syncs succeed there,
-//! so nothing else would show that a reboot takes all messages.
+//! Warns about a `persisted` topic in a data folder that exists only in memory. Syncs succeed
+//! there, so nothing else would show that a reboot takes all messages.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Durability;

@@ -44,9 +44,9 @@ const KIND: &str = "there is a file where a folder should be, or the other way r
 const DISK: &str = "the disk of the data folder is failing or missing: check the kernel log and \
     the mount, then start again. If the disk is lost, see docs/operations.md, \"Replace a dead \
     node\"";
-const UNSUPPORTED: &str = "the file system of the data folder lacks an operation that a node needs. \
-    Network shares and the shared folders of virtual machines often cannot sync a folder: put the \
-    data on a local disk or a block device (docs/deployment.md, \"Disks\")";
+const UNSUPPORTED: &str = "the file system of the data folder lacks an operation that a node \
+    needs. Network shares and the shared folders of virtual machines often cannot sync a folder: \
+    put the data on a local disk or a block device (docs/deployment.md, \"Disks\")";
 pub(crate) const LIMITS: &str = "the system refuses threads or descriptors: raise its limits \
      (ulimit -n, ulimit -u, LimitNOFILE= of the unit) and start again";
 

@@ -81,9 +81,10 @@ mod tests {
         for kind in FILE_KINDS {
             for pattern in kind.pattern.split(' ') {
                 let name = pattern.replace("superblock.*", "superblock.a");
-                let name = name.replace("**", "*").replace('*', "0");
+                let name = name.replace("**", "*").replace(['*', '#'], "0");
                 let has_data = matches!(kind.role, Log | Offset | Segment | Snapshot | State);
-                let expected = has_data && name != CLEAN_STOP;
+                // No running node has these markers.
+                let expected = has_data && ![CLEAN_STOP, "fresh.unfinished"].contains(&&*name);
                 assert_eq!(kind_of(&name).is_some(), expected, "{pattern}");
             }
         }

@@ -8,8 +8,8 @@
 //! # Invariants
 //!
 //! - The node's own changes raise no alarm. Each retires the entries of its paths before its system
-//!   call, and no entry is made for them until it has ended. A check reads `is_retired` after it has
-//!   looked at the file.
+//!   call, and no entry is made for them until it has ended. A check reads `is_retired` after it
+//!   has looked at the file.
 //! - An entry is made before its file is looked at, so a change in between retires it.
 //! - No write creates a file again that has an entry.
 
@@ -145,7 +145,8 @@ impl Inventory {
     }
 
     /// Runs `action`, by which the node itself removes, renames, replaces or truncates these files
-    /// or folders. The caller then closes their open files, and [adds](Self::add_tree) what is left.
+    /// or folders. The caller then closes their open files, and [adds](Self::add_tree) what
+    /// is left.
     pub(super) fn change<T>(&self, paths: &[&DiskPath], action: impl FnOnce() -> T) -> T {
         let mut state = self.state.lock();
         for &path in paths {
