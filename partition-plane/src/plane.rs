@@ -115,8 +115,9 @@ pub struct PartitionPlane {
     awaiting_job: VecDeque<GroupSpec>,
     /// A search for orphaned folders, which the next recovery job runs.
     sweep: Option<Sweep>,
-    /// The disk operations that remove the folders of deleted partitions, which a sweep has found.
-    resumed_removal: Option<IoSequence>,
+    /// The removals of deleted folders that no slot waits for: those that a sweep has found, and
+    /// those that have failed once.
+    background_removals: Vec<IoSequence>,
     /// Groups that are opening or closing. `closing` has only the latter.
     opening_or_closing: BTreeSet<GroupId>,
     closing: BTreeSet<GroupId>,
@@ -167,7 +168,7 @@ impl PartitionPlane {
             reading_folders: BTreeSet::new(),
             awaiting_job: VecDeque::new(),
             sweep: None,
-            resumed_removal: None,
+            background_removals: Vec::new(),
             opening_or_closing: BTreeSet::new(),
             closing: BTreeSet::new(),
             refused_groups: BTreeSet::new(),
@@ -482,7 +483,7 @@ impl PartitionPlane {
             return self.on_shared_file(&done);
         }
         let Some(group) = self.queue_owners.get(&queues).copied() else {
-            return self.on_resumed_removal(&done);
+            return self.on_background_removal(&done);
         };
         if let Some(Slot::Running(running)) = look_up(&mut self.slots, group, Group::prefetch)
             && running.part().queues == queues
@@ -523,7 +524,7 @@ impl PartitionPlane {
                 slot.tick(&mut self.cx);
             }
         }
-        if let Some(removal) = &mut self.resumed_removal {
+        for removal in &mut self.background_removals {
             removal.tick(&mut self.cx);
         }
         self.tick_tail_log();

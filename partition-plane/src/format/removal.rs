@@ -189,6 +189,15 @@ pub(crate) fn deleted_partition(name: &str) -> Option<u32> {
     number.parse::<u64>().ok().and(partition.parse().ok())
 }
 
+/// Whether `op` is the last step of [`RemovalReason::remove_folder`].
+pub(crate) fn removes_renamed_folder(op: &DiskOp) -> bool {
+    let is_renamed = |name: &str| {
+        // The number 0 is that of the removal marker.
+        deleted_partition(name).is_some() && !name.ends_with(&format!("{DELETED}0"))
+    };
+    matches!(op, DiskOp::RemoveTree { path } if is_renamed(path.name()))
+}
+
 fn deleted_name(folder: &DiskPath, number: u64) -> DiskPath {
     let name = folder.with_suffix(&format!("{DELETED}{number}"));
     name.expect("a suffix of allowed characters")

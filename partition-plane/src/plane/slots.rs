@@ -492,10 +492,14 @@ impl PartitionPlane {
                 }
             }
             Some(Slot::Closing(closing)) if closing.queues == queues => {
-                let removal = closing.removal.as_mut();
-                if removal.map(|it| it.complete(done, "removing a partition", cx))
-                    == Some(Progress::Done)
-                {
+                let Some(removal) = &mut closing.removal else {
+                    return;
+                };
+                // The folder has its new name, so the next partition need not wait for its removal.
+                if let Some(step) = removal.failed_removal_of_renamed_folder(done) {
+                    self.remove_in_background(vec![step]);
+                    self.finish_closing(group);
+                } else if removal.complete(done, "removing a partition", cx) == Progress::Done {
                     self.finish_closing(group);
                 }
             }

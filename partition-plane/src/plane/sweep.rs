@@ -11,7 +11,7 @@ use std::fmt;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use biplane_journal::{DiskCompletion, DiskPath, DiskView};
+use biplane_journal::{DiskCompletion, DiskOp, DiskPath, DiskView};
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
@@ -157,23 +157,23 @@ impl PartitionPlane {
         let removals = deleted
             .into_iter()
             .map(|it| RemovalReason::Deleted.remove_tree(it));
-        // An `IoSequence` runs disk requests in order. Disk queues are assigned by slot number, so
-        // a new number gives the removal its own.
-        self.next_slot += 1;
-        let (queues, steps) = (Queues::of_slot(self.next_slot), syncs.chain(removals));
-        self.resumed_removal = Some(IoSequence::start_removal(
-            queues,
-            steps.collect(),
-            &mut self.cx,
-        ));
+        self.remove_in_background(syncs.chain(removals).collect());
     }
 
-    /// Handles a disk completion that belongs to no group, and so may belong to a removal that the
-    /// sweep has resumed.
-    pub(super) fn on_resumed_removal(&mut self, done: &DiskCompletion) {
+    /// Runs the steps that remove folders whose names no partition uses.
+    pub(super) fn remove_in_background(&mut self, steps: Vec<DiskOp>) {
+        // Disk queues are assigned by slot number, so a new number gives the removal its own.
+        self.next_slot += 1;
+        let queues = Queues::of_slot(self.next_slot);
+        let removal = IoSequence::start_removal(queues, steps, &mut self.cx);
+        self.background_removals.push(removal);
+    }
+
+    /// Handles a disk completion that belongs to no group, and so may belong to such a removal.
+    pub(super) fn on_background_removal(&mut self, done: &DiskCompletion) {
         let cx = &mut self.cx;
-        self.resumed_removal
-            .take_if(|it| it.complete(done, "removing a partition", cx) == Progress::Done);
+        self.background_removals
+            .retain_mut(|it| it.complete(done, "removing a partition", cx) != Progress::Done);
     }
 
     fn dispose_of_orphan(&mut self, orphan: &OrphanFolder) {

@@ -69,6 +69,14 @@ impl IoSequence {
         self.steps.awaits(done)
     }
 
+    /// Returns the step that `done` has failed, if it is the last one of a folder's removal: that
+    /// of the folder under its new name.
+    pub(crate) fn failed_removal_of_renamed_folder(&self, done: &DiskCompletion) -> Option<DiskOp> {
+        let has_failed = self.awaits(done) && done.result.is_err();
+        let step = self.steps.current().filter(|_| has_failed)?;
+        removal::removes_renamed_folder(step).then(|| step.clone())
+    }
+
     /// Submits the next step, unless one is in flight or a backoff is running.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         // The token is a unique number by which the completion is matched to the request.
