@@ -82,6 +82,7 @@ pub(crate) struct Storage {
     pub(crate) preallocation: Preallocation,
     /// The write backlog that this partition last reported to the plane.
     reported_backlog: GroupBacklog,
+    is_stalled_alone: bool,
 }
 
 impl Storage {
@@ -106,6 +107,7 @@ impl Storage {
             receipts: ReceiptWriter::default(),
             preallocation: Preallocation::default(),
             reported_backlog: GroupBacklog::default(),
+            is_stalled_alone: false,
         }
     }
 
@@ -128,6 +130,7 @@ impl Storage {
             receipts: _,
             preallocation: _,
             reported_backlog: _,
+            is_stalled_alone: _,
         } = self;
         // The small files are those of the consumer offsets and the checkpoints.
         let small_files = if deferred.is_waiting() {
@@ -394,11 +397,33 @@ impl Storage {
             unsynced_bytes: unsynced.bytes,
             syncing_bytes: self.syncer.syncing_bytes(),
         };
+        if self.is_stalled_alone || cx.disk.is_slow() && self.fails_without_peers(cx) {
+            // A `persisted` topic goes on admitting sends, so its backlog may never be empty.
+            let may_resume = part.spec.options.needs_prepare_log() && !self.fails_without_peers(cx);
+            self.is_stalled_alone = unsynced_since.is_some() && !may_resume;
+            let none = GroupBacklog::default();
+            return cx.disk.backlog.update(&mut self.reported_backlog, none);
+        }
         cx.disk.backlog.update(&mut self.reported_backlog, backlog);
+    }
+
+    /// Whether this partition acknowledges nothing from memory until its own write backlog is
+    /// synced. That backlog then does not count towards the node's.
+    ///
+    /// A file that keeps failing would otherwise stop all partitions. In a cluster that is wanted,
+    /// because the peers then take them over. A single node has nobody to do so.
+    pub(crate) fn is_stalled_alone(&self) -> bool {
+        self.is_stalled_alone
+    }
+
+    fn fails_without_peers(&self, cx: &Context) -> bool {
+        let failures = self.flusher.failures().max(self.syncer.failures());
+        !cx.is_replicated() && failures.max(self.offsets.failures()) >= FAILURES_MAX
     }
 
     /// Removes this partition's part from the plane's write backlog.
     pub(crate) fn clear_backlog(&mut self, cx: &mut Context) {
+        self.is_stalled_alone = false;
         cx.disk
             .backlog
             .update(&mut self.reported_backlog, GroupBacklog::default());

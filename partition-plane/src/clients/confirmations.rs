@@ -49,12 +49,13 @@ impl PendingReply {
         self.request.operation() == Operation::SendMessages
     }
 
-    fn must_wait(&self, cx: &Context) -> bool {
+    fn must_wait(&self, is_partition_stalled: bool, cx: &Context) -> bool {
         // A send waits while the disk does not keep up with the writes, or producers are throttled.
         // Other requests wait only in the first case, and not for a full disk: they may be what
         // frees space.
         match self.request.operation() {
             _ if self.is_durable => false,
+            _ if is_partition_stalled => true,
             Operation::SendMessages => cx.disk.withholds_send_acks(),
             _ => cx.disk.is_slow(),
         }
@@ -69,6 +70,8 @@ pub(crate) struct PendingReplies {
     withheld: VecDeque<PendingReply>,
     /// The flush for which a send last got `NOT_COMMITTED`. Its retry must wait for that flush too.
     failed_flush: Option<AwaitedWrite>,
+    /// Whether this partition's own write backlog withholds the replies, instead of the node's.
+    is_partition_stalled: bool,
 }
 
 impl PendingReplies {
@@ -81,7 +84,9 @@ impl PendingReplies {
     ) {
         match wait.or(self.failed_flush.filter(|_| answer.is_send())) {
             Some(wait) => self.waiting.push_back((wait, answer)),
-            None if answer.must_wait(cx) => self.withheld.push_back(answer),
+            None if answer.must_wait(self.is_partition_stalled, cx) => {
+                self.withheld.push_back(answer)
+            }
             None => cx.out.push(Output::reply(answer.token, 0, answer.reply)),
         }
     }
@@ -112,6 +117,10 @@ impl PendingReplies {
     pub(crate) fn awaits_offset_file(&self) -> bool {
         self.waits()
             .any(|wait| matches!(wait, AwaitedWrite::OffsetFile(_)))
+    }
+
+    pub(crate) fn set_partition_stalled(&mut self, is_stalled: bool) {
+        self.is_partition_stalled = is_stalled;
     }
 
     pub(crate) fn awaits_backlog(&self) -> bool {

@@ -71,6 +71,8 @@ impl Group {
         } else {
             self.storage.report_backlog(&self.part, cx)
         }
+        let replies = &mut self.clients.pending_replies;
+        replies.set_partition_stalled(self.storage.is_stalled_alone());
     }
 
     /// Starts to create the files of a dormant group.

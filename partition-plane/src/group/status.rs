@@ -134,6 +134,7 @@ impl Group {
                 self.part.state.stored_messages.is_diverged(),
                 Unready::Diverged,
             ),
+            (self.storage.is_stalled_alone(), Unready::DiskStalled),
             (!self.membership.is_member(), Unready::Refilling),
             // A node limits its concurrent elections, so a group may have to wait for its turn.
             (self.is_in_election_queue(), Unready::NoPrimary),

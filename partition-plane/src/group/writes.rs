@@ -162,16 +162,19 @@ impl Group {
     pub(crate) fn expects_capacity(&self, kind: WriteKind, cx: &Context) -> bool {
         !cx.is_closed_to_writes
             && !self.part.replica.is_handing_over()
-            && cx.disk.pace != DiskPace::Stalled
+            && !self.is_stalled(cx)
             && (kind == WriteKind::Offsets || !cx.disk.is_full)
+    }
+
+    fn is_stalled(&self, cx: &Context) -> bool {
+        cx.disk.pace == DiskPace::Stalled || self.storage.is_stalled_alone()
     }
 
     /// Returns the status that refuses a write which no wait would help.
     pub(crate) fn refusal(&self, terms: &Terms, cx: &Context) -> Option<u32> {
         // This also refuses the retry of a request that cannot commit here, because only a refusal
         // makes its client try another node.
-        let is_stalled =
-            cx.disk.pace == DiskPace::Stalled && !self.part.spec.options.needs_prepare_log();
+        let is_stalled = self.is_stalled(cx) && !self.part.spec.options.needs_prepare_log();
         // Until the node has compared its clock with a peer's, a slow clock could give messages a
         // timestamp by which they have already expired. Nothing can commit before a peer is heard
         // anyway.

@@ -59,6 +59,11 @@ impl OffsetWriter {
         self.in_flight.is_empty()
     }
 
+    /// Returns the number of writes that have failed in a row.
+    pub(super) fn failures(&self) -> u32 {
+        self.backoff.failures()
+    }
+
     /// Whether some file may be older than the committed offsets.
     pub(super) fn is_behind(&self, part: &Partition) -> bool {
         part.state.offsets.is_dirty() || !self.is_idle()
