@@ -11,6 +11,7 @@ mod catch_up;
 pub(crate) mod consumer_stalls;
 pub(crate) mod core_report;
 mod damage;
+mod fences;
 pub(crate) mod group_page;
 mod health;
 mod losses;
@@ -48,9 +49,7 @@ pub(super) struct Monitor {
     catch_ups: catch_up::CatchUps,
     /// The tick at which the progress of lagging groups is checked next.
     catch_ups_due: u64,
-    /// The number of partitions that were taken out of service since the start, because their files
-    /// could not be used. Logs and reports call this "fenced".
-    fenced: u64,
+    fences: fences::Fences,
     views: view_changes::ViewChangeCounter,
     /// The counts and latencies of the sends and polls of each topic.
     pub(super) traffic: traffic::Traffic,
@@ -135,6 +134,7 @@ impl Monitor {
         match change {
             TopologyChange::PartitionDeleted { group, .. } => {
                 self.views.last.remove(group);
+                self.fences.forget(*group);
                 self.traffic
                     .on_partition_deleted(metadata.state().streams(), *group);
             }
@@ -151,7 +151,7 @@ impl Monitor {
 
     /// Logs and counts a partition that was taken out of service.
     pub(super) fn on_fenced(&mut self, metadata: &MetadataPlane, group: GroupId, reason: &str) {
-        self.fenced += 1;
+        self.fences.record(group, reason);
         let name = planes::group_name(metadata, group);
         warn!(%group, ?name, %reason, "partition fenced");
     }
@@ -197,7 +197,12 @@ impl Monitor {
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
             // A warning is *lasting* once two checks in a row have found it.
-            warnings: [&self.warnings.lasting[..], &self.retention_warnings.lasting].concat(),
+            warnings: [
+                &self.warnings.lasting[..],
+                &self.retention_warnings.lasting,
+                &self.fences.warnings(planes),
+            ]
+            .concat(),
             view_changes: self.views.changes,
             drained: false,
             freeze: Default::default(),
@@ -217,7 +222,7 @@ impl Monitor {
             catch_up_seconds_left: core_report::seconds_left(&groups, partitions.lagging),
             partitions,
             groups,
-            fenced: self.fenced,
+            fenced: self.fences.count,
             damage: planes.damage_report(),
             work: planes.partitions.work_counts(),
             totals: Totals::of(planes.metadata, stats, clients.connections),

@@ -2,7 +2,8 @@
 //!
 //! Every disk completion of the node passes through here, whichever state machine has asked for it.
 //! An operation that has failed several times over some seconds becomes a warning with its path and
-//! the system's error. The warning ends when a retry succeeds, or when the retries stop.
+//! the system's error. The warning ends when a retry succeeds, or when the retries stop. The
+//! first failure is logged at once.
 //!
 //! A successful completion does not name its path. So while any failure is known, the outgoing
 //! requests are compared with it, and the token of a retry is kept.
@@ -12,6 +13,7 @@ use std::io;
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskRequest, DiskVerb, QueueId};
 use biplane_vsr::constants::{TICK_MICROS, ticks_from_secs};
+use tracing::warn;
 
 use crate::core::Output;
 use crate::core::monitor::OperatorWarning;
@@ -199,6 +201,12 @@ impl DiskFailures {
         let failure = self.failures.entry(key);
         let failure = failure.or_insert_with(|| Failure::new(error, now));
         failure.record(error, now);
+        // Some callers give up at once, as retention does, or halt under the name of another file.
+        let is_expected = matches!(error.kind, DiskErrorKind::NotFound | DiskErrorKind::NoSpace);
+        if failure.count == 1 && !is_expected {
+            let DiskError { verb, path, kind } = error;
+            warn!(operation = ?verb, %path, error = system_error(*kind), "a disk operation failed");
+        }
     }
 
     pub(in crate::core) fn on_tick(&mut self, now: u64) {

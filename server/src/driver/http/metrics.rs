@@ -169,6 +169,8 @@ fn node(page: &mut Page, report: &NodeReport) {
     page.series("biplane_unready", help, unready);
     let codes = [
         "settings_differ",
+        "disk_operation_fails",
+        "partition_unusable",
         "clock_skew",
         "log_ahead",
         "log_files_large",
