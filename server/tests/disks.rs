@@ -1,5 +1,6 @@
 //! Disks that are slow, hang or fail, under real processes.
 
+mod failing_ops;
 mod images;
 mod power_cuts;
 mod reserve;

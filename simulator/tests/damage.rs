@@ -8,7 +8,9 @@
 mod client;
 mod commands;
 mod contents;
+mod failing_ops;
 mod harm;
+mod log;
 mod scene;
 mod start;
 

@@ -39,6 +39,12 @@ impl BrokenAccess {
             latest: None,
         }
     }
+
+    /// Whether it is a read that fails with `EIO`, which is how a device reports bad blocks.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        self.access.0 == DiskVerb::Read && self.error == DiskErrorKind::Io(Some(5))
+    }
 }
 
 /// The cells are for blocking reads, which share the disk.

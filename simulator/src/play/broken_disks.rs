@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Play;
+use crate::Verdict;
 use crate::disk::{Access, BrokenAccess};
 use crate::time::MILLISECOND;
 
@@ -16,8 +17,7 @@ impl Play {
 
     /// Breaks an access to the disk of a node, or with `None` repairs it.
     pub fn break_disk_access(&mut self, node: u8, broken: Option<BrokenAccess>) {
-        let disk = &mut self.world.nodes[usize::from(node)].disk;
-        disk.accesses.set_broken(broken);
+        self.world.break_disk_access(node, broken);
     }
 
     /// The broken access of a node, with its failures so far.
@@ -35,6 +35,12 @@ impl Play {
     #[must_use]
     pub fn fatal_errors(&self) -> &[String] {
         &self.world.script.fatal_errors
+    }
+
+    /// The first violation that an oracle has found so far.
+    #[must_use]
+    pub fn violation(&self) -> Option<&Verdict> {
+        self.world.script.violation.as_ref()
     }
 
     /// The milliseconds since the play began.

@@ -83,7 +83,8 @@ impl World {
         let planes = this.planes();
         let hangs = planes.as_ref().is_some_and(|planes| planes.has_mishap());
         let is_full = planes.is_some_and(|planes| planes.counts_as_full()) || this.disk.is_full();
-        let loses_data = options.has_errors() || self.options.faults.rot.is_some();
+        let has_errors = options.has_errors() || this.disk.accesses.failures() > 0;
+        let loses_data = has_errors || self.options.faults.rot.is_some();
         let is_held_up = this.paused || this.slow.is_some();
         if loses_data || is_full || is_held_up {
             DiskHealth::Unbound

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use biplane_server::core::file_kinds::{FileKind, Role};
 use biplane_vsr::{Status, TransferStage};
 use biplane_wire::{GroupId, Op};
 
 use super::memory::is_memory_only;
 use super::{Event, Verdict, World};
-use crate::disk::CrashMode;
+use crate::disk::{BrokenAccess, CrashMode};
 use crate::machine::{Answer, Call, Machine, commit_min};
 use crate::partitions::Cuts;
 use crate::time::Nanos;
@@ -30,7 +31,7 @@ pub(crate) struct Script {
     /// The world began on folders whose history the oracles have not seen.
     pub(super) lacks_history: bool,
     /// The first violation. It waits for the end of the script, whose assertions say more.
-    pub(super) violation: Option<Verdict>,
+    pub(crate) violation: Option<Verdict>,
     /// Why nodes have halted, or have not started on a broken disk.
     pub(crate) fatal_errors: Vec<String>,
     /// By token.
@@ -79,6 +80,20 @@ impl World {
         let verdicts = self.script.violation.iter().chain(&self.failure);
         lines.extend(verdicts.map(|it| format!("{it:?}")));
         lines.join("\n")
+    }
+
+    /// See [`crate::play::Play::break_disk_access`].
+    pub(crate) fn break_disk_access(&mut self, node: u8, broken: Option<BrokenAccess>) {
+        let this = &mut self.nodes[usize::from(node)];
+        // An unreadable file is a damaged one, whose loss the node may report.
+        if let Some(broken) = broken.as_ref().filter(|it| it.is_damage()) {
+            this.damaged_state.insert(broken.access.1.clone());
+            this.damaged_partitions.extend(broken.access.1.parent());
+            if FileKind::of(broken.access.1.as_str()).is_some_and(|it| it.role == Role::Offset) {
+                self.counters.add("damaged: offset files", 1);
+            }
+        }
+        this.disk.accesses.set_broken(broken);
     }
 
     /// Replaces the cuts of the network.

@@ -25,6 +25,8 @@ pub(super) fn partition(topic: u32) -> GroupId {
 pub(super) struct Client {
     pub(super) play: Play,
     pub(super) nodes: u8,
+    /// Milliseconds after which a request is not attempted again.
+    pub(super) timeout: u64,
     /// Client id and session, by node.
     logins: BTreeMap<u8, (ClientId, u64)>,
     /// The last client id, request number or message id.
@@ -38,6 +40,7 @@ impl Client {
         Self {
             play,
             nodes,
+            timeout: u64::MAX,
             logins,
             serial,
         }
@@ -50,7 +53,9 @@ impl Client {
 
     fn ask(&mut self, node: u8, call: Call) -> Option<Answer> {
         let token = self.play.call(node, call);
-        (self.play).run_while_not(4_000, |play| play.answer(token).is_some());
+        let timeout = self.timeout.min(4_000);
+        self.play
+            .run_while_not(timeout, |play| play.answer(token).is_some());
         self.play.answer(token).cloned()
     }
 
@@ -71,6 +76,10 @@ impl Client {
         self.logins.get(&node).copied()
     }
 
+    pub(super) fn forget_logins(&mut self) {
+        self.logins.clear();
+    }
+
     /// Adds an op to the metadata log that changes no user's data.
     pub(super) fn login_again(&mut self) {
         self.play.run(5);
@@ -87,7 +96,11 @@ impl Client {
     ) -> Option<Vec<u8>> {
         // Every attempt has this number, so that the node recognises a retry.
         let request = self.next();
+        let deadline = self.play.elapsed().saturating_add(self.timeout);
         for _ in 0..ATTEMPTS {
+            if self.play.elapsed() >= deadline {
+                break;
+            }
             if let Some(node) = self.leader(group)
                 && let Some((client, session)) = self.login(node)
             {

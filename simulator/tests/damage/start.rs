@@ -1,8 +1,5 @@
 //! Starts a cluster on damaged folders, and judges what it serves, logs and keeps.
 
-use std::io;
-use std::sync::{Arc, Mutex};
-
 use biplane_simulator::Verdict;
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::play::Entries;
@@ -11,30 +8,11 @@ use biplane_wire::Operation;
 use super::client::Client;
 use super::contents::{Contents, payload};
 use super::harm::{Case, Harm};
+use super::log::Log;
 use super::scene::{Ending, Scene, WRITTEN};
 
 /// Milliseconds in which every repair and election of the tiny timers ends.
 const READY_TIMEOUT: u64 = 12_000;
-
-/// The warnings and errors of all nodes.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().expect("no panic").write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Log {
-    fn text(&self) -> String {
-        String::from_utf8_lossy(&self.0.lock().expect("no panic")).into_owned()
-    }
-}
 
 #[derive(PartialEq, Eq)]
 enum Recovery {
@@ -61,14 +39,7 @@ pub(super) fn judge(
     may_lose: bool,
     prints_log: bool,
 ) -> Vec<String> {
-    let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::WARN)
-        .with_ansi(false)
-        .without_time()
-        .with_writer(move || writer.clone());
-    let _subscribed = tracing::subscriber::set_default(subscriber.finish());
+    let (log, _guard) = Log::capture();
     let play = scene.play.with_folders(folders);
     let mut trial = Trial {
         scene,

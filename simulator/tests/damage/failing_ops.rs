@@ -1,0 +1,152 @@
+//! Every kind of disk operation fails for good on one path of every kind.
+//!
+//! No operation and no file is named here: the cases are the accesses of an undisturbed run of a
+//! script that uses everything. In each case the node must do without the access, or name the
+//! operation, the path and the system's error. The other partitions must keep working. Once the
+//! cause is removed everything must work, and no acknowledged message may be missing.
+//!
+//! `BIPLANE_DISK_CASE=TEXT` runs only the cases with that text in their name, or with one of
+//! `A|B`. `BIPLANE_DISK_LOG=1` prints their logs.
+
+mod script;
+mod trial;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use biplane_journal::DiskErrorKind;
+use biplane_simulator::disk::Access;
+
+use self::script::{BYSTANDER, Cluster, VICTIM, steps};
+use self::trial::{Outcome, Trial};
+use super::expect_none;
+use super::log::Log;
+
+const SEED: u64 = 1;
+/// `EIO`, as from a bad device.
+const DEVICE_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
+/// `EBUSY`, as at a mount point.
+const BUSY: DiskErrorKind = DiskErrorKind::Io(Some(16));
+
+#[derive(Clone, Debug)]
+struct Case {
+    seed: u64,
+    nodes: u8,
+    access: Access,
+    error: DiskErrorKind,
+    /// How often the access succeeds before it fails.
+    successes: u64,
+    /// The last step of the undisturbed run that makes the access.
+    last_step: usize,
+}
+
+/// How an undisturbed run uses an access.
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    count: u64,
+    last_step: usize,
+}
+
+fn record_accesses(nodes: u8) -> BTreeMap<Access, Usage> {
+    let (log, _guard) = Log::capture();
+    let mut cluster = Cluster::new(SEED, nodes);
+    cluster.client.play.take_disk_accesses(VICTIM);
+    cluster.client.play.run(500);
+    let mut accesses = BTreeMap::<Access, Usage>::new();
+    for (index, step) in steps(nodes).into_iter().enumerate() {
+        if let Err(problem) = cluster.perform(step) {
+            panic!(
+                "{}\nstep {index}: {problem}",
+                cluster.client.play.describe()
+            );
+        }
+        for (access, count) in cluster.client.play.take_disk_accesses(VICTIM) {
+            let usage = accesses.entry(access).or_default();
+            usage.count += count;
+            usage.last_step = index;
+        }
+    }
+    let log = log.text();
+    assert!(
+        !log.contains("disk_operation_fails"),
+        "a false alarm: {log}"
+    );
+    accesses
+}
+
+/// Takes one path of each kind. It fails from the start as a wrong mount or owner would make it, or
+/// halfway as a device would. Three nodes cost more, and take these two ways in turns.
+fn cases(nodes: u8) -> Vec<Case> {
+    let mut kinds = BTreeSet::new();
+    let mut cases = Vec::new();
+    for (access, usage) in record_accesses(nodes) {
+        let case = |error, successes| Case {
+            seed: SEED,
+            nodes,
+            access: access.clone(),
+            error,
+            successes,
+            last_step: usage.last_step,
+        };
+        let from_start = case([BUSY, DiskErrorKind::Permission][kinds.len() % 2], 0);
+        // Paths that differ only in numbers are alike, unless their topics differ in durability.
+        let shape = access
+            .1
+            .as_str()
+            .replace(|it: char| it.is_ascii_digit(), "");
+        let owner = from_start.owner();
+        if owner != Some(BYSTANDER) && kinds.insert((access.0, shape, owner)) {
+            let halfway = case(DEVICE_ERROR, usage.count / 2);
+            match (nodes, kinds.len() % 3) {
+                (1, _) => cases.extend([from_start, halfway]),
+                (_, 0) => cases.push(from_start),
+                _ => cases.push(halfway),
+            }
+        }
+    }
+    cases
+}
+
+/// Runs every `stride`th case.
+fn check(nodes: u8, stride: usize) {
+    let filter = std::env::var("BIPLANE_DISK_CASE").unwrap_or_default();
+    let prints_log = std::env::var_os("BIPLANE_DISK_LOG").is_some();
+    let mut outcomes = BTreeMap::<Outcome, usize>::new();
+    let mut problems = Vec::new();
+    let cases = cases(nodes);
+    println!("seed {SEED}, {nodes} nodes: {} cases", cases.len());
+    for case in cases.iter().step_by(stride) {
+        let name = case.to_string();
+        if !filter.split('|').any(|text| name.contains(text)) {
+            continue;
+        }
+        let result = Trial::run(case, prints_log);
+        println!("{case}: {result:?}");
+        match result {
+            Ok(outcome) => *outcomes.entry(outcome).or_default() += 1,
+            Err(problem) => problems.push(format!("{case}: {problem}")),
+        }
+    }
+    println!("{nodes} nodes: {outcomes:?}");
+    expect_none(&problems);
+    let is_reached = outcomes.contains_key(&Outcome::Reported);
+    assert!(is_reached || !filter.is_empty(), "no error was reported");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn some_disk_operations_that_always_fail_are_avoided_or_named() {
+    check(1, 13);
+    check(3, 23);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-long sweeps"]
+fn every_failing_disk_operation_of_a_single_node() {
+    check(1, 1);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-long sweeps"]
+fn every_failing_disk_operation_of_one_node_of_three() {
+    check(3, 1);
+}
