@@ -33,6 +33,7 @@ mod staging;
 pub(crate) mod tail_log;
 pub(crate) mod torn_folders;
 mod torn_index;
+pub mod unreadable;
 mod verify;
 
 use std::cell::OnceCell;

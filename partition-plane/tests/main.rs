@@ -43,3 +43,4 @@ mod tail;
 mod tail_damage;
 mod torn_folders;
 mod transfer_faults;
+mod unreadable;

@@ -18,6 +18,7 @@ mod slips;
 mod stray;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unreadable;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};

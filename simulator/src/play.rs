@@ -305,6 +305,11 @@ impl Play {
         DiskPath::new(path).is_ok_and(|path| self.world.rot_segment(node, &path, position))
     }
 
+    /// Like [`Self::damage_segment`], but the whole sector becomes unreadable.
+    pub fn break_sector(&mut self, node: u8, path: &str, position: u64) -> bool {
+        DiskPath::new(path).is_ok_and(|path| self.world.break_sector(node, &path, position))
+    }
+
     /// Takes a node down and its disk away, if a copy of everything is left; says whether.
     pub fn wipe(&mut self, node: u8) -> bool {
         let may = self.world.may_wipe(node);

@@ -21,7 +21,7 @@ pub(crate) const BATCH_IDS_MAX: usize = 4096;
 /// The size of one read.
 pub(super) const READ_BYTES: usize = 1 << 20;
 /// The unit in which a disk either completes or loses a write.
-const SECTOR: u64 = 512;
+pub(super) const SECTOR: u64 = 512;
 /// The unit in which reads of a disk fail.
 pub(crate) const BLOCK: u64 = 4096;
 

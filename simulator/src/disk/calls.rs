@@ -2,7 +2,7 @@
 
 use biplane_journal::{Chunk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, QueueId};
 
-use super::{FileContent, VirtualDisk, gather, is_journal};
+use super::{FileContent, VirtualDisk, gather, is_journal, unreadable};
 
 /// A fatal signal ends a write between two pages.
 const PAGE_BYTES: u64 = 4096;
@@ -181,10 +181,18 @@ impl VirtualDisk {
             Call::Create(path) => self.tree.create_file(path, FileContent::default())?,
             Call::Write(path, offset, data) => {
                 let file = self.tree.file_mut(path)?;
+                let len = Chunk::total(data);
+                if len > 0 {
+                    unreadable::admit(path, *offset..offset + len, file)?;
+                }
                 file.remember(self.remembers && is_journal(path.as_str()));
                 file.write(*offset, gather(data));
             }
-            Call::SetLen(path, len) => self.tree.file_mut(path)?.set_len(*len),
+            Call::SetLen(path, len) => {
+                let file = self.tree.file_mut(path)?;
+                unreadable::admit(path, *len..*len, file)?;
+                file.set_len(*len);
+            }
             Call::Sync(path) => self.tree.file_mut(path)?.sync(),
             Call::Rename(from, to) => self.tree.rename(from, to)?,
             Call::Unlink(path) => self.tree.remove(path, false)?,

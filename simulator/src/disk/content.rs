@@ -112,7 +112,7 @@ pub enum Damage {
         /// Flipped bits of that byte; not zero.
         mask: u8,
     },
-    /// Every read fails.
+    /// Every read fails, and so does a write of only a part of the sector.
     Unreadable,
     /// Every read returns these bytes.
     Other {

@@ -144,6 +144,14 @@ impl World {
         this.disk.damage(path, position, damage)
     }
 
+    /// The sector of a segment at `position` becomes unreadable, if the cluster can do without it.
+    pub(crate) fn break_sector(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
+        self.rot_segment(node, path, position) && {
+            let disk = &mut self.nodes[usize::from(node)].disk;
+            disk.damage(path, position, Damage::Unreadable)
+        }
+    }
+
     /// Whether the cluster can do without these bytes of a node.
     fn claim(&mut self, role: Role, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
         let disk = &self.nodes[usize::from(node)].disk;

@@ -235,3 +235,18 @@ fn no_event_pays_for_the_history_of_a_persisted_topic() {
         ..Topic::PLAIN
     });
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_repair_ends_although_its_write_covers_only_a_part_of_an_unreadable_sector() {
+    let mut archive = Archive::new(Topic::PLAIN, &[]);
+    archive.fill(5 * KB, KB);
+    archive.restart();
+    let last_byte = held_bytes(&mut archive) - 1;
+    let play = &mut archive.site.play;
+    let segment = segments(play, 0).remove(0);
+    assert!(play.break_sector(0, &segment, last_byte));
+    archive.poll_one(PollFrom::Offset(4));
+    archive.settle();
+    archive.finish();
+}

@@ -2,6 +2,7 @@
 //! [`DiskOp`] variant before it returns.
 
 mod remove_tree;
+mod unreadable;
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
@@ -207,7 +208,10 @@ impl Worker {
             }
             DiskOp::Truncate { path, len } => {
                 let file = files.open(queue, path)?;
-                files.rewrite(path, || file.set_len(*len))?;
+                let truncate = || file.set_len(*len);
+                if let Err(error) = files.rewrite(path, truncate) {
+                    unreadable::clear_and_retry(error, files, path, &file, *len..*len, truncate)?;
+                }
                 files.meter.time(of, || file.sync_all())?;
             }
             DiskOp::Read { path, offset, len } => {
@@ -260,8 +264,14 @@ impl Worker {
             && len < BACKLOG_MIN
             && self.direct.is_worth(len)
             && !is_served_by(files.replica.id, data);
-        if !is_direct || !self.direct.write(&file, offset, data)? {
-            write_at(&file, offset, data)?;
+        let write_cached = || write_at(&file, offset, data);
+        let written = match is_direct.then(|| self.direct.write(&file, offset, data)) {
+            None | Some(Ok(false)) => write_cached(),
+            Some(direct) => direct.map(drop),
+        };
+        if let Err(error) = written {
+            let bytes = offset..offset + len as u64;
+            unreadable::clear_and_retry(error, files, path, &file, bytes, write_cached)?;
         }
         grant.record_written(len as u64);
         file.record_written(offset + len as u64);
