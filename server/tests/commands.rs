@@ -32,4 +32,5 @@ mod site;
 mod stalls;
 mod streams;
 mod topics;
+mod tree;
 mod turns;

@@ -1,4 +1,4 @@
-//! The other nodes that a profile remembers, so that it works while the node at its address is down.
+//! The other nodes that a profile remembers, so that it works while its own node is down.
 //!
 //! Nobody typed these addresses, and another server may have them by now. So a command uses them
 //! only after the typed addresses have failed, with the same TLS settings, and sends a credential

@@ -1,0 +1,186 @@
+//! Walks the whole tree of commands that the program's help shows, and checks three rules:
+//!
+//! - A command that ends by itself prints JSON with `--json`, or has a stated reason not to.
+//! - Every command survives SIGHUP if it has inherited that signal as ignored, as under `nohup`.
+//! - A command that destroys something says so in its help, its question and its result.
+//!
+//! Each command needs a line in [`examples`], so a new one fails here until it is classified. The
+//! class is not taken on trust: an example that is said to end must end, and one after which
+//! something is missing from the cluster must be marked as destructive.
+
+mod examples;
+mod help;
+mod run;
+mod scene;
+
+use serde_json::Value;
+
+use self::examples::{EXAMPLES, Example, Life, WITHOUT_JSON};
+use self::help::Help;
+use self::run::{Ending, Run};
+use self::scene::{KINDS, Scene};
+use crate::tidy::{read, report, root};
+
+/// Flags that make a command run on.
+const ENDLESS_FLAGS: [&str; 3] = ["--follow", "--watch", "--every"];
+
+fn mentions_destruction(text: &str) -> bool {
+    const STEMS: [&str; 8] = [
+        "delet", "purg", "remov", "lost", "loses", "give up", "end all", "ended",
+    ];
+    let text = text.to_lowercase();
+    STEMS.iter().any(|stem| text.contains(stem))
+}
+
+fn examples_of(command: &Help) -> Vec<&'static Example> {
+    let prefix = format!("{} ", command.name);
+    let is_own = |example: &&Example| format!("{} ", example.line).starts_with(&prefix);
+    EXAMPLES.iter().filter(is_own).collect()
+}
+
+/// What the help of a command contradicts in its examples, or lacks.
+fn problems_of_help(command: &Help, manual: &str) -> Vec<String> {
+    let examples = examples_of(command);
+    if examples.is_empty() {
+        return vec!["is not classified: add it to tree/examples.rs".to_owned()];
+    }
+    let mut problems = Vec::new();
+    let ends = examples.iter().any(|it| !it.runs_on());
+    let has_reason = WITHOUT_JSON.iter().any(|(name, _)| *name == command.name);
+    match (command.flag("--json").is_some(), has_reason) {
+        (false, false) if ends => problems.push("has no --json, and no stated reason".to_owned()),
+        (true, true) => problems.push("has --json, and a reason not to".to_owned()),
+        (false, true) if !manual.contains(&format!("`{}`", command.name)) => {
+            problems.push("has no --json, and docs/commands.md does not say so".to_owned());
+        }
+        _ => {}
+    }
+    for flag in ENDLESS_FLAGS.iter().filter(|it| command.flag(it).is_some()) {
+        if !examples.iter().any(|it| it.runs_on() && it.has(flag)) {
+            problems.push(format!("has no example that runs on with {flag}"));
+        }
+    }
+    if command.flag("--yes").is_some() && !examples.iter().any(|it| it.has("--yes")) {
+        problems.push("can ask for consent, and has no example with --yes".to_owned());
+    }
+    if mentions_destruction(&command.summary) && !examples.iter().any(|it| it.destroys) {
+        problems.push("destroys something by its help, and by none of its examples".to_owned());
+    }
+    for example in examples.iter().filter(|it| it.destroys) {
+        let mut flags = example
+            .line
+            .split(' ')
+            .filter_map(|word| command.flag(word));
+        if !mentions_destruction(&command.summary) && !flags.any(mentions_destruction) {
+            let line = example.line;
+            problems.push(format!("does not say in its help what `{line}` destroys"));
+        }
+    }
+    problems
+}
+
+#[test]
+fn every_command_is_classified_as_its_help_describes_it() {
+    let commands = Help::of_all_commands();
+    let manual = read(&root().join("docs/commands.md"));
+    let mut problems = Vec::new();
+    for command in &commands {
+        let own = problems_of_help(command, &manual).into_iter();
+        problems.extend(own.map(|problem| format!("`{}` {problem}", command.name)));
+    }
+    let known = Vec::from_iter(commands.iter().flat_map(examples_of).map(|it| it.line));
+    let stale = EXAMPLES.iter().filter(|it| !known.contains(&it.line));
+    problems.extend(stale.map(|it| format!("`{}` is no command", it.line)));
+    report(&problems);
+}
+
+/// Runs an example with `--json`, if the command has that flag.
+fn check_json(scene: &mut Scene, command: &Help, example: &Example) -> Result<(), String> {
+    let flag = match command.flag("--json") {
+        None => "",
+        Some(help) if help.starts_with('<') => " --json -",
+        Some(_) => " --json",
+    };
+    let (run, lost) = scene.run(&format!("{}{flag}", example.line), example.life);
+    run.check_success()?;
+    if !example.destroys && !lost.is_empty() {
+        return Err(format!(
+            "is not marked as destructive, and destroys {lost:?}"
+        ));
+    }
+    let values = serde_json::Deserializer::from_str(&run.stdout).into_iter::<Value>();
+    match values.collect::<Result<Vec<_>, _>>() {
+        _ if flag.is_empty() => Ok(()),
+        Ok(values) if !values.is_empty() => Ok(()),
+        _ => Err(format!("does not print only JSON: {}", run.stdout)),
+    }
+}
+
+/// A command that runs on must do so through all signals, with all of its processes.
+fn check_survival(run: &Run) -> Result<(), String> {
+    match run.ending {
+        Ending::RunsOn { lost_processes: 0 } => Ok(()),
+        Ending::RunsOn { lost_processes } => Err(format!(
+            "loses {lost_processes} of its processes at an ignored SIGHUP"
+        )),
+        Ending::Exited(status) => Err(format!(
+            "does not survive an ignored SIGHUP ({status}): {}",
+            run.said()
+        )),
+    }
+}
+
+/// Without `--yes` and a terminal, a command refuses with the words of its question, or acts.
+fn check_destruction(scene: &mut Scene, example: &Example) -> Result<(), String> {
+    let mut lines = vec![example.line.replace(" --yes", ""), example.line.to_owned()];
+    lines.dedup();
+    for line in lines {
+        let (run, lost) = scene.run(&line, example.life);
+        if line == example.line {
+            run.check_success()?;
+        }
+        let said = run.said().to_lowercase();
+        let is_lost = |kind: &&str| lost.iter().any(|thing| thing.starts_with(kind));
+        let kind = KINDS.into_iter().find(is_lost);
+        if !mentions_destruction(&said) || kind.is_some_and(|kind| !said.contains(kind)) {
+            return Err(format!("does not say that it destroys {lost:?}: {said}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn every_command_behaves_as_it_is_classified() {
+    let mut scene = Scene::new();
+    let mut problems = Vec::new();
+    for command in Help::of_all_commands() {
+        for example in examples_of(&command) {
+            let mut results = Vec::new();
+            match example.life {
+                Life::Ends => {
+                    results.push(check_json(&mut scene, &command, example));
+                    results.extend(
+                        example
+                            .destroys
+                            .then(|| check_destruction(&mut scene, example)),
+                    );
+                }
+                Life::RunsOn { .. } => {
+                    let (run, lost) = scene.run(example.line, example.life);
+                    results.push(check_survival(&run));
+                    if !example.destroys && !lost.is_empty() {
+                        results.push(Err(format!("destroys {lost:?}")));
+                    }
+                    if example.destroys && !mentions_destruction(&run.said()) {
+                        results.push(Err("does not say what it destroys".to_owned()));
+                    }
+                }
+                Life::EndsAfterMinutes => {}
+            }
+            let failures = results.into_iter().filter_map(Result::err);
+            problems.extend(failures.map(|problem| format!("`{}` {problem}", example.line)));
+        }
+    }
+    report(&problems);
+}
