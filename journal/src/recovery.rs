@@ -5,7 +5,7 @@
 //! | State | Meaning | In a view change |
 //! |---|---|---|
 //! | intact | the record verifies | the replica offers the prepare |
-//! | missing | no record was ever synced, so the op was never acknowledged here | it may nack the op |
+//! | missing | no record was synced, so the op was never acknowledged here | it may nack the op |
 //! | torn | a crash interrupted the last write; the tail is cut off | the op counts as missing |
 //! | damaged | a record was there, and may have been acknowledged | it neither offers nor nacks |
 //!

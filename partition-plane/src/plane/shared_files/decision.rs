@@ -6,7 +6,7 @@
 //! |---|---|---|---|---|
 //! | in a cluster | member | missing | no operator's command | `WaitForFolder` |
 //! | in a cluster | member | missing | | `ReplaceFolder` |
-//! | in a cluster | member | | the folder was replaced before, and has reappeared | `ReplaceFolder` |
+//! | in a cluster | member | | a replaced folder has reappeared | `ReplaceFolder` |
 //! | in a cluster | member | segments only | | `BecomeAmnesic` |
 //! | in a cluster | member or unlisted | | its log was discarded | `BecomeAmnesic` |
 //! | in a cluster | unlisted | | it may have run here before a loss | `BecomeAmnesic` |
@@ -62,7 +62,8 @@ pub(super) enum Decision {
     Open,
     /// Stay closed, because the folder may be on a disk that is not mounted.
     WaitForFolder,
-    /// Become amnesic, and count the replacement, so that the old folder is recognised if it returns.
+    /// Become amnesic, and count the replacement, so that the old folder is recognised if it
+    /// returns.
     ReplaceFolder,
     BecomeAmnesic,
     /// Open empty above the reserved offsets, and report the loss.
