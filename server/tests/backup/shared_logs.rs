@@ -39,9 +39,12 @@ fn without_end(path: &Path, len: usize, check: impl Fn()) {
 
 #[track_caller]
 fn assert_reported(site: &mut Site, node: usize, file: &str) {
-    let log = site.cluster.log(node);
-    let mut losses = log.lines().filter(|it| it.contains("may have been lost"));
-    assert!(losses.any(|line| line.contains(file)), "{file}:\n{log}");
+    wait_until("the report of the loss", LIMIT, || {
+        let log = site.cluster.log(node);
+        let mut losses = log.lines().filter(|it| it.contains("may have been lost"));
+        let is_reported = losses.any(|line| line.contains(file));
+        is_reported.then_some(()).ok_or(format!("{file}:\n{log}"))
+    });
     let count = site.cluster.metric(node, "biplane_possible_losses_total");
     assert!(count.unwrap() >= 1.0);
 }
@@ -115,7 +118,10 @@ fn tail_logs_that_are_damaged_on_all_nodes_are_reported_and_quarantined() {
     let reminders = |site: &Site| site.cluster.log(0).matches("until an operator").count();
     let before = reminders(&site);
     site.start();
-    assert!(reminders(&site) > before);
+    wait_until("a reminder in the log", LIMIT, || {
+        let is_reminded = reminders(&site) > before;
+        is_reminded.then_some(()).ok_or_else(String::new)
+    });
 }
 
 #[test]
