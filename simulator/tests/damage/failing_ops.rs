@@ -89,10 +89,7 @@ fn cases(nodes: u8) -> Vec<Case> {
         };
         let from_start = case([BUSY, DiskErrorKind::Permission][kinds.len() % 2], 0);
         // Paths that differ only in numbers are alike, unless their topics differ in durability.
-        let shape = access
-            .1
-            .as_str()
-            .replace(|it: char| it.is_ascii_digit(), "");
+        let shape = without_numbers(access.1.as_str());
         let owner = from_start.owner();
         if owner != Some(BYSTANDER) && kinds.insert((access.0, shape, owner)) {
             let halfway = case(DEVICE_ERROR, usage.count / 2);
@@ -104,6 +101,15 @@ fn cases(nodes: u8) -> Vec<Case> {
         }
     }
     cases
+}
+
+fn without_numbers(path: &str) -> String {
+    let is_number = |part: &&str| {
+        part.chars().all(|it| it.is_ascii_hexdigit())
+            && part.contains(|it: char| it.is_ascii_digit())
+    };
+    let parts = path.split(['/', '.', '-']);
+    parts.filter(|part| !is_number(part)).collect()
 }
 
 /// Runs every `stride`th case.

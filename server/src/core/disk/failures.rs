@@ -119,7 +119,7 @@ fn system_error(kind: DiskErrorKind) -> String {
     }
 }
 
-/// Identifies an operation across its retries. The digits of the file's name are left out, because
+/// Identifies an operation across its retries. The numbers in the file's name are left out, because
 /// a retry may use the next numbered file, as the tail log does. That does not hold for absent
 /// files: polls can meet one removed segment after the other.
 fn key_of(error: &DiskError) -> (DiskVerb, String) {
@@ -128,7 +128,9 @@ fn key_of(error: &DiskError) -> (DiskVerb, String) {
         return (error.verb, path.to_owned());
     }
     let (directory, name) = path.split_at(path.len() - error.path.name().len());
-    let name = name.replace(|it: char| it.is_ascii_digit(), "");
+    let is_number = |part: &&str| part.chars().all(|it| it.is_ascii_hexdigit());
+    let words = name.split(['.', '-']).filter(|part| !is_number(part));
+    let name: String = words.collect();
     (error.verb, format!("{directory}{name}"))
 }
 
