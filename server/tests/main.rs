@@ -6,6 +6,7 @@ mod backup;
 mod beliefs;
 mod boot_failures;
 mod catch_up;
+mod checker_rules;
 mod commands;
 mod crash;
 mod damage;

@@ -2,13 +2,13 @@
 
 mod applications;
 mod kills;
-mod ledger;
 mod slips;
 mod steps;
+mod traffic;
 
 use self::applications::{Applications, Commits, Protocol};
-use self::ledger::Repeats;
 use self::steps::{Resize, cluster};
+use crate::support::checker::Duplicates;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::{Random, seed};
 
@@ -21,7 +21,7 @@ struct Tour<'a> {
     /// How many nodes, at most, take the addresses of old ones. The applications know the first.
     hosts_kept: usize,
     commits: Commits,
-    repeats: Repeats,
+    duplicates: Duplicates,
 }
 
 impl Tour<'_> {
@@ -36,7 +36,7 @@ impl Tour<'_> {
             protocols: &Protocol::BOTH,
             hosts_kept: 1,
             commits: Commits::ByDefault,
-            repeats: Repeats::None,
+            duplicates: Duplicates::Forbidden,
         }
     }
 
@@ -44,7 +44,12 @@ impl Tour<'_> {
         let mut old: Deployment = cluster(self.setup.clone(), None);
         old.start_all();
         old.wait_all_ready();
-        let applications = Applications::start(old.address(0), self.protocols, self.commits);
+        let applications = Applications::start(
+            old.address(0),
+            self.protocols,
+            self.commits,
+            self.duplicates,
+        );
         applications.wait_for_retention(&mut old);
         for &nodes in self.sizes {
             println!("== from {} to {nodes}", old.len());
@@ -60,7 +65,7 @@ impl Tour<'_> {
             old = resize.new;
             applications.wait_for_retention(&mut old);
         }
-        applications.ledger().audit(self.repeats);
+        applications.traffic().assert_no_violation();
     }
 }
 
@@ -96,7 +101,7 @@ fn every_program_is_killed_at_every_step() {
         hosts_kept: usize::MAX,
         // A killed node may have stored an offset for a reply that it never sent.
         commits: Commits::AfterEachMessage,
-        repeats: Repeats::Allowed,
+        duplicates: Duplicates::Permitted,
         ..Tour::whole()
     };
     tour.run(|resize, applications| kills::at_each_step(resize, applications, &mut random));

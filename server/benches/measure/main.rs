@@ -26,8 +26,6 @@ mod applications;
 mod backup {
     pub(crate) mod site;
 }
-#[path = "../../tests/resize/ledger.rs"]
-mod ledger;
 #[allow(dead_code, reason = "shared with the tests of limits")]
 #[path = "../../tests/limits"]
 mod limits {
@@ -46,6 +44,8 @@ mod steps;
 #[allow(dead_code, reason = "shared with all tests")]
 #[path = "../../tests/support/mod.rs"]
 mod support;
+#[path = "../../tests/resize/traffic.rs"]
+mod traffic;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

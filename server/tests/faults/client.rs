@@ -53,9 +53,9 @@ fn consumer(id: u32) -> Consumer<'static> {
 }
 
 /// The body of a request that sends the message of this id.
-pub(crate) fn message_body(place: TopicPartition, id: u128) -> Vec<u8> {
+pub(crate) fn message_body(place: TopicPartition, id: u64) -> Vec<u8> {
     let payload = record::payload(id);
-    send_body(STREAM, place.topic, place.partition, id, &payload)
+    send_body(STREAM, place.topic, place.partition, id.into(), &payload)
 }
 
 impl Client {
@@ -164,7 +164,7 @@ impl Client {
         witness: Option<u32>,
     ) -> Result<(), RawError> {
         self.call(|raw, source, record| {
-            let (at, id) = ((place, source), record.new_id(length));
+            let (at, id) = ((place, source), record.new_id(place, length));
             let stored = record.facts(place, |facts| facts.stored());
             let body = message_body(place, id);
             let reply = match raw.write(Operation::SendMessages, &body) {
@@ -194,7 +194,7 @@ impl Client {
         choose: impl FnOnce(u64) -> Option<u64>,
     ) -> Result<(), RawError> {
         self.call(|raw, source, record| {
-            let Some(offset) = choose(record.facts(place, |facts| facts.end())) else {
+            let Some(offset) = choose(record.end(place)) else {
                 return Ok(());
             };
             let request = StoreConsumerOffset {

@@ -119,7 +119,7 @@ fn sends_are_refused_while_all_that_is_acknowledged_still_fits() {
             Err(_) => it.cluster.supervise(),
         }
     }
-    let held = it.record.facts(PLACE, |facts| facts.end());
+    let held = it.record.end(PLACE);
     assert!(held > 20, "only {held} messages were taken");
     it.cluster.stop_all();
     disks.into_iter().for_each(SmallDisk::enlarge);

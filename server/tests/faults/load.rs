@@ -59,7 +59,7 @@ impl Load {
             load.repeat(move || {
                 let _ = places.iter().try_for_each(|place| {
                     // Beyond the known end, a node could show what is not committed.
-                    let end = record.facts(*place, |facts| facts.end());
+                    let end = record.end(*place);
                     let from = end.saturating_sub(random.between(0, 8));
                     let consumer = recent_consumer(*place, &record, &mut random);
                     let read = client.at(node).read(*place, from).map(drop);

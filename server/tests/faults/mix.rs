@@ -220,7 +220,7 @@ impl Mix {
         if self.load.is_none() || self.reset.is_some() || awake <= cluster.len() / 2 {
             return;
         }
-        let end = |place| record.facts(place, |facts| facts.end());
+        let end = |place| record.end(place);
         let before: Vec<_> = record
             .places()
             .into_iter()

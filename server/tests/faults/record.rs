@@ -1,4 +1,5 @@
-//! What clients were told about each partition, and the rules that every further reply must keep.
+//! What clients were told about each partition. Replies about messages go to the checker, and the
+//! rules for consumer offsets are here.
 //!
 //! A purge or a new topic of the same name is a *reset*. A node need not know of it before a client
 //! logs in, so only the replies on connections that began after the last reset are evidence. The
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::support::Random;
+use crate::support::checker::{Checker, Duplicates, Jumps};
 use crate::support::outages::Outages;
 use crate::support::polled::RawMessage;
 
@@ -32,20 +34,24 @@ pub(crate) struct Source {
     pub(crate) era: u64,
 }
 
-/// The payload of a message follows from its id, whose upper half is the length.
-pub(crate) fn payload(id: u128) -> Vec<u8> {
-    Random::new(id as u64).bytes((id >> 64) as usize)
+/// A message's id holds the length of its payload above this bit, and a counter below.
+const LENGTH_SHIFT: u32 = 32;
+
+/// The payload of a message follows from its id.
+pub(crate) fn payload(id: u64) -> Vec<u8> {
+    Random::new(id).bytes((id >> LENGTH_SHIFT) as usize)
 }
 
-/// What is known of one partition since its last reset.
+/// The id of a message that has the right payload for it.
+fn id_if_intact(message: &RawMessage) -> Option<u64> {
+    let id = u64::try_from(message.id).ok()?;
+    let has_length = id >> LENGTH_SHIFT == message.payload.len() as u64;
+    (has_length && message.payload == payload(id)).then_some(id)
+}
+
+/// What is known of the consumers of one partition since its last reset.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// The id at every position that was acknowledged or read.
-    log: BTreeMap<u64, u128>,
-    /// With their jumps.
-    offsets: BTreeMap<u128, u64>,
-    /// Retries that were confirmed, which names no offset.
-    unplaced: BTreeSet<u128>,
     /// The last acknowledged store of each consumer. A consumer's stores ascend.
     stored: BTreeMap<u32, u64>,
     /// Every consumer and offset that a store was sent for.
@@ -57,11 +63,6 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// The offset after the last message that is known.
-    pub(crate) fn end(&self) -> u64 {
-        self.log.last_key_value().map_or(0, |(last, _)| last + 1)
-    }
-
     pub(crate) fn stored(&self) -> BTreeMap<u32, u64> {
         self.stored.clone()
     }
@@ -70,43 +71,27 @@ impl Facts {
     pub(crate) fn last_consumer(&self) -> u32 {
         self.attempted.last().map_or(1, |(consumer, _)| *consumer)
     }
-
-    /// A confirmed message that no node has shown yet.
-    pub(crate) fn missing(&self) -> Option<u128> {
-        let mut unplaced = self.unplaced.iter().copied();
-        unplaced.find(|id| !self.offsets.contains_key(id))
-    }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Partition {
+    checker: Checker,
     facts: Facts,
     /// The era from which replies count; `u64::MAX` during a reset.
     since: u64,
-    /// Messages that no node may serve, and why.
-    barred: BTreeMap<u128, &'static str>,
     /// Stores that may take effect at any later time, so that their offsets prove nothing.
     stray: BTreeSet<(u32, u64)>,
 }
 
 impl Partition {
-    fn place(&mut self, outages: &Outages, offset: u64, id: u128) -> Result<(), String> {
-        if let Some(reason) = self.barred.get(&id) {
-            return Err(format!("offset {offset} holds {id:x}, which was {reason}"));
+    fn new(outages: Outages) -> Self {
+        Self {
+            // A client repeats a send only as the same request, which the server must recognize.
+            checker: Checker::new(Duplicates::Forbidden, Jumps::After(outages)),
+            facts: Facts::default(),
+            since: 0,
+            stray: BTreeSet::new(),
         }
-        let known = *self
-            .facts
-            .log
-            .entry(outages.position(offset)?)
-            .or_insert(id);
-        if known != id {
-            return Err(format!("offset {offset} held {known:x} and holds {id:x}"));
-        }
-        let first = *self.facts.offsets.entry(id).or_insert(offset);
-        if first != offset {
-            return Err(format!("{id:x} is at the offsets {first} and {offset}"));
-        }
-        Ok(())
     }
 }
 
@@ -130,7 +115,9 @@ impl Record {
         let of = |topic| (0..partitions).map(move |partition| TopicPartition { topic, partition });
         let places = TOPICS.into_iter().flat_map(of);
         Self {
-            partitions: places.map(|place| (place, Mutex::default())).collect(),
+            partitions: places
+                .map(|place| (place, Mutex::new(Partition::new(outages.clone()))))
+                .collect(),
             outages,
             era: AtomicU64::new(0),
             numbers: AtomicU64::new(1),
@@ -146,9 +133,26 @@ impl Record {
         self.era.load(Ordering::SeqCst)
     }
 
-    /// The id of a new message with so many bytes.
-    pub(crate) fn new_id(&self, length: u64) -> u128 {
-        u128::from(length) << 64 | u128::from(self.numbers.fetch_add(1, Ordering::Relaxed))
+    /// The id of a message with so many bytes that is about to be sent.
+    pub(crate) fn new_id(&self, place: TopicPartition, length: u64) -> u64 {
+        let id = length << LENGTH_SHIFT | self.numbers.fetch_add(1, Ordering::Relaxed);
+        let mut partition = lock(&self.partitions[&place]);
+        partition.checker.on_send(Some(place.partition), id..id + 1);
+        id
+    }
+
+    /// The position after the last message that was acknowledged or read.
+    pub(crate) fn end(&self, place: TopicPartition) -> u64 {
+        let partition = lock(&self.partitions[&place]);
+        partition.checker.observed_end(place.partition)
+    }
+
+    /// Call it after the whole partition was read.
+    pub(crate) fn assert_acknowledged_were_read(&self, place: TopicPartition) {
+        let checked = lock(&self.partitions[&place])
+            .checker
+            .check_acknowledged_were_read();
+        assert_eq!(checked, Ok(()), "{place:?}");
     }
 
     pub(crate) fn facts<T>(&self, place: TopicPartition, read: impl FnOnce(&Facts) -> T) -> T {
@@ -190,8 +194,8 @@ impl Record {
         for (_, partition) in self.partitions.iter().filter(|it| it.0.topic == topic) {
             let mut partition = lock(partition);
             partition.since = u64::MAX;
-            let ids = std::mem::take(&mut partition.facts).offsets.into_keys();
-            partition.barred.extend(ids.map(|id| (id, "removed")));
+            partition.facts = Facts::default();
+            partition.checker.on_purge();
         }
     }
 
@@ -205,23 +209,16 @@ impl Record {
     }
 
     /// A send was confirmed, with an offset unless it was a retry.
-    pub(crate) fn on_confirmed(&self, at: (TopicPartition, Source), id: u128, offset: Option<u64>) {
-        self.judge(at, |partition| match offset {
-            Some(offset) => partition.place(&self.outages, offset, id),
-            None => {
-                partition.facts.unplaced.insert(id);
-                Ok(())
-            }
+    pub(crate) fn on_confirmed(&self, at: (TopicPartition, Source), id: u64, offset: Option<u64>) {
+        let location = offset.map(|offset| (at.0.partition, offset));
+        self.judge(at, |partition| {
+            partition.checker.on_acknowledged(id..id + 1, location)
         });
     }
 
     /// The only attempt to send a message was not accepted.
-    pub(crate) fn on_refused(&self, at: (TopicPartition, Source), id: u128) {
-        self.judge(at, |partition| {
-            partition.barred.insert(id, "refused");
-            let offset = partition.facts.offsets.get(&id).copied();
-            offset.map_or(Ok(()), |offset| partition.place(&self.outages, offset, id))
-        });
+    pub(crate) fn on_refused(&self, at: (TopicPartition, Source), id: u64) {
+        self.judge(at, |partition| partition.checker.on_refused(id));
     }
 
     /// A poll from offset `from` has returned these messages.
@@ -231,19 +228,16 @@ impl Record {
         from: u64,
         messages: &[RawMessage],
     ) {
-        let is_sent = |it: &RawMessage| {
-            it.id >> 64 == it.payload.len() as u128 && it.payload == payload(it.id)
-        };
-        let altered = messages.iter().find(|it| !is_sent(it));
+        let ids: Vec<_> = messages.iter().map(id_if_intact).collect();
         self.judge(at, |partition| {
-            if let Some(message) = altered {
-                return Err(format!("offset {} was never sent so", message.offset));
-            }
-            for (offset, message) in (from..).zip(messages) {
+            for ((offset, message), id) in (from..).zip(messages).zip(ids) {
+                let id = id.ok_or_else(|| format!("offset {} was altered", message.offset))?;
                 if self.outages.position(message.offset)? != offset {
                     return Err(format!("offset {} in place of {offset}", message.offset));
                 }
-                partition.place(&self.outages, message.offset, message.id)?;
+                partition
+                    .checker
+                    .on_read((at.0.partition, message.offset), id)?;
             }
             Ok(())
         });

@@ -27,7 +27,7 @@ fn a_single_node_confirms_a_duplicate_only_once_the_message_is_written() {
             login.map_err(|error| error.to_string())
         });
         it.cluster.limit_file_size(0, Some(ROOM));
-        let id = it.record.new_id(100);
+        let id = it.record.new_id(place, 100);
         let frame = raw.frame(Operation::SendMessages, 0, &message_body(place, id));
         raw.post_frame(&frame.repeat(2)).expect("both are sent");
         raw.set_patience(LIMIT);
@@ -72,7 +72,7 @@ fn a_poll_with_auto_commit_passes_a_full_queue_and_skips_no_message() {
     thread::sleep(Duration::from_millis(100));
     // One is prepared, two are queued, and the last waits for a place.
     for _ in 0..4 {
-        let body = message_body(place, it.record.new_id(10));
+        let body = message_body(place, it.record.new_id(place, 10));
         let posted = producer.post(Operation::SendMessages, 0, &body);
         posted.expect("it is sent");
     }
@@ -111,7 +111,7 @@ fn kill_and_restart_by(command: Command) {
     it.cluster.start_by(0, command, &[]);
     it.write(1);
     for place in it.record.places() {
-        assert_eq!(it.record.facts(place, |facts| facts.end()), 4, "{place:?}");
+        assert_eq!(it.record.end(place), 4, "{place:?}");
     }
     assert!(!it.cluster.log(0).contains("may have been lost"));
 
@@ -122,7 +122,7 @@ fn kill_and_restart_by(command: Command) {
     it.cluster.start(0);
     it.write(1);
     for place in it.record.places() {
-        let has_skipped = it.record.facts(place, |facts| facts.end()) > 5;
+        let has_skipped = it.record.end(place) > 5;
         assert_eq!(has_skipped, place.topic == "replicated", "{place:?}");
     }
 }

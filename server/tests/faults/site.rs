@@ -128,8 +128,9 @@ impl Site {
         nodes: &[usize],
         place: TopicPartition,
     ) -> Result<Vec<Served>, String> {
-        let known = |facts: &Facts| (facts.end(), facts.stored(), facts.last_consumer());
-        let (known_end, stored, consumers) = record.facts(place, known);
+        let known_end = record.end(place);
+        let stored = record.facts(place, Facts::stored);
+        let consumers = record.facts(place, Facts::last_consumer);
         let serve = |node: &usize| {
             let told = |error: RawError| format!("node {node}: {error}");
             let end = client.at(*node).read(place, 0).map_err(told)?;
@@ -159,8 +160,7 @@ impl Site {
                 let are_equal = all.iter().all(|served| *served == all[0]);
                 are_equal.then_some(()).ok_or_else(|| format!("{all:?}"))
             });
-            let missing = record.facts(place, Facts::missing);
-            assert_eq!(missing, None, "a confirmed retry to {place:?}");
+            record.assert_acknowledged_were_read(place);
         }
     }
 

@@ -174,7 +174,7 @@ impl Scenario {
     pub(crate) fn permit_any_loss(&mut self, mark: &Mark) {
         self.loss_must_be_reported = false;
         for partition in self.load.partitions.iter() {
-            partition.ledger.permit_reuse(partition.id);
+            partition.ledger.checker().permit_offset_reuse();
         }
         self.permit(mark, |_| true, true);
     }
@@ -184,7 +184,10 @@ impl Scenario {
         self.load.stop();
         for (partition, end) in self.load.partitions.iter().zip(&mark.ends) {
             if is_at_risk(partition) {
-                partition.permit_loss_from(*end);
+                partition
+                    .ledger
+                    .checker()
+                    .permit_loss_from(partition.id, *end);
             }
         }
         if streams_too {

@@ -2,7 +2,7 @@
 //! policy with a producer per partition, a client that creates streams, and a reader per node that
 //! notes what each offset held.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -83,7 +83,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A partition, and what is known of it besides the ledger.
+/// A partition, with the ledger of its topic.
 #[derive(Debug)]
 pub(crate) struct Partition {
     pub(crate) topic: &'static str,
@@ -92,11 +92,6 @@ pub(crate) struct Partition {
     pub(crate) ledger: Arc<Ledger>,
     /// Relative to a data directory.
     pub(crate) directory: PathBuf,
-    /// Offset and number of every message that any node has served, or that was acknowledged and
-    /// then put at risk.
-    seen: Mutex<BTreeSet<(u64, u64)>>,
-    /// For each permitted loss: the first offset at risk, and the first number sent after it.
-    at_risk: Mutex<Vec<(u64, u64)>>,
 }
 
 impl Partition {
@@ -131,9 +126,11 @@ impl Partition {
                 let number = plan.recognise(message).ok().filter(|_| is_in_place);
                 let wrong = || RawError::Broken(format!("{self}, offset {offset}: {message:?}"));
                 let number = number.ok_or_else(wrong)?;
-                let judged = self.ledger.served(self.id, message.offset, number);
-                judged.map_err(|reason| RawError::Broken(format!("{self}: {reason}")))?;
-                lock(&self.seen).insert((offset, number));
+                let checked = self
+                    .ledger
+                    .checker()
+                    .on_read((self.id, message.offset), number);
+                checked.map_err(|reason| RawError::Broken(format!("{self}: {reason}")))?;
                 numbers.push(number);
             }
             match polled.messages.last() {
@@ -143,32 +140,11 @@ impl Partition {
         }
     }
 
-    /// Checks the final content against the ledger and against all that was ever served. Returns
+    /// Checks the final content against all that was ever acknowledged or served. Returns
     /// how many messages were lost with permission.
     pub(crate) fn check(&self, content: &[u64]) -> usize {
-        if let Err(reason) = self.ledger.check_whole(self.id, content) {
-            panic!("{self}: {reason}");
-        }
-        let at_risk = lock(&self.at_risk);
-        let mut lost = 0;
-        for (offset, number) in lock(&self.seen).iter() {
-            let now = content.get(*offset as usize);
-            if now != Some(number) {
-                let permits = |(from, before): &(u64, u64)| offset >= from && number < before;
-                assert!(
-                    at_risk.iter().any(permits),
-                    "{self}: offset {offset} held message {number} and now holds {now:?}"
-                );
-                lost += 1;
-            }
-        }
-        lost
-    }
-
-    /// Permits the loss of what has been sent so far, from offset `end` on.
-    pub(crate) fn permit_loss_from(&self, end: u64) {
-        lock(&self.seen).extend(self.ledger.withdraw_from(self.id, end));
-        lock(&self.at_risk).push((end, self.ledger.begin(self.id, 0)));
+        let checked = self.ledger.check_whole(self.id, content);
+        checked.unwrap_or_else(|reason| panic!("{self}: {reason}"))
     }
 
     /// True when a segment under `data` holds message `number`.
@@ -238,17 +214,18 @@ impl Workload {
             let count = partitions_each;
             let directory = create_topic(deployment, &mut application, topic, durability, count);
             let payload_max = 500;
-            let mut ledger = Ledger::new(Plan { seed, payload_max }, count);
-            ledger.outages = deployment.outages.clone();
-            let ledger = Arc::new(ledger);
+            let plan = Plan { seed, payload_max };
+            let ledger = Arc::new(Ledger::with_outages(
+                plan,
+                count,
+                deployment.outages.clone(),
+            ));
             partitions.extend((0..count).map(|id| Partition {
                 topic,
                 id,
                 durability,
                 ledger: Arc::clone(&ledger),
                 directory: directory.join(id.to_string()),
-                seen: Mutex::default(),
-                at_risk: Mutex::default(),
             }));
         }
         let workload = Self {

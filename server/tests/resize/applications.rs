@@ -3,7 +3,7 @@
 //! The two official clients cannot share a program, so that of 0.12 is a process of its own:
 //! `server/sdk-0.12/examples/ledger.rs`. Its messages have the odd numbers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
@@ -20,7 +20,8 @@ use iggy::prelude::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 
-use super::ledger::{Ledger, MessagePosition};
+use super::traffic::Traffic;
+use crate::support::checker::{Duplicates, Location, Required};
 use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::sdk::named;
 use crate::support::wait_until;
@@ -39,14 +40,18 @@ pub(super) enum Protocol {
 
 impl Protocol {
     pub(super) const BOTH: [Self; 2] = [Self::Old, Self::New];
+
+    pub(super) fn version(self) -> &'static str {
+        match self {
+            Self::Old => "0.11",
+            Self::New => "0.12",
+        }
+    }
 }
 
 impl fmt::Display for Protocol {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Old => "0.11",
-            Self::New => "0.12",
-        })
+        formatter.write_str(self.version())
     }
 }
 
@@ -59,16 +64,21 @@ pub(super) enum Commits {
 }
 
 pub(super) struct Applications {
-    ledger: Arc<Mutex<Ledger>>,
+    traffic: Arc<Mutex<Traffic>>,
     runtime: Runtime,
     process: Option<Child>,
 }
 
 impl Applications {
     /// Creates the topic `t` in the stream `s`.
-    pub(super) fn start(address: SocketAddr, protocols: &[Protocol], commits: Commits) -> Self {
+    pub(super) fn start(
+        address: SocketAddr,
+        protocols: &[Protocol],
+        commits: Commits,
+        duplicates: Duplicates,
+    ) -> Self {
         let runtime = Runtime::new().expect("a runtime");
-        let ledger = Arc::new(Mutex::new(Ledger::new(protocols)));
+        let traffic = Arc::new(Mutex::new(Traffic::new(protocols, duplicates)));
         let [producer, consumer] = [(); 2].map(|()| runtime.block_on(connect(address)));
         let options = TopicCreateOptions {
             partitions_count: Some(PARTITIONS),
@@ -82,16 +92,16 @@ impl Applications {
             created.unwrap();
         });
         let has_new = protocols.contains(&Protocol::New);
-        let process = has_new.then(|| start_new(address, Arc::clone(&ledger)));
-        runtime.spawn(consume(consumer, commits, Arc::clone(&ledger)));
+        let process = has_new.then(|| start_new(address, Arc::clone(&traffic)));
+        runtime.spawn(consume(consumer, commits, Arc::clone(&traffic)));
         runtime.spawn(produce(
             producer,
             "s".into(),
             "t".into(),
-            Some(Arc::clone(&ledger)),
+            Some(Arc::clone(&traffic)),
         ));
         let applications = Self {
-            ledger,
+            traffic,
             runtime,
             process,
         };
@@ -114,19 +124,19 @@ impl Applications {
         });
     }
 
-    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock()
+    pub(super) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        self.traffic.lock()
     }
 
     /// Waits for new acknowledgements, and until each group has read all that was acknowledged.
     pub(super) fn go_on(&self) {
         let now = Instant::now();
-        wait_until("sends", LIMIT, || match self.ledger().sent_since(now) {
+        wait_until("sends", LIMIT, || match self.traffic().sent_since(now) {
             count @ ..10 => Err(format!("{count} were acknowledged")),
             _ => Ok(()),
         });
-        let owed: BTreeSet<u64> = self.ledger().acknowledged.keys().copied().collect();
-        wait_until("reads", LIMIT, || self.ledger().check_read(&owed));
+        let sent_by = Instant::now();
+        wait_until("reads", LIMIT, || self.traffic().check_delivered(sent_by));
     }
 
     /// Waits until this cluster has removed messages.
@@ -147,17 +157,22 @@ impl Applications {
 
     /// Every node has each acknowledged message at its offset, unless retention has passed that.
     pub(super) fn assert_held_by(&self, cluster: &mut Deployment) {
-        let acknowledged = self.ledger().acknowledged.clone();
+        let required = Required::RetainedAndSentBy(Instant::now());
         for node in cluster.all() {
             cluster.wait("the acknowledged messages", |cluster| {
                 let held = held_by(cluster, node)?;
-                (held.iter()).for_each(|(place, number)| self.ledger().note_place(*number, *place));
-                for place in acknowledged.values().filter_map(|(_, place)| *place) {
-                    let first = held.range((place.0, 0)..=(place.0, u64::MAX)).next();
-                    if first.is_none_or(|(first, _)| *first <= place) && !held.contains_key(&place)
-                    {
-                        return Err(format!("node {node} lacks {place:?}"));
-                    }
+                let mut traffic = self.traffic();
+                for (location, number) in &held {
+                    traffic.on_read(*number, *location);
+                }
+                traffic.assert_no_violation();
+                for partition in 0..PARTITIONS {
+                    let stored = held.range((partition, 0)..(partition + 1, 0));
+                    let stored = stored
+                        .map(|((_, offset), number)| (*offset, *number))
+                        .collect();
+                    let checked = traffic.checker.check_stored(partition, &stored, required);
+                    checked.map_err(|reason| format!("node {node}: {reason}"))?;
                 }
                 Ok(())
             });
@@ -178,7 +193,7 @@ impl Drop for Applications {
 pub(super) fn held_by(
     cluster: &Deployment,
     node: usize,
-) -> Result<BTreeMap<MessagePosition, u64>, String> {
+) -> Result<BTreeMap<Location, u64>, String> {
     let mut raw = cluster.login(node).map_err(|error| error.to_string())?;
     let mut held = BTreeMap::new();
     for partition in 0..PARTITIONS {
@@ -220,18 +235,21 @@ async fn produce(
     client: IggyClient,
     stream: String,
     topic: String,
-    ledger: Option<Arc<Mutex<Ledger>>>,
+    traffic: Option<Arc<Mutex<Traffic>>>,
 ) {
     let producer = client.producer(&stream, &topic).unwrap().build();
     producer.init().await.unwrap();
     for number in (0_u64..).step_by(2) {
         let payload = format!("{number:<MESSAGE_BYTES$}");
         let message = IggyMessage::builder().payload(payload.into()).build();
-        match (producer.send_one(message.unwrap()).await, &ledger) {
-            (Ok(reply), Some(ledger)) => {
+        if let Some(traffic) = &traffic {
+            traffic.lock().on_send(number);
+        }
+        match (producer.send_one(message.unwrap()).await, &traffic) {
+            (Ok(reply), Some(traffic)) => {
                 let place = reply.confirmations.first();
                 let place = place.map(|at| (at.partition_id, at.base_offset));
-                ledger.lock().note_sent(Protocol::Old, number, place);
+                traffic.lock().on_acknowledged(Protocol::Old, number, place);
             }
             (Ok(_), None) => {}
             (Err(error), _) => eprintln!("0.11, send {number}: {error}"),
@@ -240,7 +258,7 @@ async fn produce(
     }
 }
 
-async fn consume(client: IggyClient, commits: Commits, ledger: Arc<Mutex<Ledger>>) {
+async fn consume(client: IggyClient, commits: Commits, traffic: Arc<Mutex<Traffic>>) {
     let mut builder = client.consumer_group("old", "s", "t").unwrap();
     if commits == Commits::AfterEachMessage {
         builder = builder.auto_commit(AutoCommit::When(AutoCommitWhen::ConsumingEachMessage));
@@ -255,14 +273,14 @@ async fn consume(client: IggyClient, commits: Commits, ledger: Arc<Mutex<Ledger>
             Ok(received) => {
                 let place = (received.partition_id, received.message.header.offset);
                 let number = number(&received.message.payload);
-                ledger.lock().note_read(Protocol::Old, number, place);
+                traffic.lock().on_delivered(Protocol::Old, number, place);
             }
             Err(error) => eprintln!("0.11, read: {error}"),
         }
     }
 }
 
-fn start_new(address: SocketAddr, ledger: Arc<Mutex<Ledger>>) -> Child {
+fn start_new(address: SocketAddr, traffic: Arc<Mutex<Traffic>>) -> Child {
     let program = std::env::var_os("BIPLANE_LEDGER_PROGRAM").expect("run scripts/resize");
     let mut command = Command::new(program);
     command.args([address.to_string(), MESSAGE_BYTES.to_string()]);
@@ -275,8 +293,14 @@ fn start_new(address: SocketAddr, ledger: Arc<Mutex<Ledger>>) -> Child {
             let numbers: Vec<u64> = numbers.split(' ').flat_map(str::parse).collect();
             let place = (numbers.get(1..3)).map(|place| (place[0] as u32, place[1]));
             match (verb, place) {
-                ("read", Some(place)) => ledger.lock().note_read(Protocol::New, numbers[0], place),
-                ("sent", _) => ledger.lock().note_sent(Protocol::New, numbers[0], place),
+                ("read", Some(place)) => {
+                    traffic
+                        .lock()
+                        .on_delivered(Protocol::New, numbers[0], place)
+                }
+                ("sent", _) => traffic
+                    .lock()
+                    .on_acknowledged(Protocol::New, numbers[0], place),
                 _ => panic!("the application says {line:?}"),
             }
         }

@@ -32,7 +32,7 @@ pub(super) fn at_each_step(resize: &mut Resize, applications: &Applications) {
 
     start_beside_the_old_nodes(resize);
     let late = applications
-        .ledger()
+        .traffic()
         .sent_since(stopped + Duration::from_secs(1));
     assert_eq!(late, 0, "a frozen cluster has acknowledged sends");
     resize.old.stop_all();

@@ -6,6 +6,7 @@
 
 pub(crate) mod background;
 mod basics;
+pub(crate) mod checker;
 pub(crate) mod cluster;
 pub(crate) mod content;
 pub(crate) mod deployment;

@@ -1,6 +1,7 @@
-//! Reads a topic at one node after another, and compares what each node serves with the ledger and
-//! with every earlier read. Offsets must have no gap, so the test may cause no loss and no jump.
+//! Reads a topic at one node after another, and reports to the ledger's checker what each node
+//! serves. Offsets must have no gap, so the test may cause no loss and no jump.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use super::wait_until;
 
 const POLL_COUNT: u32 = 1_000;
 /// Messages known from earlier reads that [`Extent::New`] reads once more.
-const OVERLAP: usize = 100;
+const OVERLAP: u64 = 100;
 
 /// The nodes to read from.
 pub(crate) trait Nodes {
@@ -54,8 +55,8 @@ pub(crate) struct Readback {
     pub(super) topic: String,
     /// How long a node may take to hold what was acknowledged.
     timeout: Duration,
-    /// The message numbers of each partition, from the longest read so far.
-    contents: Vec<Vec<u64>>,
+    /// For each partition, the highest offset after a read so far.
+    read_ends: Vec<u64>,
 }
 
 impl Readback {
@@ -65,7 +66,7 @@ impl Readback {
         timeout: Duration,
     ) -> Self {
         Self {
-            contents: vec![Vec::new(); ledger.partition_count() as usize],
+            read_ends: vec![0; ledger.partition_count() as usize],
             ledger,
             stream,
             topic: topic.to_owned(),
@@ -86,20 +87,22 @@ impl Readback {
         let mut raw = nodes.connect(node);
         for partition in 0..self.ledger.partition_count() {
             let end = self.ledger.end(partition);
-            let known = &self.contents[partition as usize];
+            let read_end = self.read_ends[partition as usize];
             let (from, until) = match extent {
-                Extent::New => (known.len().saturating_sub(OVERLAP), end),
+                Extent::New => (read_end.saturating_sub(OVERLAP), end),
                 Extent::Acknowledged => (0, end),
                 Extent::Whole => (0, u64::MAX),
             };
-            let mut held = known[..from].to_vec();
+            let mut held = Vec::new();
             let what = format!("{}/{partition} at node {node}", self.topic);
             wait_until(&what, self.timeout.saturating_sub(start.elapsed()), || {
                 nodes.assert_alive();
-                match self.read_on(&mut raw, partition, &mut held, until) {
-                    Ok(()) if extent == Extent::Whole => self.ledger.check_whole(partition, &held),
-                    Ok(()) if held.len() as u64 >= end => Ok(()),
-                    Ok(()) => Err(format!("{} of {end} messages", held.len())),
+                match self.read_on(&mut raw, partition, from..until, &mut held) {
+                    Ok(()) if extent == Extent::Whole => {
+                        self.ledger.check_whole(partition, &held).map(drop)
+                    }
+                    Ok(()) if from + held.len() as u64 >= end => Ok(()),
+                    Ok(()) => Err(format!("{} of {end} messages", from + held.len() as u64)),
                     Err(RawError::Broken(reason)) => panic!("{what}: {reason}"),
                     Err(error) => {
                         raw = nodes.connect(node);
@@ -107,39 +110,20 @@ impl Readback {
                     }
                 }
             });
-            if let Err(reason) = self.compare(partition, held) {
-                panic!("{what}: {reason}");
-            }
+            self.read_ends[partition as usize] = read_end.max(from + held.len() as u64);
         }
     }
 
-    /// Takes the message numbers that a client has read from offset 0 on.
-    ///
-    /// # Errors
-    /// They contradict an acknowledgement or an earlier read.
-    pub(crate) fn compare(&mut self, partition: u32, held: Vec<u64>) -> Result<(), String> {
-        self.ledger.check(partition, &held)?;
-        let known = &mut self.contents[partition as usize];
-        let mut pairs = known.iter().zip(&held).enumerate();
-        if let Some((offset, (before, now))) = pairs.find(|(_, (before, now))| before != now) {
-            return Err(format!("offset {offset} held {before} and holds {now}"));
-        }
-        if held.len() > known.len() {
-            *known = held;
-        }
-        Ok(())
-    }
-
-    /// Extends `held` to the offset `until`, or as far as the node serves.
+    /// Extends `held`, the numbers at the first of `offsets`, to all that the node serves of them.
     fn read_on(
         &self,
         raw: &mut RawClient,
         partition: u32,
+        offsets: Range<u64>,
         held: &mut Vec<u64>,
-        until: u64,
     ) -> Result<(), RawError> {
-        while (held.len() as u64) < until {
-            let next = held.len() as u64;
+        while offsets.start + (held.len() as u64) < offsets.end {
+            let next = offsets.start + held.len() as u64;
             let polled = raw.poll(self.stream, &self.topic, partition, next, POLL_COUNT)?;
             assert_eq!(polled.partition, partition, "the reply names the partition");
             if polled.messages.is_empty() {
@@ -150,26 +134,12 @@ impl Readback {
                 if message.offset != offset {
                     return Err(broken(format!("the node says {}", message.offset)));
                 }
-                held.push(self.ledger.plan.recognise(&message).map_err(broken)?);
+                let number = self.ledger.plan.recognise(&message).map_err(broken)?;
+                let checked = self.ledger.checker().on_read((partition, offset), number);
+                checked.map_err(RawError::Broken)?;
+                held.push(number);
             }
         }
         Ok(())
     }
-}
-
-#[test]
-fn two_reads_must_agree_even_on_unacknowledged_messages() {
-    let plan = super::messages::Plan {
-        seed: 1,
-        payload_max: 1,
-    };
-    let ledger = Arc::new(Ledger::new(plan, 1));
-    ledger.begin(0, 3);
-    let mut readback = Readback::new(ledger, ("s", "t"), Duration::ZERO);
-    let mut compare = |held: &[u64]| readback.compare(0, held.to_vec());
-    compare(&[1, 2]).expect("the first read");
-    compare(&[1]).expect("a node may lag");
-    compare(&[1, 3]).expect_err("offset 1 has changed");
-    compare(&[1, 2, 4]).expect_err("message 4 was never sent");
-    compare(&[1, 2, 3]).expect("the partition has grown");
 }

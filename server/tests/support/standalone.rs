@@ -3,6 +3,7 @@
 
 pub(crate) mod background;
 mod basics;
+pub(crate) mod checker;
 pub(crate) mod deployment;
 mod machine;
 mod outages;

@@ -3,18 +3,32 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::checker::{Checker, Duplicates, Jumps};
+
+const GROUP: &str = "the group";
+
 struct Entry {
     sent_at: Instant,
-    is_confirmed: bool,
-    processed_at: Vec<Instant>,
+    first_processed_at: Option<Instant>,
 }
 
 /// Messages by their numbers. Message `n` goes to partition `n % PARTITIONS`.
-#[derive(Default)]
 pub(crate) struct Tally {
+    checker: Checker,
     entries: Vec<Entry>,
     /// What the workers' polls and stores have returned.
     pub(crate) errors: Vec<String>,
+}
+
+impl Default for Tally {
+    fn default() -> Self {
+        Self {
+            // The workers report no offsets, so only the rule for consumer groups applies.
+            checker: Checker::new(Duplicates::Permitted, Jumps::Permitted),
+            entries: Vec::new(),
+            errors: Vec::new(),
+        }
+    }
 }
 
 impl Tally {
@@ -25,19 +39,25 @@ impl Tally {
         let number = self.entries.len();
         self.entries.push(Entry {
             sent_at: Instant::now(),
-            is_confirmed: false,
-            processed_at: Vec::new(),
+            first_processed_at: None,
         });
-        (number, number as u32 % Self::PARTITIONS)
+        let partition = number as u32 % Self::PARTITIONS;
+        self.checker
+            .on_send(Some(partition), number as u64..number as u64 + 1);
+        (number, partition)
     }
 
     pub(crate) fn confirm(&mut self, number: usize) {
-        self.entries[number].is_confirmed = true;
+        let number = number as u64;
+        let checked = self.checker.on_acknowledged(number..number + 1, None);
+        checked.expect("the message was sent");
     }
 
     pub(crate) fn process(&mut self, payload: &[u8]) {
         let number: usize = str::from_utf8(payload).unwrap().parse().unwrap();
-        self.entries[number].processed_at.push(Instant::now());
+        if self.checker.on_delivered(GROUP, number as u64) {
+            self.entries[number].first_processed_at = Some(Instant::now());
+        }
     }
 
     pub(crate) fn sent(&self) -> usize {
@@ -47,18 +67,16 @@ impl Tally {
     /// How long it took until each partition had a message processed that was sent after `since`.
     /// An error until then, and while an earlier message is confirmed and not processed.
     pub(crate) fn caught_up(&self, since: Instant) -> Result<Duration, String> {
+        let delivered = self.checker.check_delivered(GROUP, since);
+        delivered.map_err(|reason| format!("{reason}; {:?}", self.errors))?;
         let mut pauses = BTreeMap::new();
         for (entry, number) in self.entries.iter().zip(0_u32..) {
-            match entry.processed_at.first() {
-                Some(time) if entry.sent_at >= since => {
-                    pauses
-                        .entry(number % Self::PARTITIONS)
-                        .or_insert(*time - since);
-                }
-                None if entry.is_confirmed && entry.sent_at < since => {
-                    return Err(format!("message {number} waits; {:?}", self.errors));
-                }
-                _ => {}
+            if let Some(time) = entry.first_processed_at
+                && entry.sent_at >= since
+            {
+                pauses
+                    .entry(number % Self::PARTITIONS)
+                    .or_insert(time - since);
             }
         }
         let has_all = pauses.len() == Self::PARTITIONS as usize;
@@ -68,17 +86,14 @@ impl Tally {
 
     /// Fails if a message was processed twice, or a worker got an error. Prints the longest wait.
     pub(crate) fn assert_undisturbed(&self) {
-        let wait = |entry: &Entry| Some(*entry.processed_at.first()? - entry.sent_at);
+        let wait = |entry: &Entry| Some(entry.first_processed_at? - entry.sent_at);
         let longest = self.entries.iter().filter_map(wait).max().unwrap();
         println!(
             "{} messages; the longest wait was {longest:.1?}",
             self.sent()
         );
-        let repeated = self
-            .entries
-            .iter()
-            .filter(|entry| entry.processed_at.len() > 1);
-        assert_eq!(repeated.count(), 0, "processed twice; {:?}", self.errors);
+        let checked = self.checker.check_no_redelivery();
+        assert_eq!(checked, Ok(()), "{:?}", self.errors);
         assert!(self.errors.is_empty(), "{:?}", self.errors);
     }
 }

@@ -12,10 +12,10 @@ use jiff::Timestamp;
 use crate::applications::{Applications, Commits, Protocol, held_by};
 use crate::backup::site::{listed, succeeds};
 use crate::fixture::MB;
-use crate::ledger::Repeats;
 use crate::report::{Report, Target, per};
 use crate::steps::{FOLLOWED, Resize, cluster};
 use crate::support::background::Background;
+use crate::support::checker::Duplicates;
 use crate::support::deployment::{Deployment, LIMIT, Setup, memory_of, success};
 use crate::support::ports::ClaimedPort;
 use crate::support::web::{self, WebRequest};
@@ -133,7 +133,12 @@ fn measure(turn: &Turn<'_>, megabytes: u64) -> Report {
     first.start_all();
     first.wait_all_ready();
     fill(&first, megabytes);
-    let applications = Applications::start(first.address(0), &Protocol::BOTH, Commits::ByDefault);
+    let applications = Applications::start(
+        first.address(0),
+        &Protocol::BOTH,
+        Commits::ByDefault,
+        Duplicates::Forbidden,
+    );
     applications.keep_all_topics_busy(first.address(0));
 
     let mut resize = minio.follow(turn, first, 3);
@@ -141,13 +146,13 @@ fn measure(turn: &Turn<'_>, megabytes: u64) -> Report {
     let began = Instant::now();
     resize.change_over();
     applications.go_on();
-    for (protocol, sends, reads) in applications.ledger().pauses(began) {
+    for (protocol, sends, reads) in applications.traffic().pauses(began) {
         for (client, pause) in [("producer", sends), ("consumer", reads)] {
             let name = format!("1 to 3 nodes: pause of the {client} of {protocol}, s");
             report = report.check(&name, pause.as_secs_f64(), SECONDS);
         }
     }
-    applications.ledger().audit(Repeats::None);
+    applications.traffic().assert_no_violation();
 
     let Resize { old, new, .. } = resize;
     drop(old);
@@ -156,7 +161,7 @@ fn measure(turn: &Turn<'_>, megabytes: u64) -> Report {
     resize.feed = None;
     resize.old.kill_all();
     // They would write at the offsets of what is lost.
-    let acknowledged = applications.ledger().acknowledged.clone();
+    let acknowledged = applications.traffic().acknowledged.clone();
     drop(applications);
 
     let began = Instant::now();

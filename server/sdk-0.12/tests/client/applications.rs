@@ -9,6 +9,7 @@ use iggy::prelude::*;
 use rustix::process::Signal;
 
 use crate::site::{Site, Way};
+use crate::support::checker::{Checker, Duplicates, Jumps};
 use crate::{create_topic, message, number, stored, wait_until};
 
 pub const PARTITIONS: u32 = 3;
@@ -22,6 +23,20 @@ pub struct Ledger {
     /// The number that was read last from each partition.
     latest: BTreeMap<u32, u64>,
     pub pace: Pace,
+}
+
+impl Ledger {
+    /// Refused sends are left out, so the checker rejects a node that has stored one.
+    fn checker_of_sends(&self) -> Checker {
+        let mut checker = Checker::new(Duplicates::Forbidden, Jumps::Permitted);
+        for &number in self.acknowledged.union(&self.uncertain) {
+            checker.on_send(None, number..number + 1);
+        }
+        for &number in &self.acknowledged {
+            checker.on_acknowledged(number..number + 1, None).unwrap();
+        }
+        checker
+    }
 }
 
 #[derive(Default, Clone, Copy, PartialEq)]
@@ -180,12 +195,16 @@ impl Run {
     pub async fn audit(self) {
         self.ledger().pace = Pace::Over;
         self.producer.await.unwrap();
-        let (client, mut all) = (self.site.client().await, BTreeSet::new());
+        let client = self.site.client().await;
+        let mut checker = self.ledger.lock().unwrap().checker_of_sends();
+        let mut all = BTreeSet::new();
         for partition in 0..PARTITIONS {
-            for number in stored(&client, partition).await {
-                assert!(all.insert(number), "{number} is stored twice");
+            for (position, number) in (0..).zip(stored(&client, partition).await) {
+                checker.on_read((partition, position), number).unwrap();
+                all.insert(number);
             }
         }
+        checker.check_acknowledged_were_read().unwrap();
         wait_until("the last reads", || {
             all == self.ledger.lock().unwrap().consumed
         });
@@ -195,11 +214,6 @@ impl Run {
             refused,
             ..
         } = &*self.ledger.lock().unwrap();
-        assert!(acknowledged.is_subset(&all), "an acknowledged send is lost");
-        assert!(
-            (&all - acknowledged).is_subset(uncertain),
-            "a refused send is stored"
-        );
         eprintln!(
             "{} acknowledged, {} uncertain, refused: {refused:?}",
             acknowledged.len(),
