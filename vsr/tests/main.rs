@@ -7,7 +7,6 @@ mod early;
 mod epochs;
 mod golden;
 mod hazards;
-mod hazards_late;
 mod hostile;
 mod idle_heartbeats;
 mod lagging;

@@ -1,0 +1,73 @@
+//! When a replica sends `RequestStartView`, and how its peers react.
+
+use biplane_vsr::Status;
+use biplane_vsr::mutation::Mutation;
+use biplane_wire::{Checksum, Command, StartViewHeader, View};
+
+use crate::support::solo::Solo;
+use crate::support::{Cluster, frames};
+
+/// H3: an answer to a probe never has commit above op, or nobody could parse it.
+#[test]
+fn h03_announced_commit_is_not_above_the_announced_head() {
+    let mut cluster = Cluster::metadata(3);
+    cluster.lose(|packet| {
+        if packet.message.command() == Command::StartView {
+            let header = packet.message.header::<StartViewHeader>();
+            assert!(header.commit() <= header.op());
+        }
+        false
+    });
+    cluster.commit(3);
+    cluster.crash(2);
+    cluster.commit(2);
+    cluster.restart(2);
+    cluster.assert_converges();
+}
+
+/// H10: a backup that missed the announcement asks for it and does not go on to further views.
+#[test]
+fn h10_backup_in_view_change_probes() {
+    let mut backup = Solo::normal(2, 0);
+    backup.tick(40);
+    assert_eq!(backup.replica.status().status, Status::ViewChange);
+    backup.tick(9);
+    assert!(
+        backup.sent(Command::RequestStartView).is_empty(),
+        "the first one after a while"
+    );
+    backup.tick(1);
+    assert_eq!(backup.sent(Command::RequestStartView).len(), 2);
+    backup.tick(10);
+    assert_eq!(backup.sent(Command::RequestStartView).len(), 2);
+    assert_eq!(backup.replica.view(), View(1));
+}
+
+/// H30: a probe of an earlier time at which the same replica led starts nothing.
+#[test]
+fn h30_stale_probe_of_the_primary_is_ignored() {
+    let mut backup = Solo::normal(1, 3);
+    backup.feed(frames::request_start_view(0, 0, 5));
+    assert_eq!(backup.replica.view(), View(3));
+    backup.feed(frames::request_start_view(0, 3, 5));
+    assert_eq!(backup.replica.view(), View(4), "a fresh one does");
+}
+
+/// H31: a primary that restarted and does not know its standing answers nobody.
+#[test]
+fn h31_ceded_primary_does_not_answer_probes() {
+    let log = frames::chain(0, 1, 3, Checksum::ZERO, 1);
+    let mut primary = Solo::restarted(0, 0, 0, &log);
+    primary.feed(frames::request_start_view(2, 0, 5));
+    primary.tick(5);
+    assert!(primary.sent(Command::StartView).is_empty());
+    assert!(matches!(
+        primary.admit(9),
+        biplane_vsr::Admission::Refused { .. }
+    ));
+}
+
+#[test]
+fn deliberate_bugs_are_caught() {
+    Mutation::NoViewProbe.assert_caught_by(h10_backup_in_view_change_probes);
+}
