@@ -43,4 +43,5 @@ mod tail;
 mod tail_damage;
 mod torn_folders;
 mod transfer_faults;
+mod unknown_groups;
 mod unreadable;

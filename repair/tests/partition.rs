@@ -2,7 +2,7 @@
 //! a state transfer.
 
 use biplane_repair::TransferState;
-use biplane_wire::{Op, RequestPreparesHeader};
+use biplane_wire::{Command, Op, RequestPreparesHeader};
 
 use crate::support::{Backup, SERVER, Server, partition_group};
 
@@ -100,4 +100,24 @@ fn deferred_purge_defers_the_transfer() {
     let (_, again) = backup.sent_one();
     backup.receive_all(&server(151, 198).answer(&again));
     assert_eq!(backup.transfers, [SERVER]);
+}
+
+#[test]
+fn a_partition_ignores_range_evicted_up_to_its_next_op() {
+    for (retained_from, is_ignored) in [(100, true), (151, true), (152, false)] {
+        // The request starts at op 1, and ops up to 150 are applied before the answer arrives.
+        let (mut backup, request) = restarted(198);
+        backup.view.commit_min = Op(150);
+        let answer = server(retained_from, 198).answer(&request);
+        assert_eq!(answer[0].command(), Command::RangeEvicted);
+        backup.receive(&answer[0]);
+
+        if is_ignored {
+            assert!(backup.requester.has_session());
+            assert!(backup.transfers.is_empty());
+            assert!(backup.out.is_empty(), "no other peer is asked");
+        } else {
+            assert_eq!(backup.transfers, [SERVER]);
+        }
+    }
 }

@@ -64,10 +64,10 @@ const ACKNOWLEDGED_OP: Range<usize> = 160..168;
 const ACKNOWLEDGED_GROUP: Range<usize> = 200..208;
 
 /// The proxy at which one node's roster places another node.
-struct Tap {
+pub(super) struct Tap {
     dialer: usize,
     acceptor: usize,
-    proxy: Proxy,
+    pub(super) proxy: Proxy,
     _port: ClaimedPort,
 }
 
@@ -110,7 +110,7 @@ fn frames_of_a_real_cluster_follow_the_specification() {
 }
 
 /// Gives each node a tap of its own for each peer, so that a tap shows who dialed.
-fn tap_all_pairs(nodes: &Deployment) -> Vec<Tap> {
+pub(super) fn tap_all_pairs(nodes: &Deployment) -> Vec<Tap> {
     let mut taps = Vec::new();
     for dialer in nodes.all() {
         for acceptor in nodes.all().filter(|other| *other != dialer) {
@@ -223,7 +223,7 @@ fn check_connection(
 }
 
 /// Splits a byte stream into frames. A killed node may leave the last one incomplete.
-fn frames(mut stream: &[u8]) -> Vec<&[u8]> {
+pub(super) fn frames(mut stream: &[u8]) -> Vec<&[u8]> {
     let mut frames = Vec::new();
     while stream.len() >= HEADER_SIZE {
         let size = usize::try_from(number(stream, SIZE)).expect("32 bits");

@@ -1,8 +1,9 @@
 //! Which parent the primary gives to a new prepare.
 
-use biplane_wire::{Command, Op, PrepareHeader};
+use biplane_wire::{Checksum, Command, Op, PrepareHeader};
 
 use crate::support::Cluster;
+use crate::support::solo::Solo;
 
 /// H9: what is repaired late does not become the parent of the next prepare.
 #[test]
@@ -25,5 +26,29 @@ fn h09_parent_of_the_next_prepare_is_the_head() {
     for op in 2..=10 {
         let below = log.header(Op(op - 1)).expect("held").frame.checksum();
         assert_eq!(log.header(Op(op)).expect("held").parent(), below, "op {op}");
+    }
+}
+
+#[test]
+fn the_chain_restarts_with_parent_zero_if_the_identity_of_the_head_is_unknown() {
+    let known = Checksum(77);
+    for (identity, expected) in [(None, Checksum::ZERO), (Some(known), known)] {
+        // The state of op 6 is installed without its prepare, as by a state transfer.
+        let mut primary = Solo::normal(0, 0);
+        let Solo {
+            replica,
+            plane,
+            out,
+            ..
+        } = &mut primary;
+        replica.install_floor(Op(6), identity, Op(6), plane, out);
+        primary.confirm_writes();
+
+        primary.admit(1);
+        primary.admit(2);
+        let log = primary.replica.log();
+        let [first, second] = [7, 8].map(|op| log.header(Op(op)).expect("a prepare"));
+        assert_eq!(first.parent(), expected);
+        assert_eq!(second.parent(), first.frame.checksum());
     }
 }

@@ -1,7 +1,7 @@
 //! When a replica sends `RequestStartView`, and how its peers react.
 
-use biplane_vsr::Status;
 use biplane_vsr::mutation::Mutation;
+use biplane_vsr::{Output, Status};
 use biplane_wire::{Checksum, Command, StartViewHeader, View};
 
 use crate::support::solo::Solo;
@@ -65,6 +65,41 @@ fn h31_ceded_primary_does_not_answer_probes() {
         primary.admit(9),
         biplane_vsr::Admission::Refused { .. }
     ));
+}
+
+/// The echo tells a restarted replica that the answer is newer than its restart.
+#[test]
+fn start_view_echoes_the_incarnation_of_the_probe_that_it_answers() {
+    let mut primary = Solo::normal(0, 0);
+    for (prober, incarnation) in [(1, 5), (2, u128::MAX), (1, (1 << 100) | 7)] {
+        primary.feed(frames::request_start_view(prober, 0, incarnation));
+        let answers = primary.sent(Command::StartView);
+        let echoes: Vec<_> = answers
+            .iter()
+            .map(|(to, answer)| (*to, answer.header::<StartViewHeader>().incarnation()))
+            .collect();
+        assert_eq!(echoes, [(prober, incarnation)]);
+    }
+}
+
+#[test]
+fn a_probe_from_a_later_view_makes_the_primary_start_a_view_change() {
+    // Replica 2 is the primary of view 5. It cannot lead while it probes, so that view is skipped.
+    for (prober, expected) in [(1, View(5)), (2, View(6))] {
+        let mut primary = Solo::normal(0, 0);
+        primary.feed(frames::request_start_view(prober, 5, 9));
+        let status = primary.replica.status();
+        assert_eq!((status.status, status.view), (Status::ViewChange, expected));
+        let sent: Vec<_> = primary
+            .out
+            .iter()
+            .filter_map(|output| match output {
+                Output::Send { to, message } => Some((to.0, message.command())),
+                _ => None,
+            })
+            .collect();
+        assert_eq!(sent, [1, 2].map(|peer| (peer, Command::StartViewChange)));
+    }
 }
 
 #[test]
