@@ -4,9 +4,6 @@
 //! The node that the client is connected to verifies the credentials. It forwards only the verified
 //! user id and a tag that names the credential, over one hop, and matches the answer by nonce and
 //! client. If no answer arrives in time, the outcome is unknown, because the op may have committed.
-//!
-//! `Message::sealed` builds a frame and computes its seal (checksum). A header's `frame` is the
-//! part that all headers have in common.
 
 use std::collections::BTreeMap;
 

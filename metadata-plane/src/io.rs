@@ -36,11 +36,10 @@ pub enum Input {
     },
     /// A client request for the metadata log, after preflight.
     ///
-    /// The header is a `RoutedRequestHeader`, a request header that also names the target group.
-    /// The host has set that to the metadata group, and has filled in the connection's client and
-    /// session. The operations are the clients' metadata operations (128 to 149), except that the
-    /// host turns `DeleteSegments` into `TruncatePartition`, which names the offset up to which
-    /// segments are deleted.
+    /// The header is a `RoutedRequestHeader`. The host has set its group to the metadata group, and
+    /// has filled in the connection's client and session. The operations are the clients' metadata
+    /// operations (128 to 149), except that the host turns `DeleteSegments` into
+    /// `TruncatePartition`, which names the offset up to which segments are deleted.
     Submit {
         /// The host's id for this request, which the answer echoes.
         token: u64,

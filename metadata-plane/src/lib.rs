@@ -58,10 +58,7 @@
 //!
 //! # Updating and deleting a stream
 //!
-//! Every change is a request like the creation, with the next request number of its session. In the
-//! preflight, `Caller` is the request's sender, and `Supplied` is what the host has computed for
-//! it, such as a password hash. `tokens_max` limits a user's access tokens. A `RoutedRequestHeader`
-//! is a request header that also names the target group, and `into_unique` makes a frame mutable.
+//! Every change is a request like the creation, with the next request number of its session.
 //!
 //! ```rust
 //! # use biplane_journal::{Disk, MemoryDisk};
@@ -169,9 +166,6 @@ mod sessions;
 pub mod snapshot;
 pub mod state;
 
-// `Expected` has the preconditions of a request, and `RESTORED_MARK` is the file that marks a data
-// folder as restored from a copy that `biplane backup` made. `FRESHNESS_TICKS` is the timeout of a
-// read index.
 pub use plane::{
     BootOptions, Config, Expected, FRESHNESS_TICKS, FileDamage, Freshness, Limits, MetadataPlane,
     OpenError, RECOVERY_MARK, RESTORED_MARK, RecordedLogin, RootUser, Start, Status, Tick, Timers,

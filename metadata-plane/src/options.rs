@@ -6,11 +6,7 @@
 //!
 //! Streams and users accept no options (protocol specification, chapter 05, section 9).
 //!
-//! `PROMPT_RETENTION_KEY` is an option that clients neither send nor see. It lets a topic's
-//! segments roll before they are full, so that retention can remove them sooner.
-//! `TopicFieldOptions` are the options that are also fields of a topic. `check_value_widths` checks
-//! that each value has the length that its kind demands. In the descriptions for clients, "journal"
-//! means the committed batches that are not flushed yet.
+//! In the descriptions for clients, "journal" means the committed batches that are not flushed yet.
 
 mod setting;
 mod stored;

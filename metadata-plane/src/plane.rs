@@ -4,9 +4,7 @@
 //! These parts do not call each other. This file passes the outputs of each part to the next. A
 //! step handles one input, and then runs the parts until none can make progress (`settle`).
 //!
-//! "The core" is the consensus core, `replica`. A node is *recovering* while it fetches lost
-//! metadata from its peers. A *grant* is a user's permission for a stream or topic, and a
-//! *rebalance* evens out the partitions among the members of a consumer group.
+//! "The core" is the consensus core, `replica`.
 
 mod access;
 mod admission;
@@ -195,8 +193,6 @@ impl MetadataPlane {
                 self.on_logout(token, client, session, request, out);
             }
             Input::CompleteRevocation(key) => self.propose_revocation(key),
-            // `partition_numbers` chooses the number and the first view of each new partition. One
-            // that reuses an id must start above the views that partitions have reached.
             Input::PartitionView(view) => self.machine.partition_numbers.views.note_reached(view),
         }
         // After a conflict the plane must not change its files, so no part may run.
@@ -286,7 +282,6 @@ impl MetadataPlane {
             ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame, out),
             ReplicaFrame::RequestPrepares(frame) => self.on_request_prepares(&frame, out),
             ReplicaFrame::RepairDone(frame) => self.on_repair_done(frame.header(), out),
-            // The peer's log no longer has the ops that repair has requested.
             ReplicaFrame::RangeEvicted(frame) => self.on_range_evicted(frame.header(), out),
             ReplicaFrame::RequestStateTransfer(frame) => self.on_transfer_request(&frame, out),
             ReplicaFrame::RequestStateChunk(frame) => self.on_chunk_request(&frame, out),
@@ -305,7 +300,6 @@ impl MetadataPlane {
                 self.step_core(vsr::Input::Frame(ReplicaFrame::Commit(frame)));
                 // Use the commit point only if the core accepted the frame as a new heartbeat.
                 if self.replica.heartbeat() != before {
-                    // `timers.commit` is the interval between two heartbeats.
                     let pause = u64::from(self.replica.config().timers.commit / 2);
                     self.recent_state_notifier
                         .heard_commit(commit, self.ticks, pause);
@@ -388,7 +382,6 @@ impl MetadataPlane {
             // Applying ops frees space in the pipeline and may make a new primary caught up, so
             // queued requests may now become prepares.
             self.refresh_machine_status();
-            // The core turns the requests at the front of its queue into prepares.
             let promoted = self
                 .replica
                 .promote(&mut self.machine, &mut self.core_outputs);
@@ -396,7 +389,6 @@ impl MetadataPlane {
             self.advance_install(out);
             self.advance_repair(out);
             self.checkpoint_if_due(out);
-            // This clears the recovery mark once the replica is refilled.
             self.advance_recovery(out);
             let is_quiet = self.core_outputs.is_empty() && !self.storage.has_events();
             if is_quiet && !applied && !promoted {
@@ -406,7 +398,6 @@ impl MetadataPlane {
         // The topology is settled once every deletion in the log found at boot is applied or
         // truncated.
         self.announce_settled_topology(out);
-        // This starts, resends and completes the rounds of the read index.
         self.advance_rounds(out);
         self.lag.observe(&self.replica, self.ticks);
         if self.recent_state_notifier.is_due(self.replica.commit_min()) {
@@ -519,7 +510,6 @@ impl MetadataPlane {
                 });
             }
             // The client table has cached the reply by now, so a retry gets the same bytes.
-            // `number` identifies the waiter, if this replica admitted the request.
             let number = self.replica.applied(header.op());
             if self.replica.is_primary() {
                 self.recent_state_notifier

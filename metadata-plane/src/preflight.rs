@@ -7,10 +7,6 @@
 //! refuses it. On the primary, [`prepare_body`] turns a submitted body into the replicated one.
 //! Both refuse a body that apply could not decode (protocol specification, chapter 05, sections
 //! 3.2, 3.3, 4.2, 5.3, 5.4 and 6.3).
-//!
-//! For each new partition the primary also chooses a serial number that the protocol requires
-//! (`GroupNumbers`), and the view in which it starts (`CreatedViews`). `check_empty` refuses every
-//! option, because streams and users have none.
 
 mod created_view;
 mod prepare;

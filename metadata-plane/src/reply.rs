@@ -3,12 +3,6 @@
 //! A committed reply is a pure function of the prepare and of the result of applying it, so all
 //! replicas cache the same bytes. A refusal echoes the request's header fields (protocol
 //! specification, chapter 01, section 14 and chapter 05, section 3.4).
-//!
-//! The body of most replies begins with a *result section*, which says whether the operation
-//! succeeded or gives its error code. `is_result_framed` says whether a reply has one.
-//!
-//! A `RoutedRequestHeader` is a client's request header to which the server has added the group.
-//! `release` is a header field that this server only copies.
 
 use biplane_wire::response::RawPersonalAccessToken;
 use biplane_wire::{
@@ -84,7 +78,6 @@ pub fn code_of(reply: &Message) -> u32 {
 ///
 /// If the token is longer than 255 bytes. Servers generate tokens of 68 bytes.
 pub fn splice_token(reply: &Message, token: &str) -> Message {
-    // `Text8` is a string with a one-byte length.
     let token = Text8::new(token).expect("a minted token is a short text");
     let payload = RawPersonalAccessToken { token }.encode();
     Message::from_parts(*reply.header::<ReplyHeader>(), &result::success(&payload))

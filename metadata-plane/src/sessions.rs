@@ -1,9 +1,7 @@
 //! Converts the client table of the consensus core to and from the form in which a snapshot stores
 //! it. The table is part of the snapshot so that retries are still deduplicated after a restart.
 //!
-//! That form is called an *image*. A *slot* is a session's index in the table, and a `SlotSnapshot`
-//! is the core's copy of the session in one slot. `watermark_checksum` is the checksum of the
-//! request that the watermark names, or zero if the client sent none.
+//! That form is called an *image*.
 
 use biplane_vsr::sessions::{ClientTable, Fence, SlotSnapshot};
 use biplane_wire::{Checksum, ClientId, Message, RequestNumber};

@@ -95,7 +95,6 @@ pub fn encode_snapshot(
     let sessions = BTreeSet::from_iter(sessions);
     let mut access = state.access.clone();
     access.retain_sessions(|client, epoch| sessions.contains(&(client.0, epoch)));
-    // `Top` is the outermost serialized record. The format calls the op its sequence number.
     let top = records::Top {
         version: VERSION,
         created_at,

@@ -91,8 +91,7 @@ impl Applied {
     }
 }
 
-/// Decodes the body of a prepare into a `MetadataBody`, which has a variant for each operation.
-/// Also checks the rules that the wire decoder does not check.
+/// Decodes the body of a prepare and also checks the rules that the wire decoder does not check.
 ///
 /// # Errors
 ///
@@ -198,8 +197,6 @@ impl MetadataState {
         match body {
             MetadataBody::Register => Ok(Applied::default()),
             MetadataBody::Logout => Ok(self.remove_member(prepared.client)),
-            // `WithAssignments`: the primary has added a serial number for each new partition, and
-            // their first view.
             MetadataBody::CreateTopicWithAssignments(body) => self.create_topic(body, now),
             MetadataBody::CreatePartitionsWithAssignments(body) => {
                 self.create_partitions(body, now)
@@ -208,7 +205,6 @@ impl MetadataState {
             MetadataBody::CompleteConsumerGroupRevocation(body) => {
                 Ok(self.complete_revocation(body))
             }
-            // This deletes a partition's oldest segments, up to an offset.
             MetadataBody::TruncatePartition(body) => self.truncate_partition(body),
             MetadataBody::CreateStream(body) => self.create_stream(body, now),
             MetadataBody::UpdateStream(body) => self.update_stream(body),

@@ -452,7 +452,7 @@ fn permission_is_looked_at_after_existence() {
         as_alice(Op::UpdatePermissions, &update_permissions(&id(1), None)),
         41
     );
-    // One's own password is one's own matter, and an unknown user is reported as such.
+    // Changing one's own password needs no permission, and an unknown user is reported as such.
     assert_eq!(
         as_alice(Op::ChangePassword, &change_password(&id(1), "", "new")),
         0

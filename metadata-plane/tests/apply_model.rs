@@ -298,7 +298,8 @@ fn run(seed: u64, steps: u64, answers: &mut Answers) {
     );
 }
 
-/// A model that let everything through, or nothing, would agree with a state that does.
+/// The runs must include successes and refusals, or the agreement with the model would prove
+/// little.
 fn check_coverage(answers: &Answers) {
     for operation in GUARDED {
         for code in [0, 41] {

@@ -148,7 +148,7 @@ fn check_read(state: &MetadataState, exchange: &Exchange) -> bool {
         }
         Some(ClientCode::GetUsers) => {
             let mut ours = state.read_users(0).expect("allowed");
-            // Root came to be at different times.
+            // Root was created at different times.
             let theirs = exchange.reply_body[4..12].to_vec();
             ours[4..12].copy_from_slice(&theirs);
             Ok(ours)

@@ -1,4 +1,5 @@
-//! What rights are judged by: permissions that name an id before it exists, and the read index.
+//! What permission checks depend on: permissions that name an id before it exists, and the read
+//! index.
 
 use biplane_metadata_plane::Freshness;
 use biplane_wire::{Command, Operation};

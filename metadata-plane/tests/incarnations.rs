@@ -140,7 +140,7 @@ fn state_is_confirmed_by_what_was_heard_and_not_by_belief() {
     let cut = confirmed(&cluster)[2];
     cluster.run(500);
     assert_eq!(confirmed(&cluster)[2], cut);
-    // Nor does a primary, however long nobody contradicts it.
+    // Nor does a primary that hears nothing, however long it waits.
     cluster.nodes[0].is_cut_off = true;
     cluster.run(60);
     let cut = confirmed(&cluster)[0];
@@ -170,7 +170,8 @@ fn a_partition_is_new_where_its_creation_was_witnessed() {
             "a new cluster, node {node}"
         );
     }
-    // A node that comes back does not know what it had; what follows it sees with its own eyes.
+    // A node that returns cannot tell whether it had the old partitions. It announces later ones as
+    // new.
     cluster.nodes[2].topology.clear();
     cluster.wipe(2);
     cluster.start(2);

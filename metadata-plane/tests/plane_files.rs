@@ -251,7 +251,7 @@ fn halt_by_superblock(kind: DiskErrorKind) -> Option<(u64, HaltReason)> {
         let mut out = Vec::new();
         for output in queue.drain(..) {
             if let Output::Disk(request) = output {
-                // The superblock never comes to be; everything else is done at once.
+                // The superblock write never succeeds; all other requests complete at once.
                 let is_superblock = format!("{:?}", request.op).contains("superblock");
                 let result = if is_superblock {
                     let error = biplane_journal::DiskError {
@@ -432,8 +432,8 @@ fn without_room_nothing_is_acknowledged_and_requests_are_refused() {
     assert_eq!(cluster.commit(0, &refused), 0);
 }
 
-/// Prepares of this plane leave when they are durable here: a primary with a full disk would hold
-/// up everybody for as long as its heartbeats came.
+/// This plane forwards a prepare only once it is durable, so a primary with a full disk would block
+/// the group for as long as it sent heartbeats.
 #[test]
 fn a_primary_without_room_is_replaced_and_catches_up() {
     let mut cluster = Cluster::new(3);

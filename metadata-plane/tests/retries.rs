@@ -1,5 +1,5 @@
-//! A request that is asked again after whatever may have happened in between: it gets the answer
-//! it got, or the refusal that says that it took effect, and it never takes effect again.
+//! A retried request gets its original answer, or `RequestAlreadyApplied`, and never takes effect
+//! again, whatever has happened in between.
 
 use biplane_metadata_plane::io::{Outcome, RegisterOutcome};
 use biplane_wire::{ErrorCode, EvictionReason, Op, Operation};
@@ -37,8 +37,8 @@ impl Done {
         self.requests.push((request, message.to_vec()));
     }
 
-    /// Asks for everything again: the newest `cached` get their bytes, all others are told that
-    /// they took effect, and the log is no longer for it.
+    /// Retries every request. The newest `cached` get their original bytes, all others are told
+    /// that they took effect, and the log does not grow.
     fn ask_again(&self, cluster: &mut Cluster, node: usize, cached: usize) {
         let before = cluster.plane(node).commit_min();
         let streams = cluster.plane(node).state().streams().by_id().len();
@@ -153,7 +153,7 @@ fn after_a_state_transfer() {
         moved.is_some_and(|chunks| *chunks > 0),
         "it was transferred"
     );
-    // The one that had nothing leads and answers for what it never saw.
+    // The node that had nothing leads, and answers the retries of requests that it never received.
     cluster.crash(primary);
     let next = cluster.await_primary();
     assert_eq!(next, joiner, "the next of the ring");

@@ -4,9 +4,7 @@
 //! an [`Output`] that the caller executes in order. The result of a disk write comes back as an
 //! input. The crate's front page has a diagram.
 //!
-//! The *plane* here is the caller's implementation of the `Plane` trait: the state machine that the
-//! replica consults about requests and prepares. A *token* is the number that the caller passes
-//! with a request, to match the outputs to it.
+//! A *token* is the number that the caller passes with a request, to match the outputs to it.
 
 use biplane_wire::{Checksum, FrameBuffer, Message, Op, ReplicaFrame, ReplicaId, View};
 

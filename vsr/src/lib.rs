@@ -16,12 +16,6 @@
 //! implements normal operation, view changes, recovery, and the table of client sessions in
 //! [`sessions`] (chapter 03 of the protocol specification).
 //!
-//! The `Plane` in the diagram is the application's trait. It says how durably a prepare must be
-//! stored, writes into (stamps) a new prepare's body, accepts or refuses a prepare, and decides
-//! whether a queued request is promoted. A queued request that is not promoted is `Denied`. A
-//! prepared one is `Canceled` if this replica will not report its commit. `Halt` means that the
-//! replica has stopped permanently, and `ingest_repaired` takes a prepare that repair has fetched.
-//!
 //! **How to drive it.** The *caller* is the code that owns a [`Replica`] and does its IO. It passes
 //! every event to [`Replica::step`], executes the outputs in order, and reports their completions.
 //! After every call it runs the commit loop: get [`Replica::next_committed`], apply it, and call
@@ -68,10 +62,7 @@ mod timeout;
 mod unready;
 mod wake;
 
-// `Boot` is the state recovered from disk, and `Start` says whether the group has run here before.
-// `Forward` says when a prepare is passed on along the ring.
 pub use config::{Boot, Config, Forward, Limits, LogEntry, OpenError, Start, Timers};
-// These are the network delays that the caller has measured.
 pub use delays::{Delays, Route};
 pub use io::{
     Admission, DenyReason, HaltReason, Ingest, IngestRefusal, Input, NeedKind, Output, Refusal,
@@ -85,17 +76,11 @@ pub use peer_query::{Membership, PeerQuery, Standing};
 pub use plane::{Durability, Plane, Promotion, Source};
 pub use prng::Prng;
 pub use quorum::{Quorums, ReplicaSet};
-// `Resume` is what the caller saves across a restart for a replica whose log is in memory.
 pub use replica::{Replica, Resume};
 pub use role::amnesia::FirstBoot;
-// In a failed round, every replica was primary-elect once and none could start its view.
 pub use role::election::FailedRound;
-// `Begins` is an activity that a tick may start, `Ignored` says why an input had no effect, and
-// `StatusView` is a snapshot of a replica's status.
 pub use status::{Begins, Ignored, IgnoredCounts, Status, StatusView, TransferStage};
-// This is the reason why a replica is not ready to serve.
 pub use unready::Unready;
-// This is a timer wheel, by which a caller ticks only the replicas that are due.
 pub use wake::WakeWheel;
 
 #[cfg(doctest)]

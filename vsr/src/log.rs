@@ -1,17 +1,18 @@
 //! The replica's log in memory: the only index from an op to its prepare.
 //!
-//! The log is a deque with one element per op (a *slot*, unrelated to a partition plane's), from
-//! the lowest op kept to the highest. A slot may be empty: a hole below a prepare that arrived out
-//! of order or that a restart found. Besides the prepare, a slot records whether it is durable yet
-//! ([`Storage`]) and whether it is known to belong to the current view's log ([`Trust`]). The
-//! replica's handlers set both; the log only stores them.
+//! The log is a deque with one element per op (a *slot*), from the lowest op kept to the highest. A
+//! slot may be empty: a hole below a prepare that arrived out of order or that a restart found.
+//! Besides the prepare, a slot records whether it is durable yet ([`Storage`]) and whether it is
+//! known to belong to the current view's log ([`Trust`]). The replica's handlers set both; the log
+//! only stores them.
 //!
 //! Trust is needed because a new view may have replaced an entry of an older view, and then moved
 //! its commit point past that op. Applying the old entry would be wrong. So such an entry is a
 //! suspect until the new view lists it or the hash chain proves it, and only verified entries are
 //! applied.
 //!
-//! To *evict* an entry is to drop it from memory. The *plane* is the application above the replica.
+//! Each prepare names the identity of the previous one as its parent: it *chains to* that prepare,
+//! and these links form the *hash chain*. To *evict* an entry is to drop it from memory.
 
 use std::collections::VecDeque;
 
@@ -208,8 +209,7 @@ impl Log {
         }
     }
 
-    /// Returns the first op in `from..=to` with a verified prepare. *Held* means that the log has
-    /// one.
+    /// Returns the first op in `from..=to` with a verified prepare.
     #[must_use]
     pub fn next_held(&self, from: Op, to: Op) -> Option<Op> {
         let skip = usize::try_from(from.0.saturating_sub(self.base.0)).ok()?;

@@ -13,10 +13,6 @@
 //!
 //! An *older* peer (Apache Iggy, or a Biplane release without queries) echoes the nonce unchanged.
 //! It does not track whether it has lost data, so it counts as a member.
-//!
-//! Besides its mark, a `QueryNonce` has a random `id`, the answer's `flags` and `extent`, and a
-//! `detail` field. `detail` has a second mark or more random bits, or, in an answer with a
-//! position, the position's view.
 
 use biplane_wire::marks::{Mark, QueryNonce};
 use biplane_wire::{
@@ -81,8 +77,8 @@ pub struct Standing {
     pub is_empty: bool,
     /// Whether its status is Normal. This is assumed for an older peer.
     pub is_normal: bool,
-    /// How far its state reaches, in the plane's own unit, or another value that the plane (the
-    /// application above the replica) chose to send. It is `None` for an older peer.
+    /// How far its state reaches, in the plane's own unit, or another value that the plane chose to
+    /// send. It is `None` for an older peer.
     pub extent: Option<u64>,
     /// Whether its release tracks the position of a log in memory. Other releases restart such a
     /// log at op 0.

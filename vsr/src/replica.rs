@@ -6,9 +6,6 @@
 //! is only marked as due, in the role or in the log, and `finish_call` sends it at the end of a
 //! call once it is allowed. So no handler runs inside another, and a condition that a handler
 //! checks at its start still holds at its end.
-//!
-//! The *plane* is the application above the replica. A *heartbeat* is the primary's `Commit`
-//! message. To *persist* is to write the superblock.
 
 /// Logs a change of role at `info`, or at `debug` for a partition with an empty log. The failure of
 /// one node can start an election in ten thousand such groups.
@@ -51,7 +48,6 @@ use biplane_wire::{
     Checksum, FramePrefix, GroupId, Op, PrepareHeader, ReplicaFrame, ReplicaId, View,
 };
 
-// `Resume` is the state that a replica whose log is in memory needs again after a restart.
 pub use self::in_memory_log::Resume;
 use crate::config::Config;
 use crate::constants::{VIEW_MAX, ticks_from_millis};
@@ -291,7 +287,6 @@ impl Replica {
             && group == self.config.group
             && frame.replica().0 < self.config.replica_count;
         if !is_ours {
-            // `Foreign` means another cluster, group or replica id here, and not another history.
             return Err(Ignored::Foreign);
         }
         if frame.view() > VIEW_MAX {

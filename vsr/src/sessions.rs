@@ -21,8 +21,6 @@ use std::ops::RangeInclusive;
 use biplane_wire::{Checksum, ClientId, Message, ReplyHeader, RequestNumber};
 use thiserror::Error;
 
-// `SlotSnapshot` is one session as a snapshot stores it. `Cached` says where the reply to a
-// committed request was cached, and `Registered` is the result of a committed `Register`.
 pub use codec::{SlotSnapshot, TableDecodeError};
 pub use commit::{Cached, Registered};
 pub use fences::Fence;
@@ -251,14 +249,12 @@ impl ClientTable {
         let Some(session) = self.get(client) else {
             return Check::NoSession;
         };
-        // `EpochIgnored` is the deliberate bug of executing the requests of a replaced session.
         if epoch < session.epoch && !mutated!(EpochIgnored) {
             return Check::SessionTooLow;
         }
         if epoch > session.epoch {
             return Check::Drop(DropReason::EpochAhead);
         }
-        // `DuplicateExecuted` is the deliberate bug of executing a retry again.
         if request > session.watermark || mutated!(DuplicateExecuted) {
             return Check::New;
         }

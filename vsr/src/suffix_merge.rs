@@ -10,9 +10,8 @@
 //! a lower log view that has another prepare at an op counts as a nack. Two canonical votes that
 //! disagree do not: that can only be corruption, and the merge does not decide.
 //!
-//! A *nack quorum* is so many replicas that the others cannot form a replication quorum. To
-//! *resolve* an op is to find out which prepare the new log has there, and the *child* of a prepare
-//! is the next one, which names it as its parent.
+//! To *resolve* an op is to find out which prepare the new log has there, and the *child* of a
+//! prepare is the next one, which names it as its parent.
 
 use biplane_wire::{Checksum, DoViewChangeHeader, Op, PrepareHeader, ReplicaId, Suffix, View};
 
@@ -77,7 +76,6 @@ impl Vote {
     fn commit_evidence(&self) -> Op {
         let head = self.entries.first().and_then(|entry| entry.header.as_ref());
         let embedded = head.map_or(Op::ZERO, PrepareHeader::commit);
-        // No replica has more than `PIPELINE_MAX` uncommitted ops, the most that fit a suffix.
         let bound = Op(self.op.0.saturating_sub(PIPELINE_MAX));
         self.commit.max(embedded).max(bound)
     }
@@ -472,7 +470,7 @@ impl<'a> Merger<'a> {
                 && !mutated!(NameIsNoDenial)
             {
                 // The voter adopted the header and never had the body, so it never acknowledged the
-                // op. The mutation fails to count such a header ("name") as a nack ("denial").
+                // op. The mutation fails to count such a header as a nack.
                 nacks += 1;
             } else if vote.log_view < log_view && agrees == Some(false) {
                 // The voter has another prepare from an older view, so it never acknowledged this

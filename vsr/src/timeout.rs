@@ -3,9 +3,6 @@
 //! Thousands of idle groups share one processor, so a tick must be cheap. Deadlines are absolute
 //! ticks and the earliest is cached, so a tick on which nothing is due costs one comparison. An
 //! expired timer stays expired on every later tick until it is restarted or stopped.
-//!
-//! A timer *backs off* after a retransmission. It is *postponed* when coalesced heartbeats stand in
-//! for the group's own, and *delayed* while a link is congested.
 
 use crate::constants::BACKOFF_EXPONENT_MAX;
 use crate::prng::Prng;

@@ -1,9 +1,9 @@
-//! What the normal case costs in allocations: nothing, once everything has warmed up.
+//! Normal operation allocates nothing once its buffers have warmed up.
 //!
 //! The memory of a request becomes that of the prepare, the log and the pipeline are rings, and
-//! acknowledgement frames are used again. The owner here keeps the memory of prepares that every
-//! replica has evicted for the next requests, and so all of a group of three allocates nothing:
-//! building requests, admitting, carrying, decoding, acknowledging, committing, evicting.
+//! acknowledgement frames are used again. The test keeps the memory of prepares that every replica
+//! has evicted for the next requests, and so all of a group of three allocates nothing: building
+//! requests, admitting, carrying, decoding, acknowledging, committing, evicting.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;

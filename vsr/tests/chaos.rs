@@ -1,10 +1,10 @@
-//! Many short lives of a cluster under reordering, loss, duplication, partitions, crashes, slow
-//! and failing disks, and damaged journals. Whatever happens, no two nodes apply different
-//! prepares for one op, every invariant holds after every step, and once the faults stop the
-//! cluster converges and nothing that was applied anywhere is missing.
+//! Many short runs of a cluster under reordering, loss, duplication, partitions, crashes, slow and
+//! failing disks, and damaged journals. Whatever happens, no two nodes apply different prepares for
+//! one op, every invariant holds after every step, and once the faults stop the cluster converges
+//! and nothing that was applied anywhere is missing.
 //!
-//! A failure names its seed; `CHAOS_SEED=<seed> cargo test -p biplane-vsr chaos::` runs
-//! that one life, and `CHAOS_RUNS=<n>` runs more of them.
+//! A failure names its seed; `CHAOS_SEED=<seed> cargo test -p biplane-vsr chaos::` runs that one
+//! run, and `CHAOS_RUNS=<n>` runs more of them.
 
 use biplane_vsr::{Input, Prng, Start};
 use biplane_wire::{Op, View};

@@ -124,8 +124,8 @@ fn nothing_waits_across_views_or_far_above_the_applied_op() {
     assert_eq!(backup.replica.ignored().last(), Some(Ignored::Gap));
 }
 
-/// The load never pauses: between a question and its answer more prepares come. One answer is
-/// enough all the same.
+/// The load never pauses: more prepares arrive between a repair request and its answer. One answer
+/// must still be enough.
 #[test]
 fn a_lost_prepare_costs_one_repair_under_load() {
     let log = log(40);
@@ -151,10 +151,10 @@ fn a_lost_prepare_costs_one_repair_under_load() {
     assert_eq!(backup.replica.op_head(), Op(8));
 }
 
-/// A replica that was away takes on the log of the view it was in, with holes that the others
-/// fill. What it acknowledges above them stands in front of what repair brings, and if its record
-/// goes bad, only the commit point in the superblock tells that it may have been there. Found by
-/// the simulator.
+/// A replica that was away adopts the log of its view, with holes that its peers fill. The ops that
+/// it acknowledges above the holes are journaled before the repaired ones. If such a record is
+/// damaged, only the commit point in the superblock shows that it may have existed. Found by the
+/// simulator.
 #[test]
 fn nothing_above_holes_is_promised_before_the_superblock_says_how_far_they_reach() {
     let log = frames::chain(0, 1, 8, Checksum::ZERO, 1);
@@ -177,7 +177,7 @@ fn nothing_above_holes_is_promised_before_the_superblock_says_how_far_they_reach
     assert_eq!(recorded(&backup), [0; 0], "it is known");
     assert_eq!(backup.acknowledged(), [8]);
 
-    // The same with a disk that takes its time.
+    // The same with a slow disk.
     let mut backup = Solo::restarted(1, 0, 0, &log[..2]);
     backup.feed(frames::start_view(0, (7, 6), 0, &named));
     backup.disk_works = false;

@@ -147,8 +147,8 @@ fn start_view_change_and_probe() {
     assert_eq!(row(&sent[0].1, 224), expected);
 }
 
-/// Vector 17.7: a backup whose head was moved to 5 by an announcement without names, that
-/// holds 3 and 4.
+/// Vector 17.7: a backup that has ops 3 and 4, and whose head a `StartView` without headers has
+/// moved to 5.
 #[test]
 fn vote() {
     let chain = chain();

@@ -1,5 +1,4 @@
-//! Peers that may write anything into a frame: every field of every frame at its extremes, to a
-//! replica in every state.
+//! Every field of every frame at its extreme values, sent to a replica in every state.
 //!
 //! Each frame is one that would have been taken, with one field overwritten and its seals made
 //! right again. It must not panic or break an invariant; it must be refused by the decoder, or
@@ -14,8 +13,8 @@ use biplane_wire::{
 use crate::support::frames::{self, PrepareParts};
 use crate::support::solo::Solo;
 
-/// Most outputs one frame may bring about: a vote and an announcement to two peers each, and
-/// an acknowledgement and a write for each op of a log of a few.
+/// The most outputs that one frame may cause: a `DoViewChange` and a `StartView` for two peers
+/// each, and an acknowledgement and a write for each op of a short log.
 const OUTPUTS_MAX: usize = 64;
 
 /// States a replica can be met in.
@@ -174,7 +173,7 @@ fn offer(state: State, message: &Message, frame: ReplicaFrame) -> bool {
             );
         }
     }
-    // Time goes on after it, and the replica with it.
+    // The replica must also survive the ticks that follow.
     solo.tick(120);
     solo.replica.check_invariants();
     if after.ignored > before.ignored {
@@ -280,7 +279,7 @@ fn every_reason_is_counted_by_its_name() {
     assert_eq!(backup.replica.log().span(), 2);
 }
 
-/// The highest view there is cannot be passed, and is no reason to fall over.
+/// The highest view cannot be exceeded, and causes no panic.
 #[test]
 fn a_group_driven_to_its_last_view_stands_still() {
     let mut backup = make(State::Backup);
@@ -291,7 +290,7 @@ fn a_group_driven_to_its_last_view_stands_still() {
     backup.replica.check_invariants();
 }
 
-/// A commit point near the end of all numbers is believed of a primary, and costs nothing.
+/// A backup accepts a primary's commit point near the largest op number, at no cost.
 #[test]
 fn an_absurd_commit_point_is_not_walked() {
     let mut backup = make(State::Backup);

@@ -1,5 +1,5 @@
-//! Heartbeats of groups that have nothing to say: rarer, and never so rare that a backup would
-//! miss one, and back at their usual interval when there is something to say.
+//! Heartbeats of idle groups: they are rarer, but never so rare that a backup times out, and they
+//! return to the normal interval with the next op.
 
 use biplane_vsr::{Input, OpenError, Timers};
 use biplane_wire::{Command, Op, ReplicaId, View};
@@ -153,7 +153,7 @@ fn set_mute(cluster: &mut Cluster, is_mute: bool) {
     replica.expect("it runs").set_mute(is_mute);
 }
 
-/// A primary whose owner keeps it silent is replaced, and goes on where nobody can replace it.
+/// A muted primary is replaced, and continues if its backups cannot replace it.
 #[test]
 fn a_mute_primary_is_replaced_by_those_who_can() {
     for kind in [Kind::Metadata, Kind::Partition, Kind::Persisted] {

@@ -38,9 +38,9 @@ enum Says {
     Denies,
     /// Knows nothing, and may have forgotten.
     Silent,
-    /// Knows the name of one of two prepares.
+    /// Has only the header of one of two prepares.
     Names(usize),
-    /// Has it.
+    /// Has the prepare with its body.
     Has(usize),
 }
 
@@ -165,7 +165,7 @@ fn could_have(vote: &Vote, header: &PrepareHeader, log_view: View) -> bool {
     if below.any(|op| vote.at(op).is_some_and(never_had)) {
         return false;
     }
-    // Nor one that stands on something else than it has.
+    // Nor does a replica acknowledge an op whose parent differs from its own previous op.
     let held_below = header.op().previous().and_then(|op| vote.at(op)?.header);
     let stands = held_below.is_none_or(|held| held.frame.checksum() == header.parent());
     if !stands && vote.log_view < log_view {
@@ -185,9 +185,9 @@ fn could_have(vote: &Vote, header: &PrepareHeader, log_view: View) -> bool {
     }
 }
 
-/// Whether a voter denies the prepare at `op`, in any of the ways a vote can: its log is shorter,
-/// it says so, it has only the name of something that is not committed, or it comes from an older
-/// log and has something else there than `canon`, or than nothing.
+/// Whether a vote nacks the prepare at `op` in any way: its log is shorter, it sets the nack bit,
+/// it has only the header of an uncommitted op, or it is of an older log view and has another
+/// prepare there than `canon`, which may be none.
 fn denies(vote: &Vote, op: Op, canon: Option<&PrepareHeader>, log_view: View) -> bool {
     let Some(entry) = vote.at(op) else {
         return vote.op < op;
@@ -249,14 +249,14 @@ fn judge(logs: &Logs, votes: &[Vote], count: u8, quorum: usize, outcome: &Merge)
         );
     }
     let canonical = votes.iter().filter(|vote| vote.log_view == log_view);
-    // Whoever worked in a view had its whole log. A vote of that view with a hole below what it
-    // knows is none that any replica casts, and proves nothing.
+    // A replica that was Normal in a view had its whole log. So no replica sends a vote of that
+    // view with a hole below its head, and such a vote proves nothing.
     let has_hole = |vote: &Vote| {
         let known = vote.entries.iter().take_while(|entry| !entry.nack);
         let known = known.filter(|entry| entry.header.is_some()).count();
         known > 0 && vote.entries.iter().any(|entry| entry.nack)
     };
-    // And its log is one: votes of it that contradict each other prove nothing either.
+    // A view has only one log, so votes of it that contradict each other prove nothing either.
     let chains = |chain: usize| {
         let named = canonical.clone().flat_map(|vote| &vote.entries);
         let named = named.filter_map(|entry| entry.header);
@@ -337,8 +337,8 @@ fn every_set_of_votes_of_three_about_two_ops() {
             }
         }
     }
-    // Who says what was all there is above; in which order it comes need be asked once of each
-    // three things said.
+    // The loop above covers which voter says what. The order of arrival needs only one check for
+    // each three kinds of votes.
     for (a, first) in all[0].iter().enumerate() {
         for (b, second) in all[1].iter().enumerate().skip(a) {
             for third in &all[2][b..] {

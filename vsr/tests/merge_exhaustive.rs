@@ -34,7 +34,7 @@ fn header(variant: u64, op: u64, parent: Checksum) -> PrepareHeader {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Has {
     Nothing,
-    /// The name, from an announcement.
+    /// Only the header, from a `StartView`.
     Name(PrepareHeader),
     Body(PrepareHeader),
     /// A body that cannot be read any more.

@@ -243,7 +243,7 @@ fn canonical_votes_that_disagree_do_not_deny_each_other() {
     check("corrupted header, all votes", 3, &votes, "deadlock 4");
 }
 
-/// H21: committed entries below the canonical window are taken only on the word of the chain.
+/// H21: committed entries below the canonical window are taken only if the hash chain proves them.
 #[test]
 fn committed_claims_below_the_window_need_the_chain() {
     let canonical = "2/7/5 [a7P a6P a5P]";
@@ -273,8 +273,8 @@ fn lowest_op_of_a_suffix_is_no_evidence_of_commit() {
     check("kept", 3, &[whole, denied], "head 3 commit 0 [a3 a2 a1]");
 }
 
-/// A voter that lost its entry keeps silent about it, and silence of the canonical log is no
-/// denial by it: what an older vote holds there may be what was committed.
+/// A voter that lost its entry says nothing about it, and that is no nack even in a canonical vote:
+/// the prepare in an older vote may be the committed one.
 #[test]
 fn silence_of_the_canonical_log_is_no_denial() {
     let (damaged, older) = ("2/5/3 [_5 a4P a3P]", "1/5/3 [a5P a4P a3P]");
@@ -306,7 +306,7 @@ fn silence_of_the_canonical_log_is_no_denial() {
         &[below, superseded],
         "head 3 commit 3 [a3]",
     );
-    // What does not stand on the canonical log is none of it.
+    // A prepare that does not chain to the canonical log is not part of it.
     let off = "1/5/3 [b5P b4P a3P]";
     check(
         "off the chain",

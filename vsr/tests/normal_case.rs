@@ -58,7 +58,7 @@ fn rows_3_to_5_status_and_view_must_fit() {
     assert_eq!(last_ignored(&backup), Some(Ignored::ViewNewer));
     backup.feed(older[0].clone());
     assert_eq!(last_ignored(&backup), Some(Ignored::ViewOlder));
-    // The newer view was noticed: it asks instead of electing.
+    // It has seen the newer view, so it probes instead of starting an election.
     backup.tick(40);
     assert_eq!(backup.replica.status().status, Status::Recovering);
     backup.feed(log[0].clone());

@@ -29,8 +29,8 @@ fn voted(solo: &mut Solo) -> Message {
     sent.last().expect("it votes").1.clone()
 }
 
-/// A backup took a log over, restarted before it had fetched the head, and knows it only as a
-/// number. Its vote is no word on that log, and one that has the head leads with it.
+/// A backup adopted a log, restarted before it had fetched the head, and knows only the head's
+/// number. Its vote must not decide about that log, and a replica that has the head leads with it.
 #[test]
 fn head_that_is_a_number_alone_is_of_no_log_view() {
     let log = frames::chain(1, 1, 6, Checksum::ZERO, 1);
@@ -57,8 +57,8 @@ fn head_that_is_a_number_alone_is_of_no_log_view() {
     assert_eq!(vote_of(damaged), (View(3), Op(6), Op(6)));
 }
 
-/// A backup hears of the next view's log and how far that is committed, and cannot have it recorded
-/// yet. What it records meanwhile speaks of its older log, which has something else there.
+/// A backup learns the next view's log and commit point, and cannot record that log view yet. What
+/// it records meanwhile must describe its older log, which has other prepares at those ops.
 #[test]
 fn commit_point_of_a_later_log_is_not_recorded_with_an_older_one() {
     let old = frames::chain(1, 1, 4, Checksum::ZERO, 1);
@@ -98,8 +98,8 @@ fn commit_point_of_a_later_log_is_not_recorded_with_an_older_one() {
     assert_eq!(recorded, Some((View(3), View(1), Op(2))));
 }
 
-/// A replica comes back at an op that its journal has dropped. The votes say what that is, and as
-/// primary it puts its first prepare on it.
+/// A replica restarts at an op that its journal has dropped. The votes supply that op's identity,
+/// and as primary it uses it as the parent of its first prepare.
 #[test]
 fn primary_that_does_not_hold_its_head_learns_its_name() {
     let log = frames::chain(3, 1, 6, Checksum::ZERO, 1);
@@ -149,8 +149,8 @@ fn record_at_the_applied_op_is_its_name_only_when_it_is_proven() {
     assert!(!named(3, 8), "perhaps left over from before");
 }
 
-/// An announcement that was on the way when a backup acknowledged the next prepare of the view
-/// comes again after its restart: the prepare stays.
+/// A `StartView` was in transit while a backup acknowledged the next prepare of the view. It
+/// arrives again after the backup's restart, and the prepare stays.
 #[test]
 fn an_announcement_is_overtaken_by_a_prepare_of_its_view_also_after_a_restart() {
     let log = frames::chain(1, 1, 15, Checksum::ZERO, 1);

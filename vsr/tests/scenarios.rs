@@ -1,4 +1,5 @@
-//! Plays with three and more nodes: the happy path and what a cluster is built to survive.
+//! Scenarios with three or more nodes: normal operation, and the faults that a cluster must
+//! survive.
 
 use biplane_vsr::mutation::Mutation;
 use biplane_vsr::{Output, RoleChange, Status};
@@ -119,7 +120,7 @@ fn backups_elect_when_the_primary_crashes() {
         assert!(elected, "{kind:?}");
         assert_eq!(cluster.status(1).view, View(1));
         cluster.assert_converges();
-        // One copy and one denial: kept.
+        // With one copy and one nack, the op is kept.
         assert_eq!(cluster.status(2).commit_min, Op(4), "{kind:?}");
         cluster.commit(1);
     }
@@ -348,8 +349,8 @@ fn partitions_that_lost_their_memory_start_over_together() {
     cluster.commit(2);
 }
 
-/// The mark under which an entry stands on disk that is not sure leaves in no frame: peers take
-/// the view of a prepare at its word.
+/// The reserved view that marks an unverified entry on disk appears in no frame, because peers
+/// trust the view of a prepare.
 #[test]
 fn the_mark_of_an_unsure_entry_stays_on_the_disk() {
     let log = frames::chain(0, 1, 4, Checksum::ZERO, 1);

@@ -236,7 +236,7 @@ impl Soup {
         self.after(out);
     }
 
-    /// What an owner may do at any time.
+    /// Makes a call that the replica's caller may make at any time.
     fn owner(&mut self, out: &mut Vec<Output>) {
         match self.prng.up_to(3) {
             0 => {

@@ -1,8 +1,7 @@
 //! One topic option as a typed value. Clients may send a value in several forms, such as a number
 //! or a text. This file parses all of them, and encodes the one canonical form that is replicated.
 //!
-//! A `TlvField` is one value of a TLV block: its type tag (`TlvKind`) and its bytes. In option
-//! names, to *save* means to flush from memory to a segment.
+//! In option names, to *save* means to flush from memory to a segment.
 
 use super::SEGMENT_BYTES_MAX;
 use super::text::{duration_micros, size_bytes};

@@ -1,11 +1,6 @@
 //! Options as the replicated state stores them, and the typed settings that partitions read from
 //! them. The state keeps raw values, so that a replica preserves options that only another release
 //! knows.
-//!
-//! The *catalogue* is Apache Iggy's list of topic options (`Setting`). An *explicit* option was set
-//! by the client, and a *derived* one is a default that the primary filled in. `Options` is a TLV
-//! block, and a *block* below always means one. A value's *canonical form* is the one encoding,
-//! among those that clients may send, that is stored.
 
 use std::collections::BTreeMap;
 

@@ -4,15 +4,6 @@
 //! answers retries; the request waits for conflicting ops in flight; its body is rewritten into the
 //! replicated form; and the consensus core makes it a prepare (protocol specification, chapter 03,
 //! sections 6.1, 7.2, 7.3 and 7.6).
-//!
-//! - `machine` is the replicated state: the metadata and the client table. Its `has_log_capacity`
-//!   says that a full pipeline of prepares fits into the log.
-//! - `Expected` is the preconditions of a request, and a `Submission` is a request with those and
-//!   its token.
-//! - A `RoutedRequestHeader` is a client's request header with the group added.
-//! - A `Waiter` is the receiver of a request's result, and `ReplyTo` says whether a login or logout
-//!   came from this node's host or from a peer.
-//! - A `session` number is the session's epoch, and `SessionTooLow` means an outdated one.
 
 use biplane_vsr::sessions::Check;
 use biplane_vsr::{Refusal, Status};
@@ -71,9 +62,6 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let client = request.header::<RoutedRequestHeader>().client();
-        // `requests_not_in_log` has retries that count as new although a later request of their
-        // client has committed, because they are known not to be in the log. That is not known of
-        // this submission.
         self.machine.requests_not_in_log.remove(&client);
         self.route_request(token, request, expected, out);
     }
@@ -115,8 +103,6 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) -> bool {
         let evict = |reason| Output::Evicted { token, reason };
-        // `Replay` means that the cached reply is sent again. `Drop` means no reply, because the
-        // request's epoch is newer than the table's, or its number was used with another checksum.
         match self.machine.check(header) {
             Check::New => return false,
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
@@ -170,7 +156,6 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let view = self.replica.view();
-        // The allocator of the serial numbers and first views of new partitions.
         let numbers = &mut self.machine.partition_numbers;
         let prepared = prepare_body(header.operation(), request.body(), view, numbers);
         let (operation, body) = match prepared {
@@ -232,8 +217,8 @@ impl MetadataPlane {
             .count()
     }
 
-    /// Puts a request into the core's queue (`park`), where it waits until `machine` lets the core
-    /// promote it. `number` is the key under which `waiters` keeps the waiter.
+    /// Puts a request into the core's queue, where it waits until `machine` lets the core promote
+    /// it.
     fn enqueue(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
             .add(waiter, |number| self.replica.park(request, number))
@@ -330,8 +315,8 @@ impl MetadataPlane {
             &tag.body(),
         );
         let waiter = Waiter::Register { reply_to, client };
-        // `logins_refused` is `Some` if the host wants a login refused, and no session evicted,
-        // when the table is full. That is decided when the login leaves the core's queue.
+        // If the host wants a login refused at a full table, that is decided when the login leaves
+        // the core's queue.
         let may_find_table_full =
             self.machine.logins_refused.is_some() && self.is_table_nearly_full();
         // At a first boot, the primary appends nothing until enough replicas have become members to

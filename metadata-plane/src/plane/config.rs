@@ -2,8 +2,7 @@
 //! the errors that keep the plane from opening. The plane reads no configuration itself, so the
 //! host passes these values at boot.
 //!
-//! A name in parentheses, such as `metadata.journal_slots`, is the server's configuration key. A
-//! *slot* here is the space for one op in the prepare log, or for one session in the client table.
+//! A name in parentheses, such as `metadata.journal_slots`, is the server's configuration key.
 
 use biplane_journal::{OpenError as JournalError, PairingError, ReadFileError};
 use biplane_journal::{PathError, SnapshotFileError, SuperblockError};
@@ -202,7 +201,7 @@ pub enum OpenError {
     /// The snapshot does not decode.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The superblock does not match ("pair with") the snapshot, so a durable file was lost.
+    /// The superblock does not match the snapshot, so a durable file was lost.
     #[error(transparent)]
     Pairing(#[from] PairingError),
     /// The prepare log cannot be trusted.

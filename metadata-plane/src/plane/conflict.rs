@@ -16,7 +16,6 @@ use crate::state::topology::PartitionSpec;
 /// takes effect. `at_boot` is the op that was applied when the plane was opened.
 pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> Option<String> {
     let config = replica.config();
-    // `prefix` has the header fields that all frames share: the cluster, view and sender.
     let prefix = &frame.message().generic().frame;
     let is_of_primary = prefix.cluster() == config.cluster
         && prefix.view() >= replica.view()
@@ -66,7 +65,6 @@ pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<St
 /// replace `own`. Each partition in `later` that was created at a revision applied here must also
 /// exist in `own`.
 pub(super) fn in_snapshot(own: &MetadataState, later: &MetadataState) -> Option<String> {
-    // `topology` lists all partitions of a state, each as a `PartitionSpec`.
     let identify = |spec: PartitionSpec| (spec.group, spec.created_revision, spec.created_at);
     let known: BTreeSet<_> = own.topology().map(identify).collect();
     let revision = own.streams().revision();

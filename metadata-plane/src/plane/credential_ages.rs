@@ -8,9 +8,6 @@
 //!
 //! The ticks since this replica applied a creation never overstate an age. They are not stored, so
 //! a restart begins the count again.
-//!
-//! A `Token` here is an access token. The plane's `machine.state` is the replicated metadata, and
-//! `wall_micros` is its wall clock.
 
 use std::collections::BTreeMap;
 

@@ -6,8 +6,7 @@
 //! (`state/access.rs`). For other connections and for HTTP tokens, each replica remembers the cause
 //! in memory, for the removals that it has applied.
 //!
-//! "Token" always means an access token (`PersonalAccessToken`) here. The plane is `halted` after a
-//! fatal error, and has a `conflict` if its committed ops contradict the cluster's.
+//! "Token" always means an access token (`PersonalAccessToken`) here.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -73,8 +72,7 @@ pub(super) struct RemovedTokens {
 
 impl RemovedTokens {
     /// Records the token that a prepare is about to remove. Call it before the op is applied, while
-    /// the token still exists. `DeletePersonalAccessTokenPrepared` is the request's body in its
-    /// replicated form.
+    /// the token still exists.
     pub(super) fn before_apply(
         &mut self,
         header: &PrepareHeader,
@@ -192,8 +190,6 @@ impl MetadataPlane {
     /// is applied.
     #[doc(hidden)]
     pub fn are_users_changing(&self) -> bool {
-        // `queued_requests` wait for conflicting ops before they are admitted. `is_in_flight` looks
-        // for a matching op that is not applied yet.
         !self.queued_requests.is_empty()
             || self.is_in_flight(super::request_queue::changes_permissions)
     }
@@ -204,8 +200,6 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return false;
         }
-        // Copies the replica's status and the log's capacity into the state machine, for
-        // `may_propose`, which requires a caught-up primary with space in its log.
         self.refresh_machine_status();
         self.may_propose()
             && self.replica.op_head() == self.replica.commit_min()
@@ -224,7 +218,6 @@ impl MetadataPlane {
         }
         let user = Identifier::Numeric(ROOT_USER_ID);
         let root = self.state().users().user(&user);
-        // `Text8` is a string of at most 255 bytes.
         if root.is_some_and(|root| root.password_hash == old)
             && let (Ok(current), Ok(new)) = (Text8::new(""), Text8::new(new))
         {

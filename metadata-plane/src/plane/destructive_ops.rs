@@ -5,9 +5,8 @@
 //! once the op is durable in its own log. After a restart, no partition opens until the ops of this
 //! kind in the log are applied or truncated.
 //!
-//! Until then such an op is *unresolved*. A node is *recovering* while it fetches lost metadata
-//! from its peers. The topology (the set of partitions) is called *settled* once no op is
-//! unresolved and the node is not recovering.
+//! Until then such an op is *unresolved*. The topology (the set of partitions) is called *settled*
+//! once no op is unresolved and the node is not recovering.
 
 use biplane_vsr::Status;
 use biplane_wire::{Message, Op, Operation, PrepareHeader};

@@ -5,9 +5,6 @@
 //! vote. So the first primary appends nothing until enough nodes are members to elect its
 //! successor. An older release does not wait, and so can leave a cluster with too few members for
 //! an election. That is an *interrupted* first boot, which the first primary resumes with its log.
-//!
-//! `PeerLiveness` keeps each peer's last answer to a peer query. An answer (`Standing`) has the
-//! peer's view, its commit point, and whether it is a member.
 
 use biplane_vsr::{Membership, Quorums, Replica, ReplicaSet, Standing};
 use biplane_wire::{Op, ReplicaId, View};

@@ -28,7 +28,6 @@ pub(super) fn resizes(operation: Operation) -> bool {
 pub(super) fn depends_on(operation: Operation) -> bool {
     use Operation::{CreateTopic, CreateTopicWithAssignments, UpdatePermissions};
     // After a rename or a deletion, the request's names may refer to another topic.
-    // `CreateTopicWithAssignments` is the replicated form of `CreateTopic`.
     preconditions::may_rebind_names(operation)
         || matches!(
             operation,
@@ -39,7 +38,6 @@ pub(super) fn depends_on(operation: Operation) -> bool {
 /// Whether the request would resize a topic with a fixed partition count. Returns false for a user
 /// who lacks the permission, because the state machine rejects that op anyway.
 pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameBuffer) -> bool {
-    // A `RoutedRequestHeader` is a request header that also names the target group.
     if resizes(request.header::<RoutedRequestHeader>().operation())
         && let Ok(wanted) = PartitionsRequest::decode(request.body())
         && let Ok((stream, topic)) = state.streams().topic(&wanted.stream, &wanted.topic)
@@ -51,8 +49,8 @@ pub(super) fn is_forbidden(state: &MetadataState, user_id: u32, request: &FrameB
 }
 
 /// Builds the reply that refuses a request with `status`, an error code of protocol 0.12. The host
-/// sees the outcome `InvalidPartitionsCount`. `token` is the host's id for the request, and
-/// `commit` is the op that the reply reports as committed.
+/// sees the outcome `InvalidPartitionsCount`. `commit` is the op that the reply reports as
+/// committed.
 pub(super) fn refusal(
     status: u32,
     token: u64,

@@ -10,10 +10,6 @@
 //! A primary that is an older peer builds a state transfer offer for every query, so it is not
 //! queried. The local head then replaces its commit point, which can miss an op whose prepare is
 //! still in flight.
-//!
-//! `liveness` tracks the links to the peers. The plane is `halted` after a fatal error, and
-//! `is_recovering` while it fetches data that it may have lost. A replica `leads` if it acts as the
-//! primary of its view.
 
 use std::collections::VecDeque;
 

@@ -1,10 +1,5 @@
 //! The methods with which the host runs a node safely: readiness, recovery after data loss,
 //! conflicts with the cluster's log, and the handover of the primary's role at a stop.
-//!
-//! `machine` is the replicated state machine, and `core_outputs` collects the outputs of the
-//! consensus core, `replica`. `liveness` tracks the links to the peers and their answers to peer
-//! queries. `lag` tracks whether the replica stays behind the commit point. The plane is `halted`
-//! after a fatal error.
 
 use biplane_vsr::{HaltReason as ReplicaHalt, ReplicaSet, Unready};
 use biplane_wire::{Op, ReplicaId};
@@ -101,7 +96,6 @@ impl MetadataPlane {
     /// Returns a topology revision at or above that of every partition created before this start,
     /// or `None` until the replica has caught up that far.
     pub fn past_revision(&self) -> Option<u64> {
-        // `new_op_bound` separates the ops committed while this node was up from older ones.
         self.new_op_bound.last_old_revision()
     }
 
@@ -132,8 +126,8 @@ impl MetadataPlane {
         self.retire_to(None, out);
     }
 
-    /// Prepares for a stop ("retires" the replica) like [`MetadataPlane::begin_stop`], but lets the
-    /// host choose the next primary.
+    /// Prepares for a stop like [`MetadataPlane::begin_stop`], but lets the host choose the next
+    /// primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
             let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
@@ -157,7 +151,6 @@ impl MetadataPlane {
             tracing::error!(%conflict, "this node's metadata conflicts with the cluster's");
             self.conflict = Some(conflict);
             let op = self.replica.commit_min();
-            // `ForkedLog` stands for any log that contradicts the group's.
             self.halt(HaltReason::Replica(ReplicaHalt::ForkedLog { op }), out);
         }
         self.conflict.is_some()
@@ -191,9 +184,8 @@ impl MetadataPlane {
         if self.storage.recovery_mark().state() != RecoveryMarkState::Set {
             return;
         }
-        // Losses are ordered by severity. `SinceRestore` means that the folder was restored from a
-        // copy, and lacks what the cluster has done since. With a lesser loss, at most the snapshot
-        // is missing, and the replica still votes.
+        // With a loss below `SinceRestore`, at most the snapshot is missing, and the replica still
+        // votes.
         let is_amnesic = self.storage.recovery_mark().loss() >= MetadataLoss::SinceRestore;
         let is_over = if is_amnesic {
             self.replica.is_refilled()
@@ -216,7 +208,6 @@ impl MetadataPlane {
 
     /// Whether a restart would find as much state as the lost snapshot and the log had together.
     fn has_recovered_state(&self) -> bool {
-        // `saved` is the op of the newest snapshot on disk.
         let saved = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
         let mut logged = (saved.0 + 1..=self.committed_at_boot.0).map(Op);
         self.replica.commit_min() >= self.committed_at_boot

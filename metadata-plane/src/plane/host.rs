@@ -99,8 +99,6 @@ impl MetadataPlane {
             // enough of them count.
             plane.trust(ReplicaSet::EMPTY, true, &mut out);
         }
-        // `machine` is the replicated state machine. If this counter is `Some`, it refuses logins
-        // at a full client table, and counts them.
         plane.machine.logins_refused = start.keeps_sessions.then_some(0);
         plane.step(Input::PartitionView(start.partition_view), &mut out);
         Ok((plane, out))

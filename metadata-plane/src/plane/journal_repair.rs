@@ -1,11 +1,6 @@
 //! Connects the plane to journal repair: requests missing prepares from peers, passes the received
 //! ones to the consensus core, and serves the requests of peers. `biplane_repair` decides what to
 //! request and when (protocol specification, chapter 04, section 2).
-//!
-//! Its `Requester` fetches the ops that the replica lacks, which a `RepairNeed` describes, within a
-//! `Budget` that limits the requests. It asks one peer at a time, for one *chunk* of consecutive
-//! ops after another. To *ingest* a received prepare is to verify it and add it to the log.
-//! `machine` is the replicated state, which the core consults.
 
 use biplane_repair::{
     Budget, GroupView, HeldOp, Ingested, NoHistory, PlaneKind, PrepareSource, RepairOutput,
@@ -86,16 +81,13 @@ impl MetadataPlane {
         for output in outputs {
             match output {
                 RepairOutput::Send { to, message } => out.push(Output::Send { to, message }),
-                // The peers' logs no longer have the ops, so a state transfer must fetch the state.
                 RepairOutput::ArmTransfer { from } => self.start_transfer(from, out),
                 #[allow(deprecated)]
-                // This deprecated output would skip ops instead of fetching them.
                 RepairOutput::RaiseFloor { .. } => unreachable!("no op is skipped"),
-                // The repair from this peer has ended. `trouble` describes a failure for operators.
+                // The repair from this peer has ended.
                 RepairOutput::Closed { peer, outcome } => {
                     self.last_catch_up_error = biplane_repair::trouble(peer, outcome);
                 }
-                // A repair from a peer has begun.
                 RepairOutput::Opened { .. } => {}
             }
         }
@@ -105,8 +97,8 @@ impl MetadataPlane {
     /// and against the headers of the view's log.
     pub(super) fn on_repair_prepare(&mut self, frame: Typed<PrepareHeader>, out: &mut Vec<Output>) {
         let view = self.group_view();
-        // `admits` checks that the prepare belongs to the running repair. The core may also have
-        // asked for a single prepare by its identity, outside a repair.
+        // The prepare must belong to the running repair, unless the core has asked for it by its
+        // identity.
         if self.repair_requester.admits(&view, frame.header()).is_err()
             && !self.replica.has_asked_for(frame.header())
         {
@@ -131,8 +123,6 @@ impl MetadataPlane {
             }
             Ingest::Ignored(_) => return,
         };
-        // `HeldOp` says what the log now has at this op. `Other` is an op without messages, which
-        // every metadata op is.
         self.repair_requester
             .on_ingested(op, outcome, HeldOp::Other);
     }
@@ -163,7 +153,6 @@ impl MetadataPlane {
             return;
         }
         self.repair(out, |requester, view, need, budget, outputs| {
-            // `NoHistory` fills an argument that the requester does not use.
             requester.on_done(view, need, reply, &NoHistory, budget, outputs);
         });
     }
@@ -199,7 +188,6 @@ impl MetadataPlane {
             return out.push(Output::Send { to, message });
         }
         let status = self.replica.status();
-        // What `serve` must know about this replica to decide which ops it may send.
         let facts = ServeFacts {
             cluster: self.config.cluster,
             replica: self.config.replica,
@@ -211,7 +199,6 @@ impl MetadataPlane {
             // No purge waits to be applied.
             purge_deferred: false,
             primary: status.primary,
-            // The ops up to `evicted_through` are no longer in the log.
             retained_from: self.evicted_through.next(),
             commit_max: status.commit_max,
             head: status.op_head,

@@ -9,12 +9,6 @@
 //!
 //! A damaged file is quarantined by a rename, not deleted. A replica without peers cannot fetch
 //! what it has lost, so it refuses to start.
-//!
-//! `MetadataLoss` ascends by severity: `State` is the snapshot, and `AcknowledgedOps` makes the
-//! replica amnesic. A `MEDIUM_ERROR` is the disk's report of unreadable bytes, and counts as
-//! damage. An `Identity` here is not a prepare's checksum, but the folder's owner: the cluster, the
-//! replica and the replica count. `Recovered` is the content of the prepare log (`Wal`, write-ahead
-//! log), and a `DiskView` gives read-only access to the disk.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -80,14 +74,13 @@ pub fn find_damage(disk: &dyn DiskView) -> Result<Vec<FileDamage>, OpenError> {
         return Ok(damage);
     };
     let identity = record.1.identity;
-    // `QUEUE_LOG` is the log's disk queue. The check sets no limit on ops or frame size.
     let log_config = WalConfig::metadata(QUEUE_LOG, identity.cluster, u64::MAX, u32::MAX);
     Ok(FolderContents::read(identity, log_config, disk)?.damage)
 }
 
 /// The contents of the metadata folder, and the damage that was found in it.
 pub(super) struct FolderContents {
-    /// The superblock, the log and the encoded snapshot (`saved`), with which the storage opens.
+    /// The superblock, the log and the encoded snapshot, with which the storage opens.
     pub(super) files: LoadedFiles,
     /// Whether the superblock refers to (is *paired* with) the snapshot that was found.
     pub(super) pairing: Pairing,
@@ -213,8 +206,8 @@ impl FolderContents {
                 Err(error) => return Ok(Err(error.into())),
             };
             let decoded = match decode_snapshot(file.payload.as_bytes()) {
-                // `sealed` here says that the file has a valid checksum. A decoding error is then
-                // not damage: the writer may be a newer release.
+                // If the file has a valid checksum, a decoding error is not damage: the writer may
+                // be a newer release.
                 Err(error) if !file.sealed => return Ok(Err(error.into())),
                 decoded => decoded?,
             };
@@ -285,7 +278,6 @@ impl FolderContents {
         let kept: Vec<u8> = kept.collect();
         let mut left = MemoryDisk::new();
         left.put(&config.path, &kept);
-        // This reads the whole file, with placeholder bytes for unreadable sectors.
         let old = read_around_damage(disk, &config.path).map_err(JournalError::from)?;
         let replace = |path, bytes: Vec<u8>| DiskOp::Replace {
             path,
@@ -323,7 +315,7 @@ fn read_log(
     disk: &dyn DiskView,
     snapshot_op: Op,
 ) -> Result<Recovered, OpenError> {
-    // `Strict` means that a record which the witness does not list was never acknowledged.
+    // A record that the witness does not list was never acknowledged.
     Ok(recover_witnessed(
         config,
         Witnessing::Strict,

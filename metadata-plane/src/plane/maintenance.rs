@@ -3,12 +3,7 @@
 //! and retries of logouts.
 //!
 //! This file also handles the frames and timeouts of logins and logouts that a backup forwards to
-//! the primary. A `token` there is the host's id for the request, and `Typed` is a frame whose
-//! header has been validated. `ReplyTo::Nobody` marks a request that the plane made itself.
-//!
-//! `replica` is the consensus core, and `machine` the replicated state: the metadata and the client
-//! table. `liveness` tracks which peers answer, and `credential_ages` how many ticks ago each user
-//! and access token was created.
+//! the primary.
 
 use biplane_vsr as vsr;
 use biplane_vsr::sessions::REQUEST_DISCONNECT;
@@ -40,15 +35,13 @@ impl MetadataPlane {
     pub(super) fn on_tick(&mut self, wall_micros: u64, out: &mut Vec<Output>) {
         self.wall_micros = wall_micros;
         self.ticks += 1;
-        // `heed_delays` adapts a part's timeouts to the measured link delays. A replica catches up
-        // from the primary, so `behind` selects the delays of that link.
         self.replica
             .heed_delays(&self.delays, &mut self.core_outputs);
         let primary_delays = self.delays.behind(self.replica.primary());
         self.repair_requester.heed_delays(&primary_delays);
         self.transfer_puller.heed_delays(&primary_delays);
         self.transfer_provider.heed_delays(&self.delays);
-        // A peer whose link is busy with one long frame (`occupied`) counts as alive.
+        // A peer whose link is busy with one long frame counts as alive.
         self.liveness.set_busy_links(self.delays.occupied);
         self.step_core(vsr::Input::Tick { wall_micros });
         self.liveness.tick(&self.replica, self.ticks, out);
@@ -61,8 +54,8 @@ impl MetadataPlane {
         let is_cut_off = self.is_cut_off();
         self.replica
             .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);
-        // The notifier tells the host when this replica's state is known to be recent. An idle
-        // primary commits nothing, so the answers to its peer queries have to show that.
+        // An idle primary commits nothing, so the answers to its peer queries must show that its
+        // state is recent.
         let since = self.recent_state_notifier.next_quorum_tick();
         if self.replica.is_caught_up_primary()
             && self.liveness.had_quorum_since(&self.replica, since)
@@ -72,7 +65,7 @@ impl MetadataPlane {
         }
         self.with_disk(out, |storage, disk| storage.tick(disk));
         // A primary whose disk is full can commit nothing, and blocks the whole group. It stops its
-        // heartbeats (it is *mute*), so that the backups elect another primary.
+        // heartbeats, so that the backups elect another primary.
         let is_mute = self.storage.log_full_ticks() > self.replica.config().timers.heartbeat;
         self.replica.set_mute(is_mute);
         // A replica that cannot write its superblock cannot change views, so it halts after a
@@ -99,8 +92,6 @@ impl MetadataPlane {
         let margin = self.config.limits.checkpoint_margin();
         let op = self.replica.commit_min();
         let newest = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
-        // `saved` is the newest snapshot, and `free_slots` the number of ops that still fit into
-        // the log.
         let idle = !self.storage.is_checkpointing() && self.install.is_none();
         if !idle || op <= newest || self.storage.free_slots() > margin {
             return;
@@ -108,7 +99,6 @@ impl MetadataPlane {
         let sessions = &self.machine.client_table;
         let exists = |client, epoch| sessions.get(client).is_some_and(|it| it.epoch == epoch);
         self.machine.state.access.retain_sessions(exists);
-        // `image` converts the client table to the form that a snapshot stores.
         let table = sessions::image(&self.machine.client_table);
         let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
         let saved = SavedSnapshot::new(op, payload.into());
@@ -166,7 +156,6 @@ impl MetadataPlane {
         let Ok(name) = Name::new(&name) else {
             return;
         };
-        // A `Prepared` body is the replicated form of a request.
         let body = DeletePersonalAccessTokenPrepared {
             user_id,
             name,
@@ -185,7 +174,6 @@ impl MetadataPlane {
         if is_pending && self.replica.is_caught_up_primary() {
             let operation = Operation::CompleteConsumerGroupRevocation;
             let request = RequestNumber(u64::MAX);
-            // `proposer` is a client id that is derived from the consumer group and the partition.
             self.propose(operation, key.proposer(), 1, request, &key.body());
         }
     }
@@ -200,7 +188,6 @@ impl MetadataPlane {
         request: RequestNumber,
         body: &[u8],
     ) -> bool {
-        // `own_request` builds the request frame, as no client has sent one.
         let frame = own_request(operation, client, session, request, 0, body);
         // At a first boot, the primary appends nothing until enough peers have become members.
         self.first_boot_members
@@ -216,7 +203,6 @@ impl MetadataPlane {
             .due(|client, session| machine.has_session(client, session));
         for (client, session) in due {
             if self.primary() == self.config.replica {
-                // This request number marks a logout that the server issues itself.
                 let request = REQUEST_DISCONNECT;
                 self.submit_logout(ReplyTo::Nobody, client, session, request, out);
             } else if self.is_normal_backup() {

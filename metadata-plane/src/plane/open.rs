@@ -1,22 +1,6 @@
 //! Builds a plane at boot: reads its files, decides whether the replica is amnesic, restores the
 //! snapshot, and replays the committed ops of the log (protocol specification, chapter 04, sections
 //! 5.3 and 5.4).
-//!
-//! These types decide how the plane starts:
-//!
-//! - `FirstBoot` says when an amnesic replica may conclude that the cluster is new: never, once all
-//!   or a majority of the replicas are blank, or (`Restored`) once all are still in view 0 after a
-//!   restore from a copy that `biplane backup` made.
-//! - `MetadataLoss` says what the replica lacks: only its snapshot (`State`), what happened since a
-//!   restore (`SinceRestore`), or ops that it acknowledged.
-//! - `FirstBootMembers` are the peers that have become members. At a first boot the primary waits
-//!   for enough of them.
-//! - `Start` tells the consensus core whether the replica has no peers (`Single`), never ran
-//!   (`Fresh`), or may have run before and must probe for the view (`Used`).
-//!
-//! An `Identity` here is the folder's owner, not a prepare's checksum. `Recovered` is the content
-//! of the prepare log (`Wal`, write-ahead log), and a `DiskView` gives read-only access to the
-//! disk.
 
 use biplane_journal::{DiskOp, DiskView, Entry, Identity, Pairing, Recovered, WalConfig};
 use biplane_repair::{Budget, PlaneKind as RepairPlane, RepairLimits, Requester, RequesterConfig};
@@ -128,14 +112,12 @@ impl MetadataPlane {
         if options.force_lead {
             replica.force_lead();
         }
-        // `GroupNumbers` allocates a unique number and the first view for each new partition.
         let mut numbers = GroupNumbers::above(state.streams().consensus_group_id_max());
         numbers.views = CreatedViews::new(config.replica_count);
         // This records the snapshot's numbers and views. It does not show whether partitions were
         // deleted before it, so the allocator assumes that some were.
         numbers.note_state(state.streams());
         let snapshot_op = found.snapshot_op();
-        // This becomes the timestamp of the last applied op.
         let mut applied_timestamp = 0;
         // Include the uncommitted prepares: they may still commit, so their numbers are in use.
         for prepare in found.files.log.entries.iter().filter_map(Entry::message) {
@@ -150,24 +132,17 @@ impl MetadataPlane {
             client_table: table,
             partition_numbers: numbers,
             applied_timestamp,
-            // The last op whose effects a transferred client table already contains.
             client_table_op: Op::ZERO,
             caught_up: false,
-            // The logins that are prepared and not applied.
             registers_in_flight: 0,
-            // Retries that count as new, although a later request of their client has committed.
             requests_not_in_log: std::collections::BTreeMap::new(),
-            // `Some` makes a full client table refuse logins, and counts them.
             logins_refused: None,
-            // The highest op that fits into the log before the next checkpoint.
             op_limit: storage.op_limit(),
             has_log_capacity: true,
-            // The records found at boot must be synced before they are acknowledged.
             is_boot_log_synced: false,
         };
         // The log keeps the entry at the snapshot's op, if it can be trusted.
         let has_snapshot_op_entry = replica.log().contains(snapshot_op);
-        // The highest op that has been removed from the log.
         let evicted_through = snapshot_op
             .previous()
             .filter(|_| has_snapshot_op_entry)
@@ -182,7 +157,6 @@ impl MetadataPlane {
         );
         plane.wall_micros = wall_micros;
         let mut out: Vec<Output> = requests.into_iter().map(Output::Disk).collect();
-        // A restarted replica may have to finish a state transfer before it acknowledges ops.
         plane.begin_transfer_wait(&mut out);
         // This replays the committed ops of the log.
         plane.settle(&mut out);
@@ -218,7 +192,6 @@ impl MetadataPlane {
             plane: RepairPlane::Metadata,
             limits: RepairLimits {
                 retry_ticks: config.timers.repair_retry_ticks,
-                // How long a hole in the log must last before its repair starts.
                 gap_debounce_ticks: config.timers.repair_gap_debounce_ticks,
                 ..RepairLimits::default()
             },
@@ -244,23 +217,17 @@ impl MetadataPlane {
                 SEGMENT_BYTES_MAX_DEFAULT,
             ),
         });
-        // This separates the ops that commit while this node is up from older ones.
         let new_op_bound = NewOpBound::of(&replica);
-        // These are permissions for deleted streams and topics, which the primary must remove.
         let stale_grants = StaleGrants::of_snapshot(&machine.state);
-        // This tracks the logins and logouts that a backup forwards to the primary.
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         let random = seeds.next_u64();
         Self {
-            // Tracks the links to the peers, and whether they answer.
             liveness: PeerLiveness::new(&replica, random),
             first_boot_members,
             read_index_rounds: super::ReadIndexRounds::new(!random),
-            // Tracks whether the replica stays behind the commit point.
             lag: Lag::default(),
             applied_at_boot: Op::ZERO,
             committed_at_boot: replica.commit_max(),
-            // Set if the ops committed here turn out to contradict the cluster's log.
             conflict: None,
             config,
             replica,
@@ -276,18 +243,14 @@ impl MetadataPlane {
             transfer_provider: provider,
             install: None,
             forwarding,
-            // The admitted requests that wait for their op to commit.
             waiters: Waiters::default(),
             queued_requests: RequestQueue::new(),
             stale_grants,
-            // When this replica applied the creation of each user and access token.
             credential_ages: CredentialAges::default(),
             removed_tokens: Default::default(),
-            // Counts the ops that may have deactivated a user or deleted an access token.
             user_updates: 0,
             is_silent: false,
             pending_logouts: PendingLogouts::default(),
-            // Decides when the host is told that the state is recent.
             recent_state_notifier: RecentStateNotifier::default(),
             new_op_bound,
             unresolved_deletion_op: None,
@@ -314,7 +277,6 @@ fn read(
         replica: config.replica,
         replica_count: config.replica_count,
     };
-    // `QUEUE_LOG` is the log's disk queue, and `journal_slots` its capacity in ops.
     let log_config = WalConfig::metadata(
         QUEUE_LOG,
         config.cluster,
@@ -342,7 +304,6 @@ fn read(
             steps.push(DiskOp::Rename { from, to });
         }
         let has_lost_data = found.is_empty() || !found.files.log.existed;
-        // `EmptyNodeLeads` is the deliberate bug that a replica with an empty disk votes at once.
         let is_trusted = options.is_none() || biplane_vsr::mutated!(EmptyNodeLeads);
         let loss = if has_lost_data && !is_trusted {
             MetadataLoss::AcknowledgedOps
@@ -356,7 +317,6 @@ fn read(
         _ => None,
     });
     let kept = kept.filter(|path| path.as_str().ends_with(&suffix));
-    // `fenced` lists the files in which the log keeps the damaged bytes that it has cut out.
     for path in kept.chain(found.files.log.fenced()) {
         tracing::warn!(%path, "quarantined unusable metadata");
     }
@@ -398,7 +358,7 @@ fn open_replica(
         (1, _) => Start::Single,
         (_, true) => Start::Fresh { view: View(0) },
         // Without a superblock, the log view is unknown, and the view of the log's last prepare is
-        // a lower bound for the replica's view (`view_floor` here).
+        // a lower bound for the replica's view.
         (_, false) => {
             let view_floor = if superblock.is_none() {
                 log.last_view()
@@ -406,7 +366,6 @@ fn open_replica(
                 View(0)
             };
             Start::Used {
-                // Whether a state transfer must finish before the replica acknowledges ops.
                 await_transfer: amnesic.is_none() || found.has_data(),
                 view_floor,
             }
@@ -430,15 +389,12 @@ fn open_replica(
         replica: config.replica,
         replica_count: config.replica_count,
         group: GroupId::METADATA,
-        // `forward` says when a prepare goes to the next replica. `AfterDurable` lets a replica
-        // without peers roll back an op whose append fails.
+        // `AfterDurable` lets a replica without peers roll back an op whose append fails.
         forward: match config.replica_count {
             1 => Forward::AfterDurable,
             _ => Forward::Immediately,
         },
-        // Halt if a prepare from the primary does not chain to the local log.
         halt_on_fork: true,
-        // A client has at most one request in flight.
         single_in_flight: true,
         limits: Limits {
             prepare_queue: config.limits.prepare_queue_depth,
@@ -464,8 +420,8 @@ fn open_replica(
 /// and the entry an old one that never committed. The entry is then trusted only if an unbroken
 /// hash chain leads to a later prepare whose commit point covers it.
 fn check_snapshot_op_record(config: &Config, found: &FolderContents) -> SnapshotOpRecord {
-    // `pairing` says whether the superblock refers to the snapshot. `SnapshotNewer` means that a
-    // crash came between the writes of the two.
+    // `SnapshotNewer` means that a crash came between the writes of the snapshot and the
+    // superblock.
     if found.pairing != Pairing::SnapshotNewer || config.replica_count == 1 {
         return SnapshotOpRecord::Committed;
     }

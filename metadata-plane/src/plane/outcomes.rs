@@ -2,10 +2,6 @@
 //! canceled or denied it. The result goes to the host, or to the backup that forwarded the request.
 //! The core *cancels* a request whose op's outcome it will not learn, as at a view change, and
 //! *denies* a queued one that will never become an op.
-//!
-//! A `Waiter` is the receiver of a result, stored under the `number` with which the request was
-//! given to the core. `OwnOpWithoutReply` is the waiter of an op that the plane has proposed
-//! itself. A `token` is the host's id for a request, and `machine` is the replicated state machine.
 
 use biplane_vsr::{DenyReason, Refusal};
 use biplane_wire::{
@@ -195,7 +191,6 @@ impl MetadataPlane {
                 }
             }
             Some(Waiter::Register { reply_to, client }) => {
-                // A `RoutedRequestHeader` is a request header that also names the target group.
                 let header = request.header::<RoutedRequestHeader>();
                 debug_assert!(
                     header.operation() == Operation::Register,

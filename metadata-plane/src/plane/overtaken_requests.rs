@@ -4,9 +4,6 @@
 //! The client table stores only the highest number of each client, and reports all lower ones as
 //! applied. So the primary searches the log to see whether the request was really executed. Every
 //! replica applies an overtaken request like any other, but caches no reply for it.
-//!
-//! A `RoutedRequestHeader` is a request header that also names the target group, and a `token` is
-//! the host's id for a request.
 
 use biplane_vsr::sessions::Check;
 use biplane_wire::{ErrorCode, FrameBuffer, Op, RoutedRequestHeader};
@@ -39,8 +36,8 @@ impl MetadataPlane {
         if self.halted || !self.replica.is_caught_up_primary() || self.is_cut_off() {
             return self.step(Input::Submit { token, request }, out);
         }
-        // `machine` is the state machine with the client table. Give it the replica's current
-        // status, and forget any earlier request of this client that it was told to treat as new.
+        // Give the state machine the replica's current status, and forget any earlier request of
+        // this client that it was told to treat as new.
         self.refresh_machine_status();
         self.machine.requests_not_in_log.remove(&header.client());
         match self.find_after(absent_through, &header) {
@@ -51,10 +48,7 @@ impl MetadataPlane {
             }
             LogSearchResult::Uncertain | LogSearchResult::Applied => {}
         }
-        // `route_request` answers a retry from the client table, and admits a new request. The
-        // default `Expected` sets no preconditions.
         self.route_request(token, request, Expected::default(), out);
-        // A conflict means that the local ops contradict the cluster's, and the plane has halted.
         if self.conflict.is_none() {
             self.settle(out);
         }

@@ -7,9 +7,6 @@
 //! lists the peers that its sender has lost. A peer is *gone* once a quorum has lost it, and then
 //! no group waits for the heartbeat timeout before it replaces that peer as primary. One broken
 //! link therefore deposes no primary.
-//!
-//! A query is a peer query, and its answer, a `Standing`, travels in a `StateTransferTarget` frame.
-//! `replica.leads()` says whether this replica acts as the primary of its view.
 
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_vsr::{Membership, PeerQuery, Quorums, Replica, ReplicaSet, Standing, TransferStage};

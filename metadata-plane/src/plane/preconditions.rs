@@ -3,8 +3,7 @@
 //! with certain partitions. Names and ids are reused, so a late retry could otherwise change
 //! another object.
 //!
-//! `created_at` identifies an incarnation, because the timestamps of ops rise strictly. An
-//! `Identifier` is a name or a numeric id, and `Partition` here is a partition's metadata.
+//! `created_at` identifies an incarnation, because the timestamps of ops rise strictly.
 
 use biplane_wire::request::TopicRequest;
 use biplane_wire::{Codec as _, ErrorCode, Identifier, Operation};
@@ -40,7 +39,6 @@ impl Expected {
     /// applied.
     pub(super) fn is_outdated(self, state: &MetadataState, user_id: u32, body: &[u8]) -> bool {
         if self.expects_partitions()
-            // `TopicRequest` is the stream and the topic with which the body begins.
             && let Ok(named) = TopicRequest::decode(body)
             && let Ok((stream, topic)) = state.streams().topic(&named.stream, &named.topic)
             && state.is_allowed(user_id, Action::ManageTopic(stream.id, topic.id))
@@ -57,7 +55,6 @@ impl Expected {
 }
 
 /// Whether a topic may have other partitions, or purged ones, after this operation.
-/// `WithAssignments` is the replicated form of a creation, which also lists the new partitions.
 pub(super) fn changes_partitions(operation: Operation) -> bool {
     use Operation as O;
     matches!(
@@ -102,7 +99,6 @@ pub(super) fn check(
                 ErrorCode::StreamIdNotFound,
             )
         }
-        // `TruncatePartition` deletes a partition's oldest segments.
         O::UpdateTopic
         | O::DeleteTopic
         | O::PurgeTopic

@@ -6,12 +6,6 @@
 //! too, must apply a join in the same way, and the protocol has no operation that only rebalances.
 //! So the primary lets a placeholder client join and log out, and that logout reassigns all
 //! partitions. Outside a rebalance, the same logout serves as a no-op.
-//!
-//! In this file, a group and a member are those of a consumer group, and a `GroupAddress` has the
-//! ids of a stream, a topic and a group. `machine` is the replicated state machine, and `replica`
-//! the consensus core. The plane's `conflict` is set if the ops committed here contradict the
-//! cluster's log. `REQUEST_DISCONNECT` is the request number of a logout that a server issues
-//! itself.
 
 use std::collections::BTreeSet;
 
@@ -62,7 +56,6 @@ impl MetadataPlane {
         if self.halted || self.conflict.is_some() {
             return;
         }
-        // Copy the replica's status and the log's capacity into the state machine.
         self.refresh_machine_status();
         if self.may_propose()
             && let Some(body) = self.placeholder_join(address)
@@ -85,7 +78,6 @@ impl MetadataPlane {
         found.groups().get(&group).filter(|it| it.is_uneven())?;
         // List all partitions as in flight, so that the join itself moves none.
         let all = encode_list(&found.partition_ids());
-        // `Prepared` is the replicated form of a join, which adds the client and that list.
         let join = JoinConsumerGroupPrepared {
             stream: Identifier::Numeric(stream),
             topic: Identifier::Numeric(topic),

@@ -18,8 +18,7 @@
 //! Requests keep their order, so none starves.
 //!
 //! This queue comes before the consensus core's own, in which admitted requests wait for the
-//! pipeline. `replica` is that core, `waiters` has the requests that it has not answered, and
-//! `machine` is the replicated state machine.
+//! pipeline.
 
 use std::collections::VecDeque;
 
@@ -54,7 +53,7 @@ pub(super) struct Submission {
 }
 
 impl Submission {
-    /// Returns the request's header. It is "routed" because the server has added the group to it.
+    /// Returns the request's header.
     fn header(&self) -> &RoutedRequestHeader {
         self.request.header()
     }
@@ -78,7 +77,6 @@ impl MetadataPlane {
 
     /// Whether there are stale grants that the primary may remove now. It does not while an older
     /// peer is connected, which might not apply an `UpdatePermissions` that no client made.
-    /// `GrantsOutliveIds` is the simulator's mutation in which they are never removed.
     fn can_remove_stale_grants(&self) -> bool {
         !self.stale_grants.is_empty()
             && !self.liveness.has_older_peer()
@@ -96,8 +94,6 @@ impl MetadataPlane {
             O::UpdatePermissions => changes_permissions(operation),
             _ => false,
         };
-        // An op may rebind names if a name or an id can mean another object after it. `depends_on`
-        // selects the ops that may change whether a resize is forbidden.
         (creates || changes_permissions(operation)) && self.can_remove_stale_grants()
             || self.is_in_flight(is_ahead)
             || submission.expected.created_at.is_some()
@@ -216,7 +212,6 @@ impl MetadataPlane {
         // Wait for ops that may make a grant valid again. For example, an earlier primary may have
         // admitted the creation that the grant was meant for.
         let may_revalidate_grants = |operation| {
-            // `WithAssignments` is the replicated form of a topic's creation.
             use Operation::{CreateStream, CreateTopicWithAssignments};
             changes_permissions(operation)
                 || matches!(operation, CreateStream | CreateTopicWithAssignments)
@@ -226,8 +221,7 @@ impl MetadataPlane {
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
         // The op must enter the log at once: `is_in_flight` does not see the plane's own proposals
-        // in the core's queue. `prepare_queue_depth` is the pipeline's capacity, and client id 0
-        // marks an op that the primary proposes itself.
+        // in the core's queue. Client id 0 marks an op that the primary proposes itself.
         if self.replica.status().requests_queued == 0
             && self.replica.op_head().0 - self.replica.commit_min().0
                 < self.config.limits.prepare_queue_depth.into()

@@ -2,10 +2,6 @@
 //!
 //! A client with a fixed id keeps its cached replies across logins, but may count from 1 again.
 //! Without this check, its new request would get the cached reply of an old one and never run.
-//!
-//! A `RoutedRequestHeader` is the header of a client's request, to which the server has added the
-//! group. Its `session` is the session's epoch, and its `request_checksum` is an optional checksum
-//! of the body, which the client supplies.
 
 use biplane_vsr::sessions::ClientTable;
 use biplane_wire::{Message, Operation, ReplyHeader, RoutedRequestHeader, v12};
@@ -15,7 +11,6 @@ use biplane_wire::{Message, Operation, ReplyHeader, RoutedRequestHeader, v12};
 pub(super) fn may_be_other_request(table: &ClientTable, request: &RoutedRequestHeader) -> bool {
     let session = table.get(request.client());
     let session = session.filter(|session| session.epoch == request.session());
-    // `is_key` recognises the client ids of protocol 0.12, whose sessions are not checked here.
     let Some(session) = session.filter(|session| !v12::is_key(session.client)) else {
         return false;
     };

@@ -92,8 +92,7 @@ impl StaleGrants {
         use Operation as O;
         let operation = header.operation();
         let is_deletion = matches!(operation, O::DeleteStream | O::DeleteTopic);
-        // These ops can make a mark obsolete. `WithAssignments` is the replicated form of a topic's
-        // creation.
+        // These ops can make a mark obsolete.
         let may_clear = matches!(
             operation,
             O::CreateStream | O::CreateTopicWithAssignments | O::DeleteUser | O::UpdatePermissions
@@ -135,7 +134,6 @@ impl StaleGrants {
                 _ => _ = permissions.streams.remove(&grant.stream),
             }
         }
-        // A `PermissionsBlock` is a user's permissions in their wire format.
         let block = permissions.encode();
         let update = UpdatePermissions {
             user: Identifier::Numeric(user),

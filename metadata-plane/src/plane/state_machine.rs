@@ -6,10 +6,7 @@
 //!
 //! Each new partition gets a unique serial *number* (`consensus_group_id`), which routing does not
 //! use. Every replica raises its counter to the numbers in the prepares that it appends, so that a
-//! new primary allocates none twice. "The table" is the client table, and *memberships* are those
-//! in consumer groups. Client id 0 marks an op that the primary has proposed itself. A
-//! `RoutedRequestHeader` is the header of a client's request, to which the server has added the
-//! group.
+//! new primary allocates none twice.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +78,6 @@ impl StateMachine {
         let header = prepare.header::<PrepareHeader>();
         let operation = header.operation();
         let access_change = self.state.access_change(header, prepare.body());
-        // `Prepared` has the parts of a prepare that the metadata needs.
         let applied = self.state.apply(&Prepared {
             operation,
             client: header.client(),
@@ -145,7 +141,6 @@ impl StateMachine {
         let (session, records) = (self.client_table.get(client)?, &self.state.access);
         let has_access = session.epoch >= records.ended_before(user_id)
             && (records.login(client, session.epoch)).is_none_or(|login| !login.is_revoked);
-        // `is_key` recognises the client ids of protocol 0.12.
         (v12::is_key(client) && session.user_id == user_id && has_access).then_some(session)
     }
 
@@ -230,9 +225,9 @@ impl Plane for StateMachine {
         if header.op() > self.op_limit {
             return Err("the log is full until a checkpoint is done");
         }
-        // Do not acknowledge a new prepare of the primary (`Live`) whose body cannot be applied, or
-        // it might commit. A prepare that the cluster has already agreed on is accepted unchecked,
-        // because the log would otherwise have a hole for ever.
+        // Do not acknowledge a new prepare of the primary whose body cannot be applied, or it might
+        // commit. A prepare that the cluster has already agreed on is accepted unchecked, because
+        // the log would otherwise have a hole for ever.
         if source == Source::Live && decode_prepared(header.operation(), prepare.body()).is_err() {
             return Err("the body does not decode");
         }

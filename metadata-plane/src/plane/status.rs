@@ -1,10 +1,5 @@
 //! The plane's accessors: its state, sessions and progress. The host uses them to answer reads, to
 //! report metrics, and to check invariants in tests.
-//!
-//! `machine` is the replicated state machine: the metadata and the client table. A *slot* is a
-//! session's place in that table. Requests wait in `waiters` for their op to commit, in
-//! `queued_requests` to be admitted, and in `forwarding` for the answer of a primary on another
-//! node. `core_outputs` are the consensus core's outputs that the plane has not processed yet.
 
 use std::ops::RangeInclusive;
 
@@ -173,7 +168,6 @@ impl MetadataPlane {
         let status = self.replica.status();
         status.status != biplane_vsr::Status::Normal
             || status.commit_min < status.commit_max
-            // A repair "session" is a running repair, and not a client's session.
             || self.repair_requester.has_session()
             || self.transfer_puller.progress().is_some()
             || self.storage.disk_full_error().is_some()
@@ -205,7 +199,6 @@ impl MetadataPlane {
     /// root password that was never changed, and the slots and older replies of a table that came
     /// by state transfer.
     pub fn encode_state(&self) -> Vec<u8> {
-        // The image is the table in snapshot form: each session with its slot and newest reply.
         let table = sessions::image(&self.machine.client_table);
         encode_snapshot(0, self.commit_min(), &self.machine.state, &table)
     }

@@ -10,11 +10,7 @@
 //! op is the committed one. After a state transfer it may be another, so the log erases it before
 //! the superblock is written.
 //!
-//! `Wal` is the prepare log. Its *slots* are the number of ops that it can hold, and its `floor` is
-//! the first op that it keeps. "The mark" is the recovery mark, and "the folder" is `metadata/`,
-//! which is *ready* once it exists, with the mark if one is needed. A *step* of the mark is one of
-//! the disk requests that create the folder, or write or remove the mark. A token is the number by
-//! which a disk completion is matched to its request.
+//! The folder `metadata/` is *ready* once it exists, with the recovery mark if one is needed.
 
 use std::sync::Arc;
 
@@ -456,7 +452,6 @@ impl Storage {
         self.superblock.tick(disk);
         self.wal.tick(&mut self.log_outputs);
         self.collect(disk);
-        // `no_room` returns the error of a request that waits for free disk space.
         self.log_full_ticks = match self.wal.no_room() {
             Some(_) => self.log_full_ticks.saturating_add(1),
             None => 0,
@@ -517,7 +512,6 @@ impl Storage {
                     self.notify_core(Input::Appended { op, checksum })
                 }
                 WalOutput::Truncated { from } => self.notify_core(Input::Truncated { from }),
-                // `checkpoint` is the first op that the log has kept.
                 WalOutput::Drained { checkpoint } => self.on_drained(checkpoint, disk),
             }
         }

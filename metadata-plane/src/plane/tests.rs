@@ -38,13 +38,11 @@ fn deprecated_wrappers_keep_their_effects() {
         assert_eq!(plane.is_cut_off(), is_silent);
     }
     let mut delays = biplane_vsr::Delays::default();
-    // Any value but the default will do. `live` is the link delay of a prepare, in ticks.
     delays.live = 7;
-    // This gives the plane the link delays that the host has measured.
     plane.heed_delays(&delays);
     assert_eq!(plane.delays, delays);
     // `keep_sessions` makes a primary with a full client table refuse a login instead of evicting a
-    // session. Only then does its state machine, `machine`, count refused logins.
+    // session. Only then are refused logins counted.
     assert_eq!(plane.machine.logins_refused, None);
     plane.keep_sessions();
     assert_eq!(plane.machine.logins_refused, Some(0));

@@ -4,11 +4,6 @@
 //!
 //! An install takes effect at one point, when the new snapshot file is durable. Until then, both
 //! the memory and the disk have the old state; afterwards, both have the new one.
-//!
-//! The `frontier` of a metadata artifact is the last op whose effects it contains. The stage
-//! `AwaitingTarget` is the wait for an offer. `PullView` and `ProviderView` are what the puller and
-//! the provider are told about the replica, such as its view and commit point. `machine` is the
-//! replicated state machine: the metadata and the client table.
 
 use biplane_state_transfer::{
     ArtifactSource, ArtifactSpec, Gate, MetadataGate, MetadataInstall, MetadataInstallFacts, Offer,
@@ -62,8 +57,8 @@ struct Download {
 }
 
 impl MetadataPlane {
-    /// Tells the puller, the state machine that downloads an offer, that a restarted replica waits
-    /// for a state transfer. The core was opened in that stage already.
+    /// Tells the puller that a restarted replica waits for a state transfer. The core was opened in
+    /// that stage already.
     pub(super) fn begin_transfer_wait(&mut self, out: &mut Vec<Output>) {
         if self.replica.transfer_stage() == TransferStage::AwaitingTarget {
             self.pull(out, Puller::await_start);
@@ -90,7 +85,6 @@ impl MetadataPlane {
     pub(super) fn tick_transfer(&mut self, out: &mut Vec<Output>) {
         let view = PullView::of(&self.replica.status());
         let mut outputs = Vec::new();
-        // The budget can limit how fast transfers pull. For metadata it is unlimited.
         self.pull_budget.begin_tick();
         self.transfer_puller
             .tick(&view, &mut self.pull_budget, &mut outputs);
@@ -153,8 +147,7 @@ impl MetadataPlane {
                 PullOutput::Send { to, message } => out.push(Output::Send { to, message }),
                 PullOutput::Stage(stage) => self.replica.set_transfer_stage(stage),
                 PullOutput::Fetched(offer) => self.on_fetched(&offer, out),
-                // The attempt is over, with or without success. `trouble` describes a failure for
-                // operators.
+                // The attempt is over, with or without success.
                 PullOutput::Ended {
                     repair_from,
                     outcome,
@@ -289,8 +282,7 @@ impl MetadataPlane {
         self.machine.state = std::mem::take(&mut install.snapshot.state);
         self.machine.client_table = std::mem::replace(&mut install.table, ClientTable::new(2));
         self.machine.client_table_op = install.client_table_op;
-        // Stale grants are permission entries for deleted streams and topics. They must be found
-        // anew.
+        // The stale grants must be found anew in the new state.
         self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
         // Users and access tokens may have changed: update the record of when each appeared here,
         // and the counter that makes the host check its sessions again.
@@ -305,7 +297,6 @@ impl MetadataPlane {
         // The core drops its log up to the snapshot's op.
         self.replica
             .install_floor(op, None, commit_op, machine, outputs);
-        // `evicted_through` is the highest op that has been removed from the log.
         self.evicted_through = self.evicted_through.max(op);
         self.emit_topology_change(TopologyChange::Replaced, out);
     }
@@ -349,8 +340,6 @@ impl MetadataPlane {
             return out.push(Output::Send { to: from, message });
         }
         let status = self.replica.status();
-        // From these facts the provider, which serves offers, decides whether it may make one. The
-        // ticket identifies a request that it has accepted.
         let gate = Gate::Metadata(MetadataGate {
             view: status.view,
             commit_max: status.commit_max,
@@ -367,7 +356,6 @@ impl MetadataPlane {
         {
             match self.offer_spec() {
                 Some(spec) => self.transfer_provider.offer(ticket, spec, &mut outputs),
-                // `false` says that the refusal is not transient.
                 None => self.transfer_provider.refuse(&ticket, false, &mut outputs),
             }
         }

@@ -4,8 +4,6 @@
 //! The core knows a request only by a number that the plane assigns. The number stands for a
 //! request of a local client, for a login or logout (local, or forwarded by a backup), or for a
 //! proposal of the plane itself, which gets no answer.
-//!
-//! `Admission` is the core's immediate answer: whether it has accepted the request.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +24,7 @@ pub(crate) enum ReplyTo {
 /// The receiver of a request's result.
 #[derive(Clone, Debug)]
 pub(crate) enum Waiter {
-    /// A client's request, with the host's token and the header from which the answer is built. The
-    /// header is "routed" because the server has added the group to it.
+    /// A client's request, with the host's token and the header from which the answer is built.
     Request {
         token: u64,
         request_header: Box<RoutedRequestHeader>,

@@ -76,8 +76,7 @@ impl GroupNumbers {
         self.views.note_reached(assignments.created_view);
     }
 
-    /// Allocates the numbers of `count` new partitions. An `Assignment` pairs a partition's index
-    /// in the request with its number.
+    /// Allocates the numbers of `count` new partitions.
     fn assign(&mut self, count: u32) -> Vec<Assignment> {
         (0..count)
             .map(|partition| {
@@ -106,8 +105,6 @@ pub fn prepare_body<'a>(
             let request = CreateTopic::decode(body).map_err(|_| invalid)?;
             let settings = check_create(&request.options, request.partitions, SEGMENT_BYTES_MIN)
                 .map_err(|_| invalid)?;
-            // Two TLV blocks, in the one encoding that the log stores (*canonical*): the client's
-            // own options (`explicit`), and the defaults of all other keys (`derived`).
             let (explicit, derived) = canonical_blocks(&settings, &request.options);
             let entries = numbers.assign(request.partitions);
             let body = CreateTopicWithAssignments {
@@ -139,8 +136,7 @@ pub fn prepare_body<'a>(
             .encode();
             Ok((Operation::CreatePartitionsWithAssignments, Cow::Owned(body)))
         }
-        // This deletes a partition's messages below an offset. It is the only operation made by
-        // servers (`is_internal`) that may be submitted.
+        // This is the only operation made by servers that a host may submit.
         Operation::TruncatePartition => decodable(operation, body),
         _ if operation.is_metadata() && !operation.is_internal() => decodable(operation, body),
         _ => Err(EvictionReason::InvalidRequestOperation),

@@ -38,8 +38,7 @@ pub(crate) fn with_prompt_retention(operation: Operation, body: &[u8]) -> Option
     }
 }
 
-/// Whether the options set an expiry or a size limit. A `Setting` is one parsed option. The values
-/// 0 and `u64::MAX` set no limit.
+/// Whether the options set an expiry or a size limit. The values 0 and `u64::MAX` set no limit.
 fn sets_limit(options: &Options<'_>) -> bool {
     options
         .iter()

@@ -1,10 +1,6 @@
 //! Rewrites request bodies on the node that the client is connected to. Passwords and access tokens
 //! become hashes, so that no secret enters the log. Requests for tokens and consumer groups get the
-//! id of their sender, which the state machine needs to apply them. `Caller` is that sender, as its
-//! connection knows it. A `Refusal` is an error code for the client, or its eviction.
-//!
-//! A body type whose name ends in `Prepared` is the replicated form of a request. `Text8` is a
-//! string that is encoded with a one-byte length prefix.
+//! id of their sender, which the state machine needs to apply them.
 
 use biplane_wire::request::{
     ChangePassword, ConsumerGroupRequest, CreatePersonalAccessToken,

@@ -3,10 +3,7 @@
 //! A snapshot may come from a peer or from a damaged file. So the functions that read records check
 //! what the state relies on: unique ids and names, and values within their limits.
 //!
-//! Here `Group` and `Member` are a consumer group and its member, `Partition` is a partition's
-//! metadata, and an *image* is a session or the client table as plain data. A `Token` is an access
-//! token, and a member's `pending` are its revocations. A *slot* is a session's index in the client
-//! table. The records follow Apache Iggy's format, so some have fields that Biplane does not use.
+//! The records follow Apache Iggy's format, so some have fields that Biplane does not use.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +63,6 @@ pub(super) fn users_record(users: &Users, access: &AccessRecords) -> UsersRecord
             })
             .chain(access_record(access))
             .collect(),
-        // The *permissioner* is Apache Iggy's index of permissions. Biplane writes it empty.
         permissioner: Default::default(),
     }
 }
@@ -310,20 +306,17 @@ fn topic_record(topic: &Topic) -> TopicRecord {
 fn partition_record(partition: &Partition) -> PartitionRecord {
     PartitionRecord {
         id: partition.id,
-        // The primary allocated this serial number at the creation. Routing does not use it.
         consensus_group_id: partition.consensus_group_id,
         created_at: partition.created_at,
         created_revision: partition.created_revision,
-        // A client has asked to delete the sealed segments that end at or before this offset.
         deleted_up_to_offset: partition.deleted_up_to_offset,
         purge_generation: partition.purge_generation,
-        // The partition's consensus group starts in this view.
         created_view: partition.created_view,
     }
 }
 
 fn group_record(group: &Group) -> GroupRecord {
-    // The `target` is the key (the number within the group) of the member that gets the partition.
+    // The target is the key of the member that gets the partition.
     let revocation =
         |entry: &Revocation| RevocationRecord(entry.partition, entry.target, entry.created_at);
     let member = |key: u32, member: &Member| MemberRecord {
@@ -334,7 +327,6 @@ fn group_record(group: &Group) -> GroupRecord {
     };
     GroupRecord {
         id: group.id,
-        // The generation counts the changes of the assignment.
         generation: group.generation,
         name: group.name.clone(),
         members: group
@@ -353,8 +345,8 @@ pub(super) fn streams(record: StreamsRecord) -> Decoded<Streams> {
             "the key of a stream is not its id",
         )?;
         require(
-            // A `GroupId` names a partition's consensus group. It packs the ids of the stream, the
-            // topic and the partition into 64 bits, which limits each of them.
+            // A `GroupId` packs the ids of the stream, the topic and the partition into 64 bits,
+            // which limits each of them.
             record.id < GroupId::STREAM_COUNT_MAX,
             "a stream id is too large",
         )?;
@@ -474,7 +466,6 @@ pub(super) fn table_record(table: &TableImage) -> ClientTableRecord {
         epoch: image.epoch,
         user_id: image.user_id,
         watermark: image.watermark,
-        // This is the checksum of the request whose number is the watermark.
         watermark_checksum: BigEndianU128(image.watermark_checksum),
         reply: Bytes(image.reply.clone()),
     };

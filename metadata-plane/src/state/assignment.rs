@@ -5,9 +5,6 @@
 //! only those that a new member needs, and leaves a partition that is still being read with its
 //! owner until its revocation completes. The order of every list is replicated state, because it
 //! decides which partitions move next (protocol specification, chapter 05, sections 6.4 to 6.6).
-//!
-//! Here `Group` and `Member` are a consumer group and its member. A member's *key* is its number in
-//! the group, and the *generation* counts changes of the assignment.
 
 use std::collections::BTreeSet;
 

@@ -1,12 +1,9 @@
 //! Checks that a user may execute a metadata operation. The check runs when the committed op is
 //! applied, so every replica decides it against the same state.
 //!
-//! The operation's target is looked up first, by its `Identifier` (a name or a numeric id). If it
-//! does not exist, the check passes and the operation fails with "not found", so a missing target
-//! is reported before a missing permission (protocol specification, chapter 05, section 8.1).
-//!
-//! An `Action` is what a user needs permission for, and `Rules` decides whether a user's
-//! permissions allow it. A `MetadataBody` is the decoded body of a prepare.
+//! The operation's target is looked up first. If it does not exist, the check passes and the
+//! operation fails with "not found", so a missing target is reported before a missing permission
+//! (protocol specification, chapter 05, section 8.1).
 
 use super::MetadataState;
 use super::permissions::{Action, Rules};
@@ -60,8 +57,6 @@ impl MetadataState {
             MetadataBody::DeleteStream(body) | MetadataBody::PurgeStream(body) => {
                 self.manage_stream(&body.stream)
             }
-            // `WithAssignments` is the replicated form of a creation, which also lists the new
-            // partitions.
             MetadataBody::CreateTopicWithAssignments(body) => self
                 .streams
                 .stream_id(&body.request.stream)
@@ -74,7 +69,6 @@ impl MetadataState {
                 self.manage_topic(&body.request.stream, &body.request.topic)
             }
             MetadataBody::DeletePartitions(body) => self.manage_topic(&body.stream, &body.topic),
-            // This deletes a partition's oldest segments.
             MetadataBody::TruncatePartition(body) => self.manage_topic(&body.stream, &body.topic),
             MetadataBody::CreateConsumerGroup(body) => self.read_topic(&body.stream, &body.topic),
             MetadataBody::DeleteConsumerGroup(body) => self.read_topic(&body.stream, &body.topic),

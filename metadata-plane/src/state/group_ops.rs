@@ -1,14 +1,6 @@
 //! Applies the operations on consumer groups: create, delete, join, leave, and the completion of a
 //! revocation. Also lists the pending revocations, so that the host can complete each when the old
 //! owner has finished its messages in flight (protocol specification, chapter 05, section 6).
-//!
-//! Here a *group* and a *member* are those of a consumer group, and a member's *key* is its number
-//! in the group. `memberships` is the index of each client's groups. A body type whose name ends in
-//! `Prepared` is the replicated form of a request.
-//!
-//! A `GroupAddress` has the ids of a stream, a topic and a consumer group. `Applied` has an op's
-//! reply payload and the changes that the host must act on (`TopologyChange`). `raise_revision`
-//! raises the topology revision.
 
 use std::collections::BTreeSet;
 

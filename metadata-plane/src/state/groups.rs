@@ -5,8 +5,6 @@
 //! A group belongs to a topic, which never reuses a group id. A member is a client session, and its
 //! key is the lowest number that was free in the group when it joined (protocol specification,
 //! chapter 05, sections 6.1 to 6.3).
-//!
-//! In this file "group", `Group` and "member" always mean a consumer group and its member.
 
 use std::collections::BTreeMap;
 

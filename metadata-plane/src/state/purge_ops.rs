@@ -2,10 +2,6 @@
 //!
 //! Nothing here touches message data. The state records how often a partition was purged, and below
 //! which offset its messages must be deleted. The partition plane acts on that.
-//!
-//! Each operation returns `Applied`, its result. That lists a `TopologyChange` for each affected
-//! partition, by which the host tells the partition plane. `raise_revision` raises the topology
-//! revision.
 
 use biplane_wire::request::{StreamRequest, TopicRequest, TruncatePartition};
 use biplane_wire::{ErrorCode, GroupId};
@@ -21,7 +17,6 @@ fn purge(stream: u32, topic: &mut Topic, changes: &mut Vec<TopologyChange>) {
         partition.purge_generation = partition.purge_generation.wrapping_add(1);
         // Offsets restart after a purge, so the old truncation offset would delete new messages.
         partition.deleted_up_to_offset = 0;
-        // A group id packs the three ids. It is `None` if one of them is too large.
         if let Some(group) = GroupId::partition(stream, id, partition.id) {
             changes.push(TopologyChange::PartitionPurged {
                 group,

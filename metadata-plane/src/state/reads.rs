@@ -5,12 +5,7 @@
 //! and message counts, through [`Statistics`] (protocol specification, chapter 05, sections 8.2 and
 //! 11).
 //!
-//! A *header* here is the record of a stream, topic, user or consumer group without its children. A
-//! *group* is a consumer group, except in `GroupId`, which identifies a partition. `Text32`,
-//! `Bytes32` and `Counted` encode a string, bytes and a list with a 32-bit length in front.
-//!
-//! To *look up* a stream or topic is to read it with GetStream or GetTopic. `Rules` evaluates one
-//! user's permissions. The permission to send or to poll is enough to look up a topic.
+//! A *header* here is the record of a stream, topic, user or consumer group without its children.
 
 use biplane_wire::request::{ConsumerGroupRequest, DescribeOptions, OptionScope, TopicRequest};
 use biplane_wire::response::{OptionSpec, PersonalAccessTokenRecord, SyncReply};

@@ -3,10 +3,6 @@
 //! The reply to a replicated operation is built from the state alone, so it is the same on all
 //! replicas. Replies to reads use the same wire structs (*records*), and add the sizes and message
 //! counts that the answering node has (protocol specification, chapter 05, sections 4.5 and 11).
-//!
-//! Here `Group` is a consumer group, and `Partition` is a partition's metadata. A *block* is the
-//! wire encoding of options (a TLV block) or of permissions. `Options32` is a block of options that
-//! is preceded by its length as a `u32`.
 
 use biplane_wire::request::CreateUser;
 use biplane_wire::response::{
@@ -82,7 +78,7 @@ pub(super) fn put_new_stream(out: &mut Vec<u8>, stream: &Stream, sent: Options<'
     put_stream_record(out, stream, 0, Counters::default(), Options32(sent));
 }
 
-/// Writes a stream with all its stored options, which `block_all` encodes.
+/// Writes a stream with all its stored options.
 pub(super) fn put_stream(out: &mut Vec<u8>, stream: &Stream, topics: usize, counters: Counters) {
     let block = stream.options.block_all();
     put_stream_record(out, stream, topics, counters, options(&block));
@@ -139,8 +135,7 @@ pub(super) fn put_group(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     .write(out);
 }
 
-/// Writes a consumer group, followed by its members and the partitions that they own. A member's
-/// `key` is its number within that group.
+/// Writes a consumer group, followed by its members and the partitions that they own.
 pub(super) fn put_group_details(out: &mut Vec<u8>, topic: &Topic, group: &Group) {
     put_group(out, topic, group);
     for (key, member) in group.members() {

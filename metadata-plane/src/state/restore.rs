@@ -3,10 +3,6 @@
 //!
 //! A snapshot does not contain the indexes by name and by client, so they are rebuilt here as the
 //! parts are inserted.
-//!
-//! Here "group" and `Group` mean a consumer group, and a `GroupAddress` is its stream id, topic id
-//! and own id. A *member* is a client in such a group, its `key` is its number there, and its
-//! `pending` list has its revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,6 @@
 //! Applies the operations that create, update and delete streams. Each runs all its checks before
 //! it changes anything, because a rejected operation must leave the state as it was (protocol
 //! specification, chapter 05, section 4.3).
-//!
-//! The result, `Applied`, has the payload of the reply and the *topology* changes: the partitions
-//! that the operation has created or deleted. `now` is the prepare's timestamp, and *options* are
-//! the keys and values of a TLV block.
 
 use biplane_wire::request::{CreateStream, StreamRequest, UpdateStream};
 use biplane_wire::{ErrorCode, GroupId, Identifier};
@@ -32,8 +28,6 @@ impl MetadataState {
             return Err(ErrorCode::TooManyStreams);
         }
         let mut options = OptionsMap::default();
-        // `overlay` inserts or replaces options. `true` marks them as set by the client, and not as
-        // defaults.
         options.overlay(&body.options, true);
         let stream = Stream {
             id,
@@ -76,7 +70,6 @@ impl MetadataState {
             // Remove the topic's consumer groups from the index that lists those of each client.
             self.forget_memberships(id, topic);
         }
-        // Raise the topology revision, and report each partition of the stream as deleted.
         self.streams.raise_revision();
         let topology = stream
             .topics

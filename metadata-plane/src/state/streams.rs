@@ -1,10 +1,6 @@
 //! The streams, topics and partitions of the replicated state, and their lookup. An `Identifier` in
 //! a request is either the id or the name of a stream, topic or consumer group, so each has both
 //! indexes.
-//!
-//! Here `Group` is a consumer group, and `Partition` is a partition's metadata. The *topology* is
-//! the set of partitions, and an `OptionsMap` has the keys and values that configure a stream or
-//! topic.
 
 use std::collections::BTreeMap;
 
@@ -211,8 +207,7 @@ impl Streams {
         self.by_id.get_mut(&stream)?.topics.get_mut(&topic)
     }
 
-    /// Returns a partition and its topic. A `GroupId` names a replicated log, and for a partition
-    /// it packs the stream, topic and partition ids.
+    /// Returns a partition and its topic.
     pub fn partition(&self, group: GroupId) -> Option<(&Topic, &Partition)> {
         let key = group.unpack()?;
         let topic = self.topic_by_id(key.stream, key.topic)?;

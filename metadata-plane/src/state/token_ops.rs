@@ -1,10 +1,6 @@
 //! Applies the operations that create and delete personal access tokens. The state stores only a
 //! token's hash, and compares expiries with the prepare's timestamp, so that all replicas decide
 //! alike (protocol specification, chapter 05, section 5.4).
-//!
-//! A body type whose name ends in `Prepared` is the replicated form of a request, to which
-//! preflight has added the owner, and for a creation the hash. `Applied` is the result of applying
-//! a prepare; these operations return the empty default.
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{CreatePersonalAccessTokenPrepared, DeletePersonalAccessTokenPrepared};

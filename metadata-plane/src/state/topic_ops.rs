@@ -5,9 +5,6 @@
 //! The primary has added *assignments* to each creation: an index and a number for each new
 //! partition, and their first view. For a new topic it has also added the *derived* options, the
 //! defaults of the keys that the client did not set.
-//!
-//! An `Applied` is the result of an operation: the `payload` of its reply, and its topology
-//! changes, which name the partitions that were created, updated or deleted.
 
 use std::collections::BTreeSet;
 
@@ -53,7 +50,6 @@ fn add_partitions(
     for (&id, assignment) in ids.iter().zip(assignments.entries) {
         topic.partitions.push(Partition {
             id,
-            // A unique number from the primary. Routing does not use it.
             consensus_group_id: assignment.consensus_group_id(),
             created_at,
             created_revision,
@@ -114,7 +110,6 @@ impl MetadataState {
         // An option value of a fixed-width kind must have that width.
         check_value_widths(&request.options)?;
         check_value_widths(&body.derived)?;
-        // `topic_fields` has the options that are also fields of `Topic`.
         let (options, topic_fields) = OptionsMap::for_new_topic(&request.options, &body.derived);
         // All checks have passed, so the state may change from here on.
         let created_revision = self.streams.raise_revision();
@@ -163,8 +158,6 @@ impl MetadataState {
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
         // Partitions need a change only if an option that they use differs, and not for a rename.
-        // They use `settings()`, and *prompt retention*: whether a segment also rolls before it is
-        // full, so that messages can be removed by age or by the topic's size limit.
         let effective_options =
             |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
         let before = effective_options(topic);
@@ -174,13 +167,12 @@ impl MetadataState {
             message_expiry: topic.message_expiry,
             max_topic_size: topic.max_topic_size,
         };
-        // `overlay` replaces the values that the request sets. `false`: a zero, which asks for the
-        // default, leaves the field as it is.
+        // A zero, which asks for the default, leaves the field as it is.
         topic_fields.overlay(body.options.iter(), false);
         topic.compression = topic_fields.compression;
         topic.message_expiry = topic_fields.message_expiry;
         topic.max_topic_size = topic_fields.max_topic_size;
-        // `true`: store them as options that the client has set, and not as derived ones.
+        // The client has set these options, so they are stored as explicit ones.
         topic.options.overlay(&body.options, true);
         let mut topology = Vec::new();
         if effective_options(topic) != before {

@@ -6,7 +6,6 @@
 
 use biplane_wire::{GroupId, View};
 
-// `Partition` and `Topic` are the metadata's records of a partition and a topic.
 use super::MetadataState;
 use super::streams::{Partition, Topic};
 use crate::options::TopicSettings;

@@ -2,10 +2,6 @@
 //! permissions. Preflight has already replaced each password by its hash, so that no password
 //! enters the log and all replicas store the same hash (protocol specification, chapter 05, section
 //! 5.3).
-//!
-//! `now` is the prepare's timestamp. `Applied` is the result of an op, with the payload of its
-//! reply. Options are the keys and values of a TLV block, and tokens are access tokens. A request's
-//! permissions are still encoded, as a `block` of bytes.
 
 use biplane_wire::ErrorCode;
 use biplane_wire::request::{
@@ -42,8 +38,6 @@ impl MetadataState {
         check_value_widths(&body.options)?;
         let id = lowest_free(&self.users.by_id);
         let mut options = OptionsMap::default();
-        // `overlay` inserts or replaces options. `true` marks them as set by the client, and not as
-        // defaults.
         options.overlay(&body.options, true);
         let user = User {
             id,

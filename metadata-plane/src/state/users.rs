@@ -1,8 +1,7 @@
 //! The users and personal access tokens of the replicated state. Indexes find a user by name and a
 //! token by hash for logins, and list tokens by expiry for their deletion.
 //!
-//! Here "token" always means an access token, of which the state keeps only a hash. An `Identifier`
-//! is the id or the name by which a request refers to a user.
+//! Here "token" always means an access token, of which the state keeps only a hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 

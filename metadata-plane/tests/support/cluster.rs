@@ -1,4 +1,4 @@
-//! Nodes joined by queues: each a plane over an honest disk in memory.
+//! A cluster of planes, connected by queues, each with a disk in memory.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -164,14 +164,14 @@ impl Cluster {
         self.take(index, outputs);
     }
 
-    /// Stops a node; what its disk was not told to keep is lost.
+    /// Stops a node, which loses its unsynced writes.
     pub fn crash(&mut self, index: usize) {
         self.nodes[index].plane = None;
         self.nodes[index].inbox.clear();
         self.nodes[index].disk.crash_losing_all();
     }
 
-    /// Stops a node; of what its disk was not told to keep, chance decides.
+    /// Stops a node, which loses a random part of its unsynced writes.
     pub fn crash_by_chance(&mut self, index: usize, prng: &mut Prng) {
         self.nodes[index].plane = None;
         self.nodes[index].inbox.clear();
@@ -193,7 +193,7 @@ impl Cluster {
         self.nodes[index].disk = MemoryDisk::new();
     }
 
-    /// Carries out what a node said.
+    /// Executes a node's outputs.
     pub fn take(&mut self, index: usize, outputs: Vec<Output>) {
         for output in outputs {
             match output {
@@ -484,8 +484,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// The frame after preflight at a node.
-    /// As a host submits it.
+    /// Returns the frame that a host submits after preflight at a node.
     pub fn frame(&self, plane: &MetadataPlane) -> FrameBuffer {
         let caller = Caller {
             user_id: Some(0),

@@ -76,8 +76,8 @@ impl CommitPoint {
         self.applied.header = None;
     }
 
-    /// Records that the state of the plane, the application above the replica, is the result of
-    /// `applied`, although the ops were not applied one by one.
+    /// Records that the plane's state is the result of `applied`, although the ops were not applied
+    /// one by one.
     pub(crate) fn install(&mut self, applied: Applied) {
         self.applied = applied;
     }

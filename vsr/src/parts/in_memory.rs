@@ -11,13 +11,9 @@
 //! ops that its position covers, so the highest position in any quorum of members covers every
 //! committed op.
 //!
-//! A replica is *detached* while the state of its plane, the application above it, is not the
-//! result of its log: the group has continued without ops that it applied, or it is unknown which
-//! ops produced that state. It then accepts no prepare until the primary's state is installed.
-//!
-//! `Applied` is the highest applied op with its identity, and `Views` has the replica's current
-//! view and the head with which it started. *Answers* are those of peers to a query for their
-//! positions.
+//! A replica is *detached* while its plane's state is not the result of its log: the group has
+//! continued without ops that it applied, or it is unknown which ops produced that state. It then
+//! accepts no prepare until the primary's state is installed.
 
 use biplane_wire::{Op, ReplicaId, View};
 

@@ -3,10 +3,6 @@
 //!
 //! Nothing here affects safety. A peer that is down makes an ordinary view change start early, and
 //! a slow one makes the primary send a prepare to more replicas than the ring needs.
-//!
-//! To *bypass* a slow backup is to send a prepare also directly to the replica after it. That costs
-//! a second copy, so it is decided separately for small and large prepares (`SizeClass`). A backup
-//! is *unreliable* if all prepares bypass it, until it acknowledges in time again.
 
 use biplane_wire::{ReplicaId, View};
 
@@ -113,10 +109,6 @@ impl Peers {
     /// Returns the ticks until as many as `backups` backups have acknowledged a prepare of this
     /// replica, on its current routes. If too few backups are reliable, any of them may be needed,
     /// so it returns the delay of the slowest.
-    ///
-    /// `delays` has the host's measurements: for each peer the `straight` round trip and the extra
-    /// time if it is `relayed`, or else one round trip for all peers (`live`). Its `silent` peers
-    /// are those from which nothing arrives.
     pub(crate) fn quorum_delay(&self, backups: u8, delays: &Delays) -> u32 {
         let unreliable = self.bypass.unreliable().union(delays.silent);
         let mut hops = self.next_hops(self.own, SizeClass::Large).peekable();

@@ -2,9 +2,7 @@
 //! request a write or retry a failed one. A replica may send the frames of a view only after that
 //! view is durable, so it consults this state before it sends them.
 //!
-//! To *persist* is to write the superblock. A *truncation* removes the journal's entries from an op
-//! on. The *plane*, the application above the replica, may also write the superblock, as for a
-//! checkpoint.
+//! To *persist* is to write the superblock. The plane may also write it, as for a checkpoint.
 
 use biplane_wire::{Op, View};
 

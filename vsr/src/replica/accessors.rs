@@ -1,8 +1,6 @@
 //! Lets the caller read a replica's state. This file also has the calls with which a host of many
 //! groups skips idle ticks, and spreads out heartbeats and elections so that they do not all come
 //! at once.
-//!
-//! A replica *halts* when it cannot continue safely, and then ignores all input.
 
 use biplane_wire::{Checksum, Op, ReplicaId, View, prefetch};
 
@@ -199,8 +197,7 @@ impl Replica {
         self.timers.skip(count);
     }
 
-    /// Returns a copy of the status and all counters. The "view" in `StatusView` is not a view of
-    /// the protocol.
+    /// Returns a copy of the status and all counters.
     #[must_use]
     #[inline]
     pub fn status(&self) -> StatusView {
@@ -215,10 +212,7 @@ impl Replica {
             commit_max: self.commit_max(),
             primary: self.primary(),
             is_primary: self.is_primary(),
-            // A replica has *ceded* its role while it has not been Normal since its start.
             ceded: self.views.head_at_view_start().is_none(),
-            // This op must commit before the state recovered at the start may answer clients. It is
-            // unrelated to the barrier frame.
             recovery_barrier: self.recovered_head,
             transfer_stage: self.transfer_stage,
             prepares_in_flight: self.role.primary().map_or(0, |it| it.pipeline.len()),

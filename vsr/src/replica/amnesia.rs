@@ -5,15 +5,6 @@
 //! again only once it is refilled. Meanwhile its caller keeps an *amnesia marker* on disk, so that
 //! a restart does not end the recovery. If the whole group turns out to be empty, the replica has a
 //! `JoinMode` instead of a refill. [`crate::role::amnesia`] has an example.
-//!
-//! The `JoinMode` is to start in view 0 (`FirstView`), to begin an `Election`, or to `Probe`.
-//! `FirstBoot` says when empty replicas may conclude that their group is new. After its query a
-//! replica *follows* (`is_following`): it probes for a primary and becomes its backup.
-//! `quorums.nack` is the number of replicas that must nack an op before it may be discarded.
-//!
-//! The `Plane` trait is the application that the replica serves: the metadata plane, or one
-//! partition. `controls` has the caller's settings and commands. `finish_call` ends each call, and
-//! sends the messages that have become allowed. A `halted` replica has stopped after a fatal error.
 
 use biplane_wire::{
     Command, Message, Op, RepairRangeReplyHeader, ReplicaId, RequestPreparesHeader,
@@ -34,9 +25,8 @@ use crate::timeout::TimerName;
 use crate::unready::Unready;
 
 impl Replica {
-    /// Like [`Replica::open`] with [`crate::Start::Used`], the start of a group that has run here
-    /// before, for a replica that may have lost its durable state. `extent` is how far the plane's
-    /// state reaches, or 0 if it has none.
+    /// Like [`Replica::open`] with [`crate::Start::Used`], for a replica that may have lost its
+    /// durable state. `extent` is how far the plane's state reaches, or 0 if it has none.
     ///
     /// The caller writes a durable marker and calls [`Replica::amnesia_marked`]. It passes frames
     /// to [`Replica::answer_query`] and [`Replica::take_answer`]. When [`Replica::is_refilled`] is
@@ -129,7 +119,6 @@ impl Replica {
                 .is_none_or(|entry| entry.is_durable())
         };
         !self.is_transferring()
-            // The state is partial if the plane lacks part of what the applied ops produced.
             && !self.controls.has_partial_state
             && !self.is_detached()
             && self.view_is_durable()
@@ -209,10 +198,9 @@ impl Replica {
         if PeerQuery::is_for_positions(request) {
             standing.position = Some(self.position());
             let asker = request.frame.replica();
-            // `in_memory` has the election state of a replica whose log is only in memory.
             standing.view = match &self.in_memory {
-                // The asker is *outranked* if another peer has a higher position. Keep it from
-                // counting this answer: it counts only answers from its own view, and no election
+                // Another peer has a higher position than the asker, so keep the asker from
+                // counting this answer. It counts only answers from its own view, and no election
                 // is in view 0.
                 Some(log) if log.is_outranked(asker, self.timers.now()) => View(0),
                 _ => self.superblock.durable().view,

@@ -4,19 +4,6 @@
 //!
 //! The primary uses the same code to forward and acknowledge its own prepares, and to handle
 //! completed appends.
-//!
-//! - A handler returns `Handled`. Its error, `Ignored`, says why the input had no effect. `Gap`
-//!   means that earlier ops are missing, and `Unchained` that the prepare does not fit the hash
-//!   chain.
-//! - The *repair window* is the ops that are close enough to the applied op to enter the log.
-//! - An entry's `Trust` says whether it is verified, and its `Storage` whether it is still being
-//!   written. An *evicted* entry was applied, and then dropped from the log in memory.
-//! - `config.forward` says whether a prepare is forwarded `Immediately`, or only once it is
-//!   durable.
-//! - A replica whose log is in memory acknowledges only ops up to its position, which
-//!   `position_covers` checks.
-//! - `view_log_header` returns the header that the merged log or the adopted `StartView` has at an
-//!   op.
 
 use biplane_wire::{Checksum, CommitHeader, Message, Op, PrepareHeader, prepare};
 
@@ -41,7 +28,6 @@ impl Replica {
     ) -> Handled {
         let header = message.header::<PrepareHeader>();
         self.check_frame_ids(&header.frame, header.group())?;
-        // `verify_ingest` verifies the checksums of a received prepare's header and body.
         if prepare::verify_ingest(header, message.body()).is_err() {
             return Err(Ignored::Corrupt);
         }
@@ -100,8 +86,6 @@ impl Replica {
             return Err(Ignored::Gap);
         }
         self.check_timestamp(header)?;
-        // The plane may refuse the prepare. `Live` tells it that this is the next op from the
-        // primary, and not one that fills a hole.
         if let Err(reason) = cx.plane.accept(&message, Source::Live) {
             tracing::warn!(group = %self.config.group, op = op.0, reason, "prepare refused");
             return Err(Ignored::Plane);
@@ -186,8 +170,7 @@ impl Replica {
             if has_parent(header, stored.frame.checksum()) {
                 return Ok(());
             }
-            // Two prepares of one view that do not chain are a fork. A metadata replica then
-            // *halts*: it ignores all further input.
+            // Two prepares of one view that do not chain are a fork. A metadata replica then halts.
             if stored.frame.view() == header.frame.view() && self.config.halt_on_fork {
                 self.halt(HaltReason::ForkedLog { op: header.op() }, cx);
             }
@@ -284,9 +267,8 @@ impl Replica {
         }
     }
 
-    /// Acknowledges the ops that have become durable, in order; `acknowledged.through()` is how far
-    /// it has come. An acknowledgement promises that the replica also has every op between the
-    /// commit point and the acknowledged one.
+    /// Acknowledges the ops that have become durable, in order. An acknowledgement promises that
+    /// the replica also has every op between the commit point and the acknowledged one.
     pub(super) fn acknowledge_durable<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
         if !self.is_normal() || self.acknowledged.through() >= self.op_head {
             return;
@@ -463,13 +445,12 @@ impl Replica {
         true
     }
 
-    /// Handles `Commit`, the primary's heartbeat, which restarts the heartbeat timer and carries
-    /// the commit point (chapter 03 section 6.8).
+    /// Handles the primary's heartbeat, which restarts the heartbeat timer and carries the commit
+    /// point (chapter 03 section 6.8).
     pub(super) fn on_commit(&mut self, header: &CommitHeader) -> Handled {
         self.check_sender(&header.frame, header.group())?;
         let view = header.frame.view();
         let is_from_primary = header.frame.replica() == view.primary(self.config.replica_count);
-        // The view number may name this replica as primary whatever its status is.
         if self.is_primary_by_view_number() {
             if view > self.view() {
                 self.views.record_later_view(view);

@@ -6,10 +6,6 @@
 //! is above the recorded one. Below the commit point it may have entries left over from older
 //! views. There the hash chain shows which prepares were committed. An entry that was not verified
 //! when it was written has the reserved view `VIEW_UNVERIFIED`.
-//!
-//! `Boot` is the recovered state. Its `Start` is `Fresh` if the group has never run on this node,
-//! `Used` if it has, and `Single` in a cluster of one node. An entry's `Trust` says whether it is
-//! verified, suspect or stray; *sure* in a name means verified.
 
 use biplane_wire::{Message, Op, View};
 
@@ -68,8 +64,6 @@ impl Replica {
                 replica.views.raise(view);
                 replica.start_normal();
             }
-            // `await_transfer` demands a state transfer before any acknowledgement. `view_floor` is
-            // the view in which the group was created.
             Start::Used {
                 await_transfer,
                 view_floor,
@@ -94,7 +88,6 @@ impl Replica {
             quorums: quorums(config.replica_count),
             role: Role::Recovering {
                 probe: Probe::new(&config, boot.view),
-                // Only an amnesic replica has this state.
                 amnesia: None,
             },
             views: Views::new(boot),
@@ -107,21 +100,17 @@ impl Replica {
             log,
             op_head,
             last_timestamp,
-            // This will have the headers of an adopted `StartView`.
             adoption: Adoption::default(),
             commit: CommitPoint::new(boot),
             acknowledged: Acknowledged::default(),
             recovered_head: Op::ZERO,
-            // Only a replica whose log is kept in memory has this state.
             in_memory: None,
             peers: Peers::new(&config),
             heartbeat: Heartbeat::default(),
-            // These are the caller's settings and commands, which apply in every role.
             controls: Controls::default(),
             transfer_stage: TransferStage::Idle,
             timers: TimerSet::new(config.timers.intervals()),
             prng: Prng::new(config.seed),
-            // A replica halts after a fatal error. It also counts the inputs that it ignores.
             halted: None,
             ignored: IgnoredCounts::new(),
             config,
@@ -319,7 +308,6 @@ impl Replica {
             self.role = Role::Primary(Primary::new(&self.config.limits));
             self.timers.start(TimerName::SendHeartbeat);
         } else {
-            // The replica becomes a backup.
             self.role.follow();
             self.timers.start(TimerName::HeartbeatTimeout);
         }
@@ -337,7 +325,6 @@ impl Replica {
             self.recovered_head = self.op_head;
         }
         if await_transfer {
-            // In this stage a transfer is needed, and no peer has offered its state yet.
             self.transfer_stage = TransferStage::AwaitingTarget;
         }
         self.timers.start(TimerName::Probe);

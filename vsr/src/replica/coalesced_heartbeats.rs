@@ -6,10 +6,8 @@
 //! postponed only once, so a backup that receives no heartbeat still starts a view change in the
 //! end.
 //!
-//! A primary is *long idle* once it has sent several heartbeats at `commit_idle`, the heartbeat
-//! interval of an idle group. `timers.heartbeat` is the backups' timeout. `has_seen_later_view`
-//! says that the replica has ignored a frame of a higher view than its own. It then probes for that
-//! view when its heartbeat timer or timeout expires, so neither is postponed.
+//! A replica that has seen a later view probes for it when its heartbeat timer or timeout expires,
+//! so neither is postponed then.
 
 use super::Replica;
 use crate::timeout::TimerName;

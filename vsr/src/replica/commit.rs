@@ -4,11 +4,6 @@
 //! The caller raises `commit_min` by one for each op that it applies. `commit_min` skips ahead to
 //! an op called the *floor* when transferred state, or data that the disk already has, replaces a
 //! range of ops.
-//!
-//! The *view's log* is the merged log on a primary-elect, and otherwise the headers that the
-//! replica has adopted from a `StartView`. `view_log_header` looks an op up in it. `adoption` keeps
-//! those adopted headers. An entry's `Trust` says whether it is verified, and an *evicted* entry is
-//! an applied one that was dropped from the log in memory.
 
 use biplane_wire::{Checksum, Message, Op};
 
@@ -31,7 +26,6 @@ impl Replica {
         if self.commit_min() >= self.commit_max() || self.halted.is_some() {
             return None;
         }
-        // The deliberate bug `SuspectApplied` applies an entry that is not verified.
         match self.log.entry(self.commit_min().next()) {
             Some(stored) if stored.trust == Trust::Verified || mutated!(SuspectApplied) => {
                 Some(&stored.message)
@@ -135,7 +129,6 @@ impl Replica {
             self.truncate_unchained_above_floor(&mut cx);
             self.extend_head();
         }
-        // Like every call, this ends by sending the frames and writes that have become possible.
         self.finish_call(&mut cx);
     }
 
@@ -186,8 +179,7 @@ impl Replica {
             .release_if_fetched(&self.log, self.commit_min());
     }
 
-    /// Handles the caller's confirmation that the journal has been truncated at `from`. The error
-    /// says that the confirmation was ignored, because it is stale.
+    /// Handles the caller's confirmation that the journal has been truncated at `from`.
     pub(super) fn on_truncated(&mut self, from: Op) -> Handled {
         if self.superblock.truncation_done(from) {
             Ok(())

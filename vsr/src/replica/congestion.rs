@@ -5,8 +5,8 @@
 //! election would ever end. The metadata group does not need this, because its frames bypass the
 //! queue.
 //!
-//! `Delays` has the host's measurements of the links. A link's *congestion delay* is the round trip
-//! of such a message in ticks while the link is congested, and otherwise 0.
+//! A link's *congestion delay* is the round trip of such a message in ticks while the link is
+//! congested, and otherwise 0.
 
 use super::Replica;
 use crate::delays::Delays;
@@ -38,8 +38,8 @@ impl Replica {
 
     /// Returns the round trip time on the congested links that a timer depends on in this role.
     fn congested_round_trip(&self, timer: TimerName, delays: &Delays) -> u16 {
-        // `quorum_of` returns the longest delay among the fastest of these peers that form a view
-        // change quorum with this replica.
+        // The longest delay among the fastest of these peers that form a view change quorum with
+        // this replica.
         let quorum_of = |peers| delays.congestion_delay_among(peers, self.quorums.view_change - 1);
         let reachable = self.peers.reachable();
         let all = self.config.replica_count;
@@ -54,7 +54,6 @@ impl Replica {
             Role::Recovering { .. } => delays
                 .congestion_delay(self.primary())
                 .max(quorum_of(reachable)),
-            // A quorum has lost its links to the primary-elect, so waiting for it is pointless.
             Role::ViewChange(_) if self.peers.is_down_for_quorum(self.primary()) => 0,
             // Every replica has failed as primary-elect, so the fastest quorum may lack an op that
             // a slower replica has.

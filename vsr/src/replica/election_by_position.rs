@@ -37,12 +37,6 @@
 //! member ranks its peers' positions while it waits, and its answer then does not count for an
 //! *outranked* peer: one that ranks below another.
 //!
-//! `in_memory` is the state that only a replica with its log in memory has. A `Standing` is a
-//! peer's answer; it has *durable views* if the peer is not amnesic. Logs have *forked* if they
-//! have different ops at the same number. The timer `view_change_status` is the view change
-//! timeout, and `request_start_view` is the probe interval. `hash_chain_end` is the last op that
-//! chains to the applied one.
-//!
 //! # Invariants
 //!
 //! The tests are in `vsr/tests/positions.rs`, unless another file is named.
@@ -213,7 +207,7 @@ impl Replica {
         }
     }
 
-    /// Converts a peer's answer to a `Candidate`, an entry of the census.
+    /// Converts a peer's answer to an entry of the census.
     fn candidate(
         &self,
         header: &StateTransferTargetHeader,
@@ -288,8 +282,8 @@ impl Replica {
         };
         // An amnesic replica has nothing to contribute, so it is not waited for.
         let missing = others(|it| it.is_in_view || it.is_amnesic);
-        // A nack quorum, the number of nacks that discard an op, intersects every replication
-        // quorum. So one of these members has every committed op.
+        // A nack quorum intersects every replication quorum, so one of these members has every
+        // committed op.
         let has_members =
             counted.iter().filter(|it| it.is_member).count() >= self.quorums.nack.into();
         let may_lead = if !has_members {
@@ -390,9 +384,8 @@ impl Replica {
             .log
             .header(head)
             .map_or(Op::ZERO, PrepareHeader::commit);
-        // The uncommitted ops must fit the pipeline, whose capacity is `prepare_queue`, with space
-        // left for the offset jump that follows a loss. The oldest ops that do not fit count as
-        // committed.
+        // The uncommitted ops must fit the pipeline, with space left for the offset jump that
+        // follows a loss. The oldest ops that do not fit count as committed.
         let slots = self.config.limits.prepare_queue - u16::from(outcome.may_have_lost);
         let beyond_queue = head.0.saturating_sub(slots.into());
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));

@@ -3,9 +3,7 @@
 //! A restarted blank replica must assume that it lost data as soon as a peer is a member or has a
 //! log. Without these calls, such a cluster could be left with too few members to elect a primary.
 //!
-//! A replica is *empty* if it has neither log nor state. A blank replica starts as amnesic, and
-//! `Amnesia` is what an amnesic replica keeps track of. The *first primary*, or *founder*, is
-//! replica 0, which leads the first view.
+//! The *first primary*, or *founder*, is replica 0, which leads the first view.
 
 use biplane_wire::{Op, ReplicaId, View};
 
@@ -63,7 +61,6 @@ impl Replica {
             && self.commit_max() == Op::ZERO
             && head.is_some_and(|header| header.commit() == Op::ZERO)
             && self.verified_durable_head() == self.op_head;
-        // A halted replica has stopped after a fatal error.
         if !is_first_primary || self.is_normal() || self.halted.is_some() {
             return;
         }
@@ -76,7 +73,6 @@ impl Replica {
         // merge.
         self.elect_after_probing(view, &mut cx);
         self.elect_with_own_log(self.op_head, &mut cx);
-        // Every call ends by sending the frames and writes that have become possible.
         self.finish_call(&mut cx);
     }
 }

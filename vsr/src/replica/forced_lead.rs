@@ -9,11 +9,6 @@
 //! on that peer. But every replica may know of a commit that none of them can read any more. So a
 //! replica that has refused reports only the commits that it can supply, and follows a new primary
 //! that has those. The last replica in the operator's round then leads, or names one that has more.
-//!
-//! `controls` has what the caller has set on the replica. Its `accepts_loss` says that a forced
-//! lead was refused here and the group has had no primary since. Its `has_partial_state` says that
-//! the plane lacks part of the applied state, as after an interrupted install. `in_memory` is set
-//! if the log is only in memory.
 
 use biplane_wire::{GroupId, Op, StartViewHeader, StateTransferTargetHeader, View};
 
@@ -23,8 +18,7 @@ use crate::parts::in_memory::ElectedByPosition;
 use crate::peer_query::PeerQuery;
 use crate::plane::Plane;
 
-/// The number of view change timeouts (`view_change_status`) for which the group may still find a
-/// primary by itself.
+/// The number of view change timeouts for which the group may still find a primary by itself.
 const WAIT_TIMEOUTS: u64 = 2;
 
 /// A pending operator command to lead.
@@ -36,8 +30,7 @@ pub(super) struct ForcedLead {
 }
 
 impl ForcedLead {
-    /// Records a peer's answer to the peer query. The answer arrives in a `StateTransferTarget`
-    /// frame, and `standing` is the status that it reports.
+    /// Records a peer's answer to the peer query.
     pub(super) fn on_answer(&mut self, config: &Config, header: &StateTransferTargetHeader) {
         if let Some(standing) = self.query.read(config, header) {
             self.query.note(header.frame.replica(), standing);
@@ -80,7 +73,6 @@ impl Replica {
             return false;
         };
         let answered = forced.query.answered();
-        // `silent` here means the connected peers that have not answered yet.
         let silent = self.peers.reachable().minus(answered);
         if !silent.is_empty() || answered.len() + 1 < self.quorums.replication {
             for to in silent.iter() {
@@ -90,7 +82,6 @@ impl Replica {
             return false;
         }
         let voters = forced.query.members() + u8::from(self.is_member());
-        // A failed round means that every replica was primary-elect once, without success.
         let may_elect = voters >= self.quorums.view_change && self.failed_round().is_none();
         if may_elect
             || forced.query.answers().any(|peer| peer.is_normal)
@@ -175,7 +166,7 @@ impl Replica {
     }
 
     /// Returns the end of the unbroken run of verified and durable ops above the applied op, at
-    /// most the pipeline's capacity (`prepare_queue`) above the commit point.
+    /// most the pipeline's capacity above the commit point.
     pub(super) fn verified_durable_head(&self) -> Op {
         let most = Op(self.commit_max().0 + u64::from(self.config.limits.prepare_queue));
         let mut head = self.commit_min();
@@ -196,8 +187,6 @@ impl Replica {
         self.enter_view_change(view, cx);
         if self.in_memory.is_some() {
             // The outcome is that of an election by position in which not all replicas answered.
-            // `has_new_base` is set later, if the state has no position and the replica must invent
-            // an applied op, a *base*, for it.
             let outcome = ElectedByPosition {
                 may_have_lost: true,
                 was_complete: false,

@@ -9,11 +9,8 @@
 //! the others into one view change after another. It only stops its heartbeats, and the others
 //! elect a primary without it.
 //!
-//! Here the pipeline *drains* when its ops commit. A replica has its *turn* when the view number
-//! names it as primary, and it `leads` once it acts as that primary. `controls` is the state that
-//! the caller sets. `reachable` are the connected peers, and `connected` also includes this
-//! replica. `timers.commit` in the configuration is the heartbeat interval. `finish_call` sends the
-//! frames that have become possible.
+//! The pipeline *drains* when its ops commit. A replica has its *turn* when the view number names
+//! it as primary.
 
 use biplane_wire::{Op, ReplicaId, View};
 

@@ -3,12 +3,6 @@
 //!
 //! A crash loses such a log, so these replicas need extra checks before they acknowledge an op or
 //! adopt a `StartView`. The state for that is `InMemory`, which a replica with a durable log lacks.
-//!
-//! `Plane` is the trait of the application that the replica serves, so "the plane" is one partition
-//! here. `Applied` is the last applied op with its identity and header, and `commit.install` sets
-//! it without applying any op. An `Adoption` has the headers of a `StartView`. `head_at_view_start`
-//! is the head with which the log view began, and is `None` until the replica has entered a view
-//! since its boot.
 
 use biplane_wire::{Message, Op, PrepareHeader, StartViewHeader, View};
 
@@ -159,7 +153,6 @@ impl Replica {
             if was_primary {
                 self.enter_view_change(self.view().next(), &mut cx);
             }
-            // Send the messages and request the superblock write that the change calls for.
             self.finish_call(&mut cx);
         }
     }

@@ -21,17 +21,13 @@ impl Replica {
         self.check_log();
         let limits = &self.config.limits;
         match &self.role {
-            // A halted primary has stopped after a fatal error, so its pipeline is not checked.
             Role::Primary(primary) if self.halted.is_none() => self.check_primary(primary),
             Role::Backup { backup, .. } => {
-                // Early prepares are those that a backup buffers because an op before them is
-                // missing.
                 assert!(backup.early_prepares.len() <= usize::from(limits.early_prepares));
                 assert!(backup.early_prepares.bytes() <= limits.early_bytes);
             }
             _ => {}
         }
-        // `request_queue` limits the requests that wait for space in the pipeline.
         assert!(self.requests_queued() <= usize::from(limits.request_queue));
         if let Some(elect) = self.role.primary_elect() {
             assert!(
@@ -70,8 +66,6 @@ impl Replica {
             "applied ops are part of the log"
         );
         assert!(self.is_member() || !self.leads(), "a primary is a member");
-        // `leads` says that the replica acts as primary, and `is_primary_by_view_number` only that
-        // the view names it.
         if self.is_normal() {
             assert!(
                 self.views.log_view() == self.view(),
@@ -84,8 +78,7 @@ impl Replica {
         }
     }
 
-    /// Checks that the entries belong to this cluster, ascend, and chain where they are verified
-    /// ("sure"). An entry's `trust` says whether it is verified.
+    /// Checks that the entries belong to this cluster, ascend, and chain where they are verified.
     fn check_log(&self) {
         let entries: Vec<_> = self
             .log
@@ -128,7 +121,7 @@ impl Replica {
     }
 
     /// Checks that a primary has all its unapplied ops, and that the uncommitted ones are in the
-    /// pipeline, whose capacity is `prepare_queue`.
+    /// pipeline.
     fn check_primary(&self, primary: &Primary) {
         assert!(
             self.commit_max() <= self.op_head,

@@ -5,11 +5,6 @@
 //! on disk first. The callers have already checked those conditions. So a failed assertion is a
 //! bug, and stops the replica before it can make a false promise to its peers.
 //!
-//! `config.forward` says whether a prepare may be sent on `Immediately`, or only after it is
-//! durable here (`AfterDurable`). A heartbeat is a `Commit` frame. A replica `leads` if it acts as
-//! the primary of its view, has an `Election` during a view change, and is `halted` after a fatal
-//! error.
-//!
 //! In the assertions, "members" are the group's replicas, "silent" means sending nothing, a "held"
 //! op is one that the log has, and an "evicted" op has been dropped from the log in memory.
 
@@ -65,7 +60,7 @@ impl Replica {
 
     /// Sends a prepare to the next connected replica of the ring, unless that is the primary. The
     /// primary also sends it past each slow backup; which ones count as slow depends on whether the
-    /// prepare is small or large (`SizeClass`).
+    /// prepare is small or large.
     pub(super) fn forward_prepare(&self, prepare: &Message, out: &mut Vec<Output>) {
         self.assert_prepare_may_leave(prepare);
         for next in self.peers.next_hops(self.primary(), SizeClass::of(prepare)) {

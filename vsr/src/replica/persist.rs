@@ -4,16 +4,6 @@
 //! Only sending waits. The replica rebuilds queues, truncates entries and applies ops while the
 //! write is in progress. It may be in another view or role when the write completes, so the pending
 //! messages are stored in the role and dropped with it.
-//!
-//! A *record* here is the content of the superblock: the view, the log view and a commit point.
-//! `adoption` tracks the log of an adopted `StartView` until all its uncommitted prepares are here.
-//! `acknowledged` tracks how far the replica has acknowledged its log, and which commit point the
-//! superblock needs to cover the holes below that. `Handled` is the result of a handler, whose
-//! error says why the input had no effect.
-//!
-//! Each mutation breaks one rule: `ViewBeforeRecord` sends before the view is durable,
-//! `LogViewBeforeBodies` records an adopted log view before its prepares are here, and
-//! `NoPersistRetry` does not repeat a failed write.
 
 use biplane_wire::Op;
 

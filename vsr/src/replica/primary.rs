@@ -2,19 +2,7 @@
 //! acknowledgements, retransmits lost prepares and sends heartbeats (chapter 03 sections 6.1, 6.2,
 //! 6.6, 6.7, 6.8).
 //!
-//! - To *promote* a queued request is to turn it into a prepare, if the plane agrees.
-//! - To *bypass* a slow backup is to also send prepares directly to its successor in the ring. A
-//!   prepare is `SizeClass::Small` if a second copy of it is cheap.
-//! - `leads` says that the replica acts as its view's primary, and `is_primary` that it also
-//!   accepts requests. It is `halted` once it has stopped after a fatal error.
-//! - `controls` has the caller's settings and commands.
-//! - `finish_call` ends every call: it requests the superblock write, and sends the messages that
-//!   are now allowed.
-//! - A handler returns `Handled`, whose error (`Ignored`) says why the frame had no effect.
-//!
-//! The mutations here take timestamps from the clock alone (`TimestampUnordered`), count
-//! acknowledgements of an older view (`StaleAcknowledgement`), and turn off retransmissions or
-//! heartbeats (`NoRetransmission`, `NoHeartbeat`).
+//! To *promote* a queued request is to turn it into a prepare, if the plane agrees.
 
 use biplane_wire::{
     Checksum, Command, FrameBuffer, Op, Operation, PrepareHeader, PrepareOkHeader, ReplicaId,
@@ -35,9 +23,9 @@ use crate::status::Ignored;
 use crate::timeout::TimerName;
 
 impl Replica {
-    /// Submits a client request. `request` has the body to replicate, and a `RoutedRequestHeader`:
-    /// a client's request header with the group added. Its client, user, operation, request number,
-    /// request checksum and release are final. `token` comes back with the outcome of the request.
+    /// Submits a client request. `request` has the body to replicate, and a `RoutedRequestHeader`.
+    /// Its client, user, operation, request number, request checksum and release are final. `token`
+    /// comes back with the outcome of the request.
     pub fn admit<P: Plane>(
         &mut self,
         request: FrameBuffer,
@@ -302,8 +290,6 @@ impl Replica {
     /// before each tick that it does not skip, and skips no tick while a primary has uncommitted
     /// ops.
     pub fn heed_delays(&mut self, delays: &Delays, out: &mut Vec<Output>) {
-        // `awaited` are the peers whose data folders are newer than this node's, which may be an
-        // old copy. The first election after a start waits for them.
         self.views.set_peers_with_newer_data(delays.awaited);
         let opened = self.peers.set_shortcuts(delays.shortcuts);
         if self.timers.is_running(TimerName::RetransmitPrepares) {
@@ -319,7 +305,6 @@ impl Replica {
             // it, so their absence proves nothing.
             self.timers.suppress_next_tick(TimerName::HeartbeatTimeout);
         }
-        // Congestion means that even small control frames wait in the queue of some link.
         if delays.is_congested() && !self.config.group.is_metadata() {
             self.delay_timers_for_congestion(delays);
         }
@@ -343,8 +328,7 @@ impl Replica {
         let Some(acknowledged) = self.in_flight(op).map(|oldest| oldest.acknowledged) else {
             return;
         };
-        // Without its own acknowledgement the primary waits for its disk, not for a backup. So
-        // `is_stalled` here means that a backup holds up a small prepare.
+        // Without its own acknowledgement the primary waits for its disk, not for a backup.
         let is_stalled = acknowledged.contains(self.config.replica) && is_small(self, op);
         if is_stalled
             && self.may_retransmit()

@@ -5,10 +5,6 @@
 //! A probing replica acknowledges nothing until a primary answers. If none does, all replicas may
 //! have restarted at once, so it starts a view change with the log that it has. It does that when
 //! its probes have timed out, or as soon as all peers probe too.
-//!
-//! `transition!` logs a change of role. A handler returns `Handled`, whose error says why the input
-//! was ignored. A role's `amnesia` is set if the replica is amnesic. `is_primary_by_view_number`
-//! says that the view names this replica as primary, whatever its status.
 
 use biplane_wire::{FramePrefix, GroupId, ReplicaId, RequestStartViewHeader, View};
 
@@ -110,8 +106,7 @@ impl Replica {
 
     /// Starts a view change with the replica's own log, because no primary has answered.
     pub(super) fn elect_after_probing<P>(&mut self, view: View, cx: &mut Context<'_, P>) {
-        // In the stage `AwaitingTarget`, no peer has offered its state yet, so the replica gives up
-        // the state transfer.
+        // No peer has offered its state yet, so the replica gives up the state transfer.
         if self.transfer_stage == TransferStage::AwaitingTarget {
             self.abandon_transfer(cx);
         }

@@ -6,20 +6,8 @@
 //! confirmed nor refuted stays as a suspect: it may be the only copy of a committed op, and it may
 //! be wrong.
 //!
-//! - An entry's `Trust` is verified, suspect, stray or `FromPeer`: a peer has sent it, but the hash
-//!   chain does not connect it to a verified entry yet.
-//! - `forward_due` says that an entry must still be forwarded along the ring. `acknowledge_due`
-//!   says that it was retransmitted during its write, and is acknowledged once it is durable.
-//! - `target_head` is the head of the merged log on a primary-elect, and otherwise the own head.
-//! - `adoption` has the headers of the last adopted `StartView`.
-//! - `in_memory` tracks the position of a log that is only in memory.
-//! - *Recorded* means durable in the superblock.
-//! - The *view's log* is the merged log on a primary-elect, and otherwise the log of the adopted
-//!   `StartView`. The view *lists* the ops whose headers it has supplied.
-//! - `Plane` is the trait of the application that the replica serves: the metadata plane, or one
-//!   partition. It *accepts* a prepare if its checks let the prepare enter the log.
-//! - An entry's `Storage` says whether it needs only memory, is being written, or is on disk.
-//! - `acknowledged` tracks how far the replica has acknowledged its log.
+//! The *view's log* is the merged log on a primary-elect, and otherwise the log of the adopted
+//! `StartView`. The view *lists* the ops whose headers it has supplied.
 
 use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
@@ -61,7 +49,6 @@ impl Replica {
         }
         let stored = PrepareEntry {
             message,
-            // This number orders the writes to the journal.
             append_number: self
                 .acknowledged
                 .next_append_number(durability == Durability::Disk),
@@ -153,7 +140,6 @@ impl Replica {
             let op = stored.header().op();
             let is_right = stored.trust == Trust::Verified && op <= self.target_head();
             let is_uncertain = uncertain.contains(&op);
-            // `Restored` tells the plane that a truncation has just removed this prepare.
             let goes_back = (is_right || is_uncertain)
                 && cx.plane.accept(&stored.message, Source::Restored).is_ok();
             let is_kept = goes_back && is_right;
@@ -313,8 +299,6 @@ impl Replica {
             return;
         }
         if let Some(listed) = self.view_log_header(self.commit_min()).copied() {
-            // This only replaces the record of the highest applied op; no state transfer is
-            // involved.
             self.commit.install(Applied {
                 op: self.commit_min(),
                 identity: Some(listed.frame.checksum()),

@@ -4,14 +4,8 @@
 //! A repaired prepare comes from a peer's journal, not from the primary, and its frame does not say
 //! which request it answers. So only its content can prove it right: the adopted or merged log
 //! lists it, it is the parent of a verified prepare, or its op is committed and it chains to a
-//! verified one. An entry's `Trust` says how far it is proven, and a committed prepare that cannot
-//! be proven yet enters the log as `FromPeer`. The *repair window* is the range of ops above the
-//! applied one that the log accepts.
-//!
-//! The *view's log* is that adopted or merged log, and `adoption` keeps the adopted headers. A
-//! `RepairNeed` is a range of missing ops, with the peers to ask (`sources`) if that matters. Its
-//! `NeedKind` says which ops are missing: committed ones (`Gap`), uncommitted ones of the adopted
-//! log (`Suffix`), or those that a primary-elect needs to start its view (`Elect`).
+//! verified one. A committed prepare that cannot be proven yet enters the log as `FromPeer`. The
+//! *repair window* is the range of ops above the applied one that the log accepts.
 
 use biplane_wire::{Checksum, Command, Message, Op, PrepareHeader, ReplicaId, prepare};
 
@@ -30,7 +24,6 @@ impl Replica {
     /// the replica is neither Normal nor a primary-elect that has decided on its log.
     #[must_use]
     pub fn repair_need(&self) -> Option<RepairNeed> {
-        // A halted replica has stopped after a fatal error.
         if self.is_transferring() || self.is_detached() || self.halted.is_some() {
             return None;
         }
@@ -43,7 +36,7 @@ impl Replica {
         }
     }
 
-    /// Returns the ops that a Normal replica lacks. *Follower* here includes the primary.
+    /// Returns the ops that a Normal replica lacks, whether it is a backup or the primary.
     fn need_of_follower(&self) -> Option<RepairNeed> {
         let view = self.view();
         let need = |kind, from, to| RepairNeed {
@@ -53,7 +46,6 @@ impl Replica {
             sources: Vec::new(),
             view,
         };
-        // This deliberate bug keeps the replica from requesting the ops that it lacks.
         if mutated!(GapUnreported) {
             return None;
         }
@@ -171,8 +163,7 @@ impl Replica {
 
     /// Verifies a prepare from a peer's journal and adds it to the log. It arrives as a
     /// `RepairPrepare`, and the caller must have changed its command back to `Prepare`; all other
-    /// checks happen here. The result, `Ingest`, says whether the prepare was added (`Journaled`),
-    /// was already there, or was dropped.
+    /// checks happen here.
     pub fn ingest_repaired<P: Plane>(
         &mut self,
         prepare: Message,
@@ -212,7 +203,6 @@ impl Replica {
         if header.frame.cluster() != self.config.cluster || !is_own_group {
             return Err(IngestRefusal::Corrupt);
         }
-        // This verifies the checksums of the header and the body.
         if prepare::verify_ingest(header, prepare.body()).is_err() {
             return Err(IngestRefusal::Corrupt);
         }
@@ -240,7 +230,6 @@ impl Replica {
     /// Decides whether a repaired prepare enters the log, and with which trust.
     fn decide_trust(&self, header: &PrepareHeader) -> Result<RepairDecision, IngestRefusal> {
         let op = header.op();
-        // The deliberate bug `RepairUnchecked` accepts a repaired prepare without any proof.
         if mutated!(RepairUnchecked) && self.log.entry(op).is_none() {
             return Ok(RepairDecision::Enter(Trust::Verified));
         }
@@ -248,8 +237,6 @@ impl Replica {
             .view_log_header(op)
             .is_some_and(|listed| !has_same_identity(listed, header))
         {
-            // `NotNamed` means that the view's log has another prepare at this op, as here, or that
-            // nothing identifies this one.
             return Err(IngestRefusal::NotNamed);
         }
         let is_here = |stored: &PrepareEntry| {
@@ -278,7 +265,7 @@ impl Replica {
         Ok(RepairDecision::Enter(Trust::FromPeer))
     }
 
-    /// Whether a prepare breaks the hash chain to a verified neighbour, and so is `Unchained`.
+    /// Whether a prepare breaks the hash chain to a verified neighbour.
     fn contradicts_neighbours(&self, header: &PrepareHeader) -> bool {
         let identity = header.frame.checksum();
         let above = self.verified_header_above(header.op());

@@ -17,7 +17,6 @@ impl Replica {
     /// Asks all connected peers for the highest op that the primary-elect lacks, if its identity is
     /// known.
     pub(super) fn ask_by_identity(&mut self, out: &mut Vec<Output>) {
-        // `DoubtedRecordUnserved` is the deliberate bug that turns this kind of repair off.
         let Some(elect) = self
             .role
             .primary_elect()
@@ -62,8 +61,7 @@ impl Replica {
     }
 
     /// Returns the answer to a request whose nonce is the identity of a prepare in the log,
-    /// verified or not. The answer is a `RepairPrepare`, the frame in which repair sends a prepare.
-    /// The caller sends it in place of the ordinary answer.
+    /// verified or not. The caller sends it in place of the ordinary answer.
     #[must_use]
     pub fn answer_by_identity(&self, request: &RequestPreparesHeader) -> Option<Message> {
         let stored = self.log.entry(request.from_op())?;

@@ -4,12 +4,6 @@
 //! The replica takes over the head at once, and fetches missing prepares later. Entries that
 //! contradict the new log are truncated before anything is acknowledged, and the superblock records
 //! the new log view only after the journal has confirmed the truncation.
-//!
-//! An `Adoption` has the headers of the new log. The handler returns `Handled`, whose error
-//! (`Ignored`) says why a message had no effect, and `transition!` logs a change of role. Each
-//! mutation here adopts a message that must be ignored: one that ends below the commit point
-//! (`AdoptsBelowCommit`), a duplicate (`ViewAdoptedAgain`), or one that is older than a prepare in
-//! the log (`OvertakenIsAdopted`).
 
 use biplane_wire::{Op, StartViewHeader, Suffix, SuffixError, Typed};
 
@@ -138,7 +132,6 @@ impl Replica {
         let view = header.frame.view();
         let commit_known = self.commit_max();
         self.leave_role(cx);
-        // The replica becomes a backup.
         self.role.follow();
         if let Some(amnesia) = self.role.amnesia_mut() {
             amnesia.on_adopted(view, header.op());
@@ -150,11 +143,8 @@ impl Replica {
         self.adoption = adoption;
         self.op_head = header.op();
         if self.op_head.0 != 0 {
-            // This is the op that must commit before the state found at boot may answer clients.
             self.recovered_head = self.recovered_head.min(self.op_head);
         }
-        // `reconcile` truncates the entries that contradict the new log, and verifies those that
-        // match it.
         self.reconcile(commit_known, cx);
         // The primary's commit point may be lower than this replica's. It then needs
         // acknowledgements for the ops in between too. No log has more than `PIPELINE_MAX`
@@ -168,8 +158,7 @@ impl Replica {
         self.timers.stop(TimerName::SendHeartbeat);
         self.timers.start(TimerName::HeartbeatTimeout);
         cx.out.push(Output::Role(RoleChange::Backup { view }));
-        // In the stage `AwaitingTarget`, a state transfer is needed and has no provider yet, so it
-        // can begin from this primary.
+        // A state transfer that has no provider yet can begin from this primary.
         if self.transfer_stage == TransferStage::AwaitingTarget {
             let from = header.frame.replica();
             cx.out

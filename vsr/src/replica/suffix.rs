@@ -5,15 +5,6 @@
 //!
 //! The suffix is built from the log each time it is needed. Nothing is cached, so a suffix can
 //! never describe the log from before a truncation.
-//!
-//! `adoption` has the headers of the last adopted `StartView`. `in_memory` is set if the log is
-//! kept only in memory, and `is_log_lost` says that a restart has lost the log of the log view. An
-//! entry's `Trust` says whether it is verified, suspect or stray. Its `Storage` is `Writing` during
-//! the append, and `Memory` if the plane requires no write.
-//!
-//! Each mutation breaks one rule: `HeadlessClaimsView` claims the log view without the header of
-//! the head, `WritingIsPresent` marks a prepare as present while it is being written, and
-//! `DamagedIsDenied` nacks an unreadable entry.
 
 use biplane_wire::{Op, PrepareHeader, SuffixBuilder, View};
 

@@ -2,22 +2,10 @@
 //! (chapter 03 sections 8.1 to 8.6).
 //!
 //! A replica that wants a new view broadcasts `StartViewChange`. Once it has received that from
-//! enough peers, it sends `DoViewChange` with the suffix of its log. The primary-elect merges a
-//! quorum of those, and fetches the prepares that it lacks while it keeps its old log view. Only
-//! then does it become Normal and broadcast the new log in `StartView`.
-//!
-//! Names from other modules:
-//!
-//! - `in_memory` is the position and membership of a replica whose log is only in memory.
-//! - `adoption` has the headers of the last adopted `StartView`, and `Election` is the state of one
-//!   view change. An `elect` is a primary-elect.
-//! - `has_partial_state` says that the plane lacks part of the state that the applied ops produced.
-//! - `recovered_head` is the op that must commit before the state found at boot may answer clients.
-//! - A handler returns `Handled`, whose error (`Ignored`) says why the input had no effect.
-//!   `transition!` logs a change of role.
-//! - The deliberate bugs: with `RecoveringVotes` a restarted replica votes at once, with
-//!   `LogViewAtMerge` a primary-elect raises its log view before it has the whole log, and with
-//!   `SuffixForgotten` a new primary drops the uncommitted ops.
+//! enough peers, it sends its *vote*: a `DoViewChange` with the suffix of its log. The
+//! *primary-elect*, the replica that the new view names as primary, merges a quorum of those, and
+//! fetches the prepares that it lacks while it keeps its old log view. Only then does it become
+//! Normal and broadcast the new log in `StartView`.
 
 use biplane_wire::{DoViewChangeHeader, Op, ReplicaId, StartViewChangeHeader, Suffix, Typed, View};
 
@@ -118,8 +106,7 @@ impl Replica {
 
     /// Cleans up the current role before it is replaced.
     pub(super) fn leave_role<P>(&mut self, cx: &mut Context<'_, P>) {
-        // A replica that is not a member *ranks* its peers by their positions. The result stays
-        // valid for this many ticks.
+        // The ranking of the peers by their positions stays valid for this many ticks.
         let ranking_ticks = self.ranking_ticks();
         if self.is_normal()
             && let Some(in_memory) = &mut self.in_memory
@@ -281,7 +268,6 @@ impl Replica {
         let commit_known = self.commit_max();
         self.commit.raise(merged.commit);
         self.set_elect(PrimaryElect::new(merged, self.commit_min()));
-        // `reconcile` makes the local log agree with the merged one.
         self.reconcile(commit_known, cx);
         if mutated!(LogViewAtMerge) {
             self.views.raise_log_view_to_view();
@@ -324,7 +310,7 @@ impl Replica {
     }
 
     /// Whether the merged log includes every committed op, and its uncommitted ops fit this
-    /// replica's pipeline, whose capacity is `prepare_queue`.
+    /// replica's pipeline.
     fn can_lead(&self, merged: &MergedLog) -> bool {
         let commit = self.commit_max().max(merged.commit);
         if merged.head < commit {

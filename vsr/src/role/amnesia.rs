@@ -7,8 +7,8 @@
 //! A view change is safe only if each voter remembers what it acknowledged. A replica with an empty
 //! disk would nack ops that it helped to commit, and together with a lagging replica it could elect
 //! a primary that lacks them. So it must neither vote nor lead until it again has every op that it
-//! could have acknowledged. It also cannot tell by itself whether it lost its disk or the cluster
-//! is new.
+//! could have acknowledged; fetching those ops is called the *refill*. It also cannot tell by
+//! itself whether it lost its disk or the cluster is new.
 //!
 //! ```text
 //!   Querying ─► Following: probe, then refill ─► the caller removes its marker ─► member
@@ -32,15 +32,6 @@
 //!    state transfer. If A fails meanwhile, B probes again and does not vote.
 //! 5. B has applied op 52 and recorded that commit point, so it will never nack an op that it
 //!    acknowledged. The caller removes the marker, and B is a member.
-//!
-//! A peer's answer is a `Standing`. It has the peer's `Membership`: member, amnesic or blank. It
-//! also says whether the peer is *empty* (has neither log nor state), whether it has *durable
-//! views* (is not amnesic), and whether its release exchanges node reports (`takes_reports`). Only
-//! an older peer reports no extent.
-//!
-//! A *nack quorum* intersects every replication quorum. The *first view* is view 0. `RangeEvicted`
-//! is a peer's answer that the prepares requested for repair are not in its log. `Unready` lists
-//! the reasons why a replica lacks its data or a quorum.
 //!
 //! # Invariants
 //!
@@ -72,8 +63,7 @@ use crate::peer_query::{Membership, PeerQuery, Standing};
 use crate::quorum::{Quorums, ReplicaSet};
 use crate::unready::Unready;
 
-/// The number of view change timeouts (`view_change_status`) for which a blank majority waits for a
-/// replica with data.
+/// The number of view change timeouts for which a blank majority waits for a replica with data.
 const FIRST_BOOT_TIMEOUTS: u64 = 2;
 
 /// When replicas without data may conclude that their group is new. They cannot tell that from the
@@ -271,8 +261,8 @@ impl Amnesia {
         true
     }
 
-    /// Records that a peer has no op 1, if this `RangeEvicted` frame, the refusal of a repair
-    /// request, answers this query's `RequestPrepares`.
+    /// Records that a peer has no op 1, if this `RangeEvicted` frame answers this query's
+    /// `RequestPrepares`.
     pub(crate) fn on_range_evicted(&mut self, header: &RepairRangeReplyHeader) {
         if header.nonce() == self.query.nonce() && header.op() == Op(1) {
             self.without_log.insert(header.frame.replica());

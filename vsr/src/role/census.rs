@@ -2,9 +2,7 @@
 //! in one view, and the ranking that chooses the next primary from them. A group whose logs are
 //! only in memory elects this way when too few members are left for an ordinary view change.
 //!
-//! A `Candidate` is one replica in the ranking, and a peer is *outranked* if it ranks below
-//! another. `quorum` is the size of a view change quorum. A replica whose position is at op 0
-//! counts as having no position.
+//! A replica whose position is at op 0 counts as having no position.
 
 use biplane_wire::{Op, ReplicaId};
 

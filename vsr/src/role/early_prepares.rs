@@ -45,8 +45,8 @@ impl EarlyPrepares {
     }
 
     /// Buffers a prepare of `view`, unless one with its op is already buffered. Above the limits on
-    /// their number (`early_prepares`) and size (`early_bytes`), the lowest ops are dropped, since
-    /// repair works upward and fetches those first.
+    /// their number and size, the lowest ops are dropped, since repair works upward and fetches
+    /// those first.
     pub(crate) fn keep(&mut self, message: Message, view: View, limits: &Limits) {
         if view != self.view {
             self.clear();
@@ -112,7 +112,7 @@ mod tests {
         prepare::build_with_body(header, &[variant])
     }
 
-    /// Returns the small limits for tests (`tiny`), with these bounds on early prepares.
+    /// Returns the small limits for tests, with these bounds on early prepares.
     fn limits(early_prepares: u16, early_bytes: usize) -> Limits {
         Limits {
             early_prepares,

@@ -87,7 +87,7 @@ impl Election {
     }
 
     /// Whether this view had a quorum and enough time to start, which is half of the view change
-    /// timeout (`view_change_status`).
+    /// timeout.
     pub(crate) fn had_quorum_and_time(&self, config: &Config, quorums: Quorums, now: u64) -> bool {
         self.voters.len() + 1 >= quorums.view_change
             && now - self.since >= u64::from(config.timers.view_change_status / 2)
@@ -156,8 +156,8 @@ impl Election {
         self.peers().len() + 1 >= quorums.view_change
     }
 
-    /// Marks this replica's `DoViewChange` as due once enough peers (`others_before_vote`) have
-    /// sent `StartViewChange`. Returns whether this call did so.
+    /// Marks this replica's `DoViewChange` as due once enough peers have sent `StartViewChange`.
+    /// Returns whether this call did so.
     pub(crate) fn try_vote(&mut self, quorums: Quorums) -> bool {
         let votes_now =
             !self.has_voted && self.start_view_change_senders.len() >= quorums.others_before_vote;

@@ -52,7 +52,6 @@ pub(crate) struct ProbeAnswer {
 impl Primary {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self {
-            // `prepare_queue` is the configured limit on the prepares in flight.
             pipeline: Pipeline::with_capacity(limits.prepare_queue.min(RESERVED_MAX).into()),
             requests: VecDeque::new(),
             idle_heartbeats: 0,
@@ -71,7 +70,6 @@ impl Primary {
 
     /// Whether a request of `client` is in flight or queued.
     pub(crate) fn has_client(&self, client: ClientId) -> bool {
-        // A routed request is a client's request with the id of its group added.
         let is_own =
             |it: &QueuedRequest| it.request.header::<RoutedRequestHeader>().client() == client;
         self.pipeline.has_client(client) || self.requests.iter().any(is_own)
@@ -129,8 +127,8 @@ impl Primary {
         self.idle_heartbeats = self.idle_heartbeats.saturating_add(1);
     }
 
-    /// Returns the ticks between heartbeats, which are `Commit` messages: `commit` normally, and
-    /// the longer `commit_idle` once the primary is idle.
+    /// Returns the ticks between heartbeats: `commit` normally, and the longer `commit_idle` once
+    /// the primary is idle.
     pub(crate) fn heartbeat_interval(&self, timers: &Timers) -> u32 {
         if self.idle_heartbeats >= HEARTBEATS_UNTIL_IDLE {
             timers.commit_idle

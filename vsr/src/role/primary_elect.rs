@@ -44,8 +44,6 @@ impl PrimaryElect {
     /// Creates the state for leading with the replica's own log up to `head`. Nothing has to be
     /// fetched.
     pub(crate) fn with_own_log(head: Op, commit: Op) -> Self {
-        // `extras` would be the headers of committed ops that only votes of lower log views
-        // include. There are no votes here.
         let merged = MergedLog {
             head,
             commit,
@@ -90,7 +88,7 @@ impl PrimaryElect {
     /// The replica never acknowledged them, and under its old log view they would contradict the
     /// other replicas of that log view. So they become strays. An op that replaced an unreadable
     /// entry may equal what was acknowledged there, so it becomes a suspect, which is neither
-    /// present nor nacked. An entry's `Trust` records which of these it is.
+    /// present nor nacked.
     pub(crate) fn abandon(self, log: &mut Log, commit_max: Op) {
         let fetched = self.fetched.into_iter();
         // The mutation leaves the fetched ops in the replica's own log.

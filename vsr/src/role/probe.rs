@@ -74,8 +74,8 @@ impl Probe {
         self.attempts = 0;
     }
 
-    /// Returns what the next expiry of the probe timer would begin: the first probe, which `Begins`
-    /// calls a `Question`, or an election. An amnesic replica never stops probing.
+    /// Returns what the next expiry of the probe timer would begin: the first probe, or an
+    /// election. An amnesic replica never stops probing.
     pub(crate) fn next_expiry_begins(
         mut self,
         config: &Config,
@@ -110,9 +110,6 @@ impl Probe {
     }
 
     /// Whether to join the view change that `from` starts, because all peers have probed.
-    /// `first_election_waits_for_all` says that the replica has not been Normal since its boot, and
-    /// that its election waits one period of the probe timer for every connected peer, so that the
-    /// newest data wins.
     pub(crate) fn joins(&mut self, from: ReplicaId, first_election_waits_for_all: bool) -> bool {
         // The last node to start may have missed the probes, and the primary-elect waits for its
         // `DoViewChange` for only one such period.

@@ -1,10 +1,8 @@
 //! Serializes the client table: as bytes for a state transfer, and as values for a snapshot
 //! (chapter 03 sections 7.7, 7.8, chapter 04 section 4.2).
 //!
-//! The table is an array of *slots*, each for one session. A transferred table has all cached
-//! replies but no slot numbers, so its sessions are packed into the first slots. A snapshot keeps
-//! the slot numbers, and only the newest reply of each session. A *ring* here is the ring buffer of
-//! a session's cached replies.
+//! A transferred table has all cached replies but no slot numbers, so its sessions are packed into
+//! the first slots. A snapshot keeps the slot numbers, and only the newest reply of each session.
 
 use biplane_wire::{Checksum, ClientId, Command, Message, RequestNumber, xxh3};
 use thiserror::Error;
@@ -156,7 +154,6 @@ impl ClientTable {
         let mut table = Self::new(capacity.max(count));
         for slot in 0..count {
             let session = reader.session()?;
-            // This deliberate bug drops the sessions of a transferred table.
             if mutated!(TableNotInstalled) {
                 continue;
             }
@@ -235,7 +232,6 @@ impl ClientTable {
                 cached_replies: vec![saved.reply],
                 latest_commit: 0,
             };
-            // `latest_commit` is the op that the newest reply answers.
             session.refresh_latest_commit();
             table.insert_at_slot(saved.slot, session);
         }

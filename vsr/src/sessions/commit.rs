@@ -4,10 +4,7 @@
 //! This code runs on every replica with the same arguments, so it must not use any local
 //! information. The caller caches a reply here before it sends the reply to the client.
 //!
-//! The table has a fixed number of *slots*, each for one session, and none below `free_from` is
-//! free. A session's `latest_commit` is the op that its newest reply answers. Its
-//! `watermark_checksum` is the checksum of the request at the watermark, which tells a retry from
-//! another request with that number. A session also leaves a fence if its connection is lost.
+//! A session leaves a fence if it is evicted or its connection is lost.
 
 use biplane_wire::{ClientId, Message, PrepareHeader, RequestNumber};
 
@@ -72,7 +69,6 @@ impl ClientTable {
             Some(fence) => (fence.watermark, fence.watermark_checksum, fence.reply),
             None => Default::default(),
         };
-        // `RING_MAX` is the number of replies that a session caches, in a ring buffer.
         let mut replies: Vec<Message> = Vec::with_capacity(super::RING_MAX);
         replies.extend(remembered);
         replies.push(reply);
@@ -171,7 +167,7 @@ impl ClientTable {
         Some(client)
     }
 
-    /// Removes the session of `client` from its slot. `index` maps each client to its slot.
+    /// Removes the session of `client` from its slot.
     fn vacate(&mut self, client: ClientId) -> Option<Session> {
         let slot = self.index.remove(&client)?;
         self.free_from = self.free_from.min(slot);

@@ -1,8 +1,6 @@
 //! Keeps a *fence* for each session that was evicted or lost its connection: the last request
 //! number and its reply. If the same client and user register again, a retried request is still not
 //! executed twice (chapter 03 section 7.1).
-//!
-//! A *slot* here is one of the client table's fixed number of places for a session.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,11 +1,6 @@
 //! Tests the client table: eviction, fences, the handling of retried requests, and the transfer and
 //! snapshot formats.
 //!
-//! The table has a *slot* for each session, and a session caches its last `RING_MAX` replies.
-//! `check` decides on a request: `Replay` resends the cached reply, `AlreadyApplied` means that the
-//! reply is no longer cached, and `SessionTooLow` that the client has logged in again since.
-//! `Cached` says where a committed request's reply was stored.
-//!
 //! A logout with the request number `u64::MAX` is the server's own, after a lost connection. An
 //! "unstamped" request has no checksum, and "resealed" bytes have a recomputed one.
 

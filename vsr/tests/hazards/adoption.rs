@@ -29,7 +29,7 @@ fn h05_prepare_named_by_the_adopted_log_is_taken_below_the_head() {
     assert_eq!(backup.replica.repair_need(), None);
 }
 
-/// H5, without names: an older primary announces numbers only.
+/// H5 without headers: the `StartView` of an older primary has only numbers.
 #[test]
 fn h05_prepare_that_links_to_its_neighbour_is_taken_below_the_head() {
     let log = frames::chain(1, 1, 8, Checksum::ZERO, 1);
@@ -43,7 +43,7 @@ fn h05_prepare_that_links_to_its_neighbour_is_taken_below_the_head() {
     assert_eq!(backup.acknowledged(), [7, 8]);
 }
 
-/// H8: a barrier above the head that a view kept falls to that head.
+/// H8: a recovery barrier above the head of the new view is lowered to that head.
 #[test]
 fn h08_barrier_is_decided_again_when_a_view_starts() {
     let log = frames::chain(0, 1, 5, Checksum::ZERO, 1);
@@ -105,7 +105,7 @@ fn h16_acknowledgements_name_what_is_held() {
     );
 }
 
-/// H27: a delayed announcement of the present view does not take back what came since.
+/// H27: a delayed `StartView` of the current view does not truncate the ops that came since.
 #[test]
 fn h27_delayed_announcement_does_not_rewind() {
     let log = frames::chain(1, 1, 6, Checksum::ZERO, 1);
@@ -125,7 +125,7 @@ fn h27_delayed_announcement_does_not_rewind() {
     assert_eq!(backup.replica.view(), View(1));
 }
 
-/// H28: cutting goes by op.
+/// H28: an adoption truncates the ops above the new head, and no others.
 #[test]
 fn h28_adoption_cuts_by_op_and_keeps_the_rest() {
     let log = frames::chain(0, 1, 6, Checksum::ZERO, 1);
@@ -136,8 +136,8 @@ fn h28_adoption_cuts_by_op_and_keeps_the_rest() {
     assert!(backup.has(4) && !backup.has(5) && !backup.has(6));
 }
 
-/// What a peer offered as committed is stored, but not known to be of this view's log: a vote
-/// would be silent about it, so nothing is promised of it either. Found by the simulator.
+/// A prepare that a peer sent as committed is stored, but not verified. A vote would leave it out,
+/// so it is not acknowledged either. Found by the simulator.
 #[test]
 fn what_was_only_offered_is_not_acknowledged() {
     let log = frames::chain(0, 1, 10, Checksum::ZERO, 1);
@@ -146,8 +146,8 @@ fn what_was_only_offered_is_not_acknowledged() {
     let named = [Some(&log[9]), Some(&log[8])];
     backup.feed(frames::start_view(1, (10, 9), 0, &named));
     assert_eq!(backup.ingest(&wrong[0]), Ingest::Journaled);
-    // What the primary of this view sends again is certain, and takes the place of the other:
-    // acknowledging begins anew below it.
+    // A prepare that this view's primary retransmits is verified, and replaces the unverified one.
+    // The acknowledgements start again below it.
     let certain = log[2].prepare_in_view(View(1));
     assert_eq!(backup.ingest(&certain), Ingest::Journaled);
     assert_eq!(backup.ingest(&log[4]), Ingest::Journaled);

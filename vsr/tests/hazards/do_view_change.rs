@@ -147,9 +147,9 @@ fn h25_entry_on_its_way_to_the_disk_is_not_present() {
     assert!(suffix.at(Op(1)).is_some_and(|entry| entry.present));
 }
 
-/// A leader that lost its disk wrote an op of its own before it heard of the log the others have,
-/// and got ops of that log above it. Times that do not rise show that they are not of one log,
-/// also where the op between them is gone: a vote with both would not decode.
+/// A primary that lost its disk wrote an op of its own, and then received ops of its peers' log
+/// above it. Timestamps that do not rise show that these belong to different logs, even if the op
+/// between them is gone. A vote with both would not decode.
 #[test]
 fn own_op_that_is_younger_than_the_log_above_it_is_not_shown() {
     let log = frames::chain(0, 1, 4, Checksum::ZERO, 1);
@@ -167,7 +167,8 @@ fn own_op_that_is_younger_than_the_log_above_it_is_not_shown() {
     assert!(shown(1).header.is_none() && !shown(1).nack && !shown(1).present);
 }
 
-/// A journal entry that cannot be read may have been acknowledged: no denial, no cut.
+/// A journal entry that cannot be read may have been acknowledged: it is neither nacked nor
+/// truncated.
 #[test]
 fn damaged_entry_is_neither_denied_nor_offered() {
     let log = frames::chain(0, 1, 4, Checksum::ZERO, 1);

@@ -42,7 +42,7 @@ fn h32_absurd_numbers_are_dropped() {
     }
 }
 
-/// H33: what a peer makes this replica look for is bounded by what it may hold.
+/// H33: a peer cannot make this replica buffer an op far beyond its repair window.
 #[test]
 fn h33_far_prepare_is_not_held() {
     let mut backup = Solo::normal(1, 0);
@@ -60,7 +60,7 @@ fn h33_far_prepare_is_not_held() {
     assert_eq!(backup.replica.ignored().last(), Some(Ignored::Gap));
 }
 
-/// What the disk says must hold together, or the replica does not start.
+/// A replica does not start from recovered state that contradicts itself.
 #[test]
 fn boot_refuses_what_contradicts_itself() {
     let log = frames::chain(0, 1, 3, Checksum::ZERO, 1);

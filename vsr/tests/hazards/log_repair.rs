@@ -89,7 +89,7 @@ fn h13_leftover_above_an_installed_floor_is_cut() {
     backup.replica.check_invariants();
 }
 
-/// H14: a repaired prepare of an older session is judged by what the view names.
+/// H14: a repaired prepare from an older repair session is checked against the view's headers.
 #[test]
 fn h14_superseded_repair_frame_is_refused() {
     let old = frames::chain(0, 1, 6, Checksum::ZERO, 1);
@@ -118,7 +118,7 @@ fn h14_superseded_repair_frame_is_refused() {
     );
 }
 
-/// H14: a committed op is believed to be what a peer says only with proof.
+/// H14: a prepare that a peer sends for a committed op is applied only once it is proven.
 #[test]
 fn h14_superseded_repair_frame_below_the_window_is_not_applied() {
     let old = frames::chain(0, 1, 6, Checksum::ZERO, 1);
@@ -159,9 +159,9 @@ fn h29_missing_bodies_are_reported_without_traffic() {
     }
 }
 
-/// A replica that was away has a leftover right above what it applied, and more operations to fetch
-/// than it has capacity for. When that is used up the leftover comes next, and not what is far
-/// above for ever. Found by the simulator.
+/// A replica that was away has a left-over entry just above its applied op, and more ops to fetch
+/// than fit its repair window. Once the window is full, it must request the left-over op, and not
+/// the ops far above it for ever. Found by the simulator.
 #[test]
 fn a_leftover_is_settled_when_there_is_no_room_above_it() {
     let shared = frames::chain(0, 1, 2, Checksum::ZERO, 1);
@@ -187,8 +187,8 @@ fn a_leftover_is_settled_when_there_is_no_room_above_it() {
     assert_eq!(backup.replica.commit_min(), Op(400), "asked for {last:?}");
 }
 
-/// What is left on disk after a crash may reach further above the applied point than anything may
-/// be fetched, and then so does what proves it.
+/// The entries that a crash has left on disk may reach beyond the repair window, and so may the
+/// prepare that would prove them.
 #[test]
 fn leftovers_that_fill_all_room_are_settled_from_below() {
     let log = frames::committing_chain(400);

@@ -9,7 +9,7 @@ use crate::support;
 use crate::support::solo::Solo;
 use crate::support::{Cluster, Kind, frames};
 
-/// H1: survivors that know a prepare by name only deny it together, and the view starts.
+/// H1: survivors that have only the header of a prepare form a nack quorum, and the view starts.
 #[test]
 fn h01_header_without_body_counts_as_denial() {
     let log = frames::chain(0, 1, 4, Checksum::ZERO, 1);
@@ -59,7 +59,7 @@ fn h06_elect_fetches_bodies_before_it_leads() {
     assert_eq!((status.status, status.op_head), (Status::Normal, Op(5)));
 }
 
-/// H8: a hole in the committed prefix keeps an elect from leading.
+/// H8: a hole in the committed prefix keeps a primary-elect from leading.
 #[test]
 fn h08_elect_needs_the_committed_prefix_too() {
     let log = frames::chain(0, 1, 6, Checksum::ZERO, 1);
@@ -107,7 +107,7 @@ fn h11_new_primary_builds_its_pipeline_while_the_superblock_fails() {
     assert_eq!(cluster.status(1).commit_min, Op(3));
 }
 
-/// H12: the elect lists everybody who can serve, so that a dead peer can be passed over.
+/// H12: the primary-elect lists every peer that can serve an op, so that it can skip a dead one.
 #[test]
 fn h12_sources_of_an_elect_are_ranked() {
     let log = frames::chain(0, 1, 5, Checksum::ZERO, 1);

@@ -43,7 +43,7 @@ fn h10_backup_in_view_change_probes() {
     assert_eq!(backup.replica.view(), View(1));
 }
 
-/// H30: a probe of an earlier time at which the same replica led starts nothing.
+/// H30: a probe from an earlier view of the same primary starts no view change.
 #[test]
 fn h30_stale_probe_of_the_primary_is_ignored() {
     let mut backup = Solo::normal(1, 3);
@@ -53,7 +53,7 @@ fn h30_stale_probe_of_the_primary_is_ignored() {
     assert_eq!(backup.replica.view(), View(4), "a fresh one does");
 }
 
-/// H31: a primary that restarted and does not know its standing answers nobody.
+/// H31: a restarted primary that has not found the current view answers no probe.
 #[test]
 fn h31_ceded_primary_does_not_answer_probes() {
     let log = frames::chain(0, 1, 3, Checksum::ZERO, 1);

@@ -43,7 +43,8 @@ fn heartbeats_of_other_views_do_not_calm_a_backup() {
     assert_eq!(backup.replica.ignored().last(), Some(Ignored::Status));
 }
 
-/// H22: a replica that hears and is not heard costs one view change when it is, and no loop.
+/// H22: a replica that could receive but not send causes one view change when it can send again,
+/// and no loop.
 #[test]
 fn h22_replica_that_could_not_be_heard_costs_one_view_change() {
     let mut cluster = Cluster::metadata(3);
@@ -55,7 +56,7 @@ fn h22_replica_that_could_not_be_heard_costs_one_view_change() {
     cluster.run(300);
     let ahead = cluster.status(2).view;
     assert_eq!(ahead, View(1), "alone it does not climb");
-    // It hears again, and heartbeats of the old view do not impress it.
+    // It receives again, and ignores the heartbeats of the old view.
     cluster.heal();
     cluster.cut_one_way(2, 0);
     cluster.cut_one_way(2, 1);
@@ -69,7 +70,7 @@ fn h22_replica_that_could_not_be_heard_costs_one_view_change() {
     assert_eq!(cluster.status(0).view, settled, "and then it is quiet");
 }
 
-/// H23: who enters a later view starts all its timers anew.
+/// H23: a replica that enters a later view restarts all its timers.
 #[test]
 fn h23_later_view_gets_its_full_time() {
     let mut replica = Solo::normal(2, 0);

@@ -1,4 +1,4 @@
-//! Cores joined by queues: a cluster in memory with roles and verbs.
+//! A cluster of replicas in memory, connected by queues.
 //!
 //! Every node has a disk of its own (a journal and a superblock that survive a crash as far as
 //! they were written), a plane that does nothing but remember, and a simple repair that copies
@@ -298,7 +298,7 @@ impl Cluster {
         Some(outcome)
     }
 
-    /// The commit loop, promotion, outputs, invariants: what an owner does after every call.
+    /// The commit loop, promotion, outputs, invariants: what the caller does after every call.
     pub fn after(&mut self, node: u8, mut out: Vec<Output>) {
         loop {
             let target = &mut self.nodes[usize::from(node)];

@@ -9,8 +9,8 @@ use biplane_wire::{Checksum, FrameBuffer, Message, Op, PrepareHeader, View};
 
 use super::Kind;
 
-/// A plane with the least of meanings: where it counts, every prepare takes one to three
-/// positions of a sequence, and says in its body where they begin.
+/// A minimal plane. If it counts, every prepare takes one to three positions of a sequence, and its
+/// body says where they begin.
 #[derive(Debug)]
 pub struct TestPlane {
     pub durability: Durability,

@@ -1,4 +1,4 @@
-//! Orders of a few things, for what must not depend on them.
+//! Permutations, for tests of results that must not depend on an order.
 
 /// Every order of `count` things.
 pub fn orders(count: usize) -> Vec<Vec<usize>> {

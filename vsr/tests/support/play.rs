@@ -553,7 +553,7 @@ impl Play {
                     None => "nobody there",
                     Some(_) => "lost",
                 };
-                // Sent again and lost again: the first time tells it.
+                // A frame that is lost repeatedly gets a row only the first time.
                 let is_again =
                     |row: &Row| row.path == path && row.frame == frame && row.effect == why;
                 if !self.rows.iter().any(is_again) {

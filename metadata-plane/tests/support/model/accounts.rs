@@ -193,7 +193,8 @@ impl Model {
         self.step(Operation::DeleteUser, body, code)
     }
 
-    /// One's own password is one's own matter; that of nobody is not found before anything else.
+    /// Changing one's own password needs no permission. An unknown user is reported before any
+    /// other error.
     fn change_password(&mut self, prng: &mut Prng) -> Step {
         let (target, id) = match prng.below(2) {
             0 => {
@@ -254,7 +255,7 @@ impl Model {
         let owner = self.actor;
         let expiry = match lifetime {
             0 | u64::MAX => None,
-            // The sum goes round at the end of time: as if the token had expired already.
+            // The sum wraps around, so the token counts as expired.
             lifetime => Some(now.checked_add(lifetime)),
         };
         let taken = self
