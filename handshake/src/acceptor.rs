@@ -30,7 +30,7 @@ pub struct Acceptor {
     auth: Option<Auth>,
 }
 
-/// What an acceptor makes of a first frame.
+/// The acceptor's decision about a first frame.
 #[derive(Debug)]
 #[must_use]
 pub enum HelloOutcome {
@@ -52,8 +52,8 @@ pub enum HelloOutcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Rejection {
-    /// A frame to write before the connection is closed, if the dialer is to be told. That the
-    /// write may fail is of no interest.
+    /// A frame to write before the connection is closed, if the dialer is to be told. A failure of
+    /// that write is ignored.
     pub frame: Option<Frame>,
     /// What to log.
     pub reason: RejectReason,
@@ -175,8 +175,8 @@ impl Acceptor {
 
 impl AwaitFinish {
     /// Verifies the second frame. Only its header is read; a body is legal and ignored. Whatever
-    /// the outcome, nothing is to be sent. That the header's cluster and id are compared with the
-    /// hello is a liberty that chapter 02 section 6.3 allows.
+    /// the outcome, nothing is to be sent. Chapter 02 section 6.3 allows comparing the header's
+    /// cluster and id with the hello, and does not require it.
     ///
     /// # Errors
     ///

@@ -131,10 +131,10 @@ impl Dialer {
 impl AwaitChallenge {
     /// Verifies the acceptor's frame. Only its header is read; a body is legal and ignored.
     ///
-    /// The order is that of chapter 02 section 6.3: command, status, then the sender, then the
-    /// code. The code covers the dialed id, not the one in the header. That the header's cluster
-    /// and id are compared at all is a liberty the chapter allows; it turns a wrong address in the
-    /// roster into a reason that says so.
+    /// The order is that of chapter 02 section 6.3: command, status, then the sender, then the MAC.
+    /// The MAC covers the dialed id, not the one in the header. The chapter does not require
+    /// comparing the header's cluster and id. Doing so gives a clear error for a wrong address in
+    /// the roster.
     ///
     /// # Errors
     ///

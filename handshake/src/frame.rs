@@ -1,6 +1,5 @@
-//! The three frames (chapter 02 section 5): a view of a foreign header that any bytes may be
-//! behind, and the only place that builds the frames this crate sends. The layout itself belongs to
-//! the wire crate.
+//! Reads and builds the three handshake frames (chapter 02 section 5). A received header may
+//! contain any bytes. The wire crate defines the layout.
 
 use biplane_wire::{
     ClusterId, Command, HEADER_SIZE, HandshakeHeader, HandshakeStatus, Header, ReplicaId,
@@ -62,7 +61,7 @@ impl<'a> Received<'a> {
         Err(RejectReason::ClusterMismatch)
     }
 
-    /// The frame comes from `peer` of `cluster`, by its own words.
+    /// Checks that the frame claims to come from `peer` of `cluster`.
     pub(crate) fn expect_sender(
         &self,
         cluster: ClusterId,

@@ -1,6 +1,6 @@
 //! The keys of a cluster: derived from the shared secrets, the current one to sign and verify, the
-//! retiring one to verify only. A key leaves this file neither as bytes nor as text; what leaves is
-//! a code made with it, or the answer which key a foreign code was made with.
+//! retiring one to verify only. No key leaves this file, only a MAC made with it, or the answer
+//! which key made a peer's MAC.
 
 use core::fmt;
 
@@ -161,9 +161,9 @@ impl MacKey {
     }
 }
 
-/// A code this node computed. It has no `==`: codes are compared by [`Mac::matches`] alone. One
-/// that is only compared stays secret, since it would let an attacker who learns it pass as the
-/// peer.
+/// A message authentication code (MAC, or just "code") that this node computed. It has no `==`:
+/// codes are compared by [`Mac::matches`] alone. One that is only compared stays secret, since it
+/// would let an attacker who learns it pass as the peer.
 pub(crate) struct Mac(Zeroizing<[u8; MAC_LENGTH]>);
 
 impl Mac {

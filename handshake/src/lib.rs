@@ -18,12 +18,12 @@
 //! ```
 //!
 //! A driver that serves both roles calls [`Dialer::start`] or [`Acceptor::start`] and then obeys
-//! [`Action`]s; one that wants the steps in its own hands calls the states directly.
+//! [`Action`]s; one that wants to control each step calls the states directly.
 //!
 //! # What it does not do
 //!
 //! - No sockets, no TLS, no clock, no randomness: frames, the exporter value and nonces are handed
-//!   in. The budget of a handshake is a name here ([`HANDSHAKE_GRACE`]) and a timer in the driver.
+//!   in. The driver enforces the timeout of a handshake ([`HANDSHAKE_GRACE`]).
 //! - No framing: the driver reads whole frames, drains their bodies, and keeps the bytes behind
 //!   them. Of a frame that is handed in, the header alone is read.
 //! - No registration, no policy of reconnecting, no table of peers.

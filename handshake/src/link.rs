@@ -1,5 +1,5 @@
-//! The words both roles share: who a node says it is, what the link under the frames is, and what a
-//! completed handshake yields.
+//! The types that both roles share: a node's identity, the kind of link, and the result of a
+//! completed handshake.
 
 use core::fmt;
 
@@ -101,8 +101,8 @@ impl Established {
     }
 
     /// Under which id to register the connection: the dialed one, or the one announced in the
-    /// hello. With authentication on the peer is a member of the cluster, but which one is its
-    /// word alone.
+    /// hello. With authentication on the peer is a member of the cluster, but nothing proves which
+    /// member it is.
     #[must_use]
     pub const fn peer(&self) -> ReplicaId {
         self.peer

@@ -75,7 +75,7 @@ impl Acceptor {
 
 impl Machine {
     /// Takes one frame, of which only the 256 header bytes are read, and answers with what to do
-    /// next. Total: any bytes give an action.
+    /// next. It returns an action for any bytes.
     pub fn step(self, frame: &[u8]) -> Action {
         match self {
             Self::Dialer(state) => match state.on_challenge(frame) {

@@ -1,5 +1,5 @@
-//! Bytes nobody meant: every single flipped bit of a good exchange, and random frames in every
-//! state. No input panics, and none is taken for a peer unless the protocol says it is one.
+//! Every single flipped bit of a good exchange, and random frames in every state. No input panics,
+//! and none is accepted as a peer unless the protocol says so.
 
 use biplane_handshake::{Channel, Frame, HelloOutcome, Then};
 
@@ -53,7 +53,8 @@ fn every_flipped_bit_is_refused_where_the_tables_look_and_ignored_elsewhere() {
 
 #[test]
 fn every_bit_of_every_relevant_field_is_covered() {
-    // Stronger than the test above for the secret-bearing fields: no single bit of them is slack.
+    // Stronger than the test above for the fields that depend on the secret: every bit of them
+    // counts.
     let fresh_dialer = || hello(dialer(keys(S1), tls(counting(4)))).1;
     let (first, _) = hello(dialer(keys(S1), tls(counting(4))));
     let (second, _) = challenge(acceptor(keys(S1), tls(counting(4))), &first);

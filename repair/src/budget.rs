@@ -4,8 +4,8 @@
 //! would ask for a chunk in the same tick, the queues to the peers would overflow, and most of
 //! what was served would be dropped on the way.
 //!
-//! Live sessions are counted anew in every tick from what the requesters report, so a group
-//! that is closed or dropped in the middle of a session can not leak its place.
+//! Live sessions are counted anew in every tick from what the requesters report, so a group that is
+//! closed or dropped in the middle of a session can not leak its slot.
 
 /// The ceiling shared by the requesters of a plane.
 #[derive(Clone, Debug)]
@@ -66,17 +66,19 @@ impl Budget {
         true
     }
 
-    /// A primary-elect may always start: a whole group waits for it.
+    /// Counts the session of a primary-elect, which may always start because a whole group waits
+    /// for it.
     pub(crate) fn arm_urgent(&mut self) {
         self.armed = self.armed.saturating_add(1);
     }
 
-    /// A session that was live at the end of its tick.
+    /// Counts a session that is open at the end of its tick.
     pub(crate) fn record_live(&mut self) {
         self.live_reported = self.live_reported.saturating_add(1);
     }
 
-    /// Whether some group was turned away lately, so that one without luck should step back.
+    /// Whether a group was recently refused a session, so that a stalled session should give up its
+    /// slot.
     pub(crate) fn is_contended(&self) -> bool {
         self.denied || self.denied_before
     }

@@ -10,11 +10,11 @@
 //!                  ArmTransfer ◄┘             └─► admits ─► verify ─► the log of the replica
 //! ```
 //!
-//! The replica says what it lacks ([`RepairNeed`]) for as long as it lacks it. The [`Requester`]
-//! turns that into sessions: one window, one peer, one nonce, asked for chunk by chunk until
-//! nothing is missing. [`serve()`] is the other side, a function of one request and a log.
-//! [`verify()`] says what must hold before a received prepare enters a log, [`Budget`] how
-//! many groups may repair at once.
+//! The *owner* is the code that embeds this crate and executes its outputs. The replica says what
+//! it lacks ([`RepairNeed`]) for as long as it lacks it. The [`Requester`] turns that into
+//! sessions: one window, one peer, one nonce, asked for chunk by chunk until nothing is missing.
+//! [`serve()`] is the other side, a function of one request and a log. [`verify()`] says what must
+//! hold before a received prepare enters a log, [`Budget`] how many groups may repair at once.
 //!
 //! **What this crate does not do.** It finds no gaps, keeps no log, applies nothing, knows no
 //! batch and no file. It does not transfer state; it says when that is needed. It has no clock,

@@ -1,8 +1,8 @@
-//! Whom to ask, and whom to ask next (chapter 04 section 2.12 rule 4).
+//! Chooses the peer to ask, and the next one after a failure (chapter 04 section 2.12 rule 4).
 //!
-//! A backup prefers the primary of its view, because only the primary can follow up with a
-//! state transfer; when that one just failed, the ring goes on. A primary-elect asks those who
-//! said in their votes that they hold the bodies.
+//! A backup prefers the primary of its view, because only the primary can follow up with a state
+//! transfer; if the primary has just failed, it asks the next peer in the ring. A primary-elect
+//! asks the peers whose votes say that they have the bodies.
 
 use biplane_wire::ReplicaId;
 

@@ -45,7 +45,7 @@ pub struct RequesterConfig {
     pub seed: u64,
 }
 
-/// A wish to start without waiting for the debounce.
+/// A request to start a session without waiting for the debounce.
 #[derive(Clone, Copy, Debug)]
 struct Prompt {
     peer: Option<ReplicaId>,
@@ -61,7 +61,7 @@ pub struct Requester {
     /// For how many ticks an op up to `gap_end` has been missing.
     gap_ticks: u32,
     gap_end: Op,
-    /// Ticks that a live prepare, and an answer, may still be under way.
+    /// The ticks for which a live prepare, and an answer, may still be in transit.
     live_delay: u32,
     answer_delay: u32,
     prompt: Option<Prompt>,
@@ -107,7 +107,7 @@ impl Requester {
         }
     }
 
-    /// Waits so much longer before it asks for an op, or asks again.
+    /// Lengthens the waits before a request and before its retry by the measured link delays.
     pub fn heed_delays(&mut self, delays: &Delays) {
         self.live_delay = delays.live;
         self.answer_delay = delays.catch_up;
@@ -120,8 +120,8 @@ impl Requester {
     }
 
     /// Starts without debounce when something is missing, preferring `peer`: the replica that
-    /// served or refused a state transfer, or the sender of an adopted StartView. The wish
-    /// lapses after the debounce interval.
+    /// served or refused a state transfer, or the sender of an adopted StartView. This request
+    /// expires after the debounce interval.
     pub fn prompt(&mut self, peer: Option<ReplicaId>) {
         let ticks_left = self.config.limits.gap_debounce_ticks.max(1);
         self.prompt = Some(Prompt { peer, ticks_left });
@@ -134,7 +134,7 @@ impl Requester {
         }
     }
 
-    /// One tick: closes what no longer holds, retries, opens what is due.
+    /// Advances by one tick: closes an obsolete session, retries, and opens a session that is due.
     pub fn tick(
         &mut self,
         group: &GroupView,
@@ -154,7 +154,7 @@ impl Requester {
         }
     }
 
-    /// Lets ticks pass in which nothing was missing, for an owner that leaves those out.
+    /// Accounts for ticks that the owner has skipped because nothing was missing.
     pub fn skip_ticks(&mut self, count: u64) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.cooldown = self.cooldown.saturating_sub(count);
@@ -175,8 +175,8 @@ impl Requester {
         self.open_if_due(group, need, budget, out);
     }
 
-    /// Whether a repair frame falls into the open session. Content is [`crate::verify()`]'s
-    /// matter, and the log has the last word.
+    /// Whether a repair frame falls into the open session. [`crate::verify()`] checks its content,
+    /// and the log may still refuse it.
     ///
     /// # Errors
     ///
@@ -242,7 +242,7 @@ impl Requester {
         self.open_if_due(group, need, budget, out);
     }
 
-    /// RepairDone: the peer has sent what it was going to send. The owner walks the commits
+    /// RepairDone: the peer has sent what it was going to send. The owner applies the committed ops
     /// first, so that `group` and `need` show what the chunk brought.
     pub fn on_done(
         &mut self,

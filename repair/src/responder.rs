@@ -86,7 +86,7 @@ pub enum ServeIgnored {
     WrongGroup,
 }
 
-/// What a request comes to: where to start, and what to say first.
+/// The plan for an answer: the first op to send, and whether `RangeEvicted` precedes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Plan {
     evicted: Option<Op>,
@@ -146,8 +146,8 @@ pub fn serve(
 
 fn declines(request: &RequestPreparesHeader, facts: &ServeFacts) -> Option<ServeIgnored> {
     let (from, to) = (request.from_op(), request.to_op());
-    // While no view runs, a transfer that is wanted cannot go on, and the elect may lack what only
-    // this replica has.
+    // During a view change a transfer cannot proceed, and the primary-elect may lack an op that
+    // only this replica has.
     let view_runs = facts.status == GroupStatus::Normal || biplane_vsr::mutated!(ElectUnserved);
     let transfers = facts.transferring && view_runs;
     let by_elect = request.frame().replica() == facts.primary;

@@ -2,8 +2,8 @@
 //!
 //! A repair frame carries neither nonce nor sender, so it is verified by what it contains: its own
 //! checksums, the header a view change named for its op, and the entries around it. Committing
-//! through a broken chain can not be undone, which is why the neighbours are asked too, although a
-//! frame may arrive before them.
+//! through a broken chain can not be undone, which is why the neighbouring entries are checked too,
+//! although a frame may arrive before them.
 
 use biplane_wire::prepare::{IngestError, verify_ingest};
 use biplane_wire::{Checksum, Command, GroupId, Message, Op, PrepareHeader};
@@ -37,7 +37,7 @@ impl Expectation {
     }
 }
 
-/// The judgement on a repaired prepare.
+/// The result of verifying a repaired prepare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// It may be journaled.

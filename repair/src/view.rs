@@ -50,8 +50,8 @@ pub struct GroupView {
 }
 
 impl GroupView {
-    /// From a replica's own picture of itself, and what only the owner knows: whether a transfer
-    /// is scheduled, and whether a purge is deferred.
+    /// Builds the view from a replica's status, and from what only the owner knows: whether a
+    /// transfer is scheduled, and whether a purge is deferred.
     #[must_use]
     pub fn of(status: &StatusView, scheduled: bool, purge_deferred: bool) -> Self {
         let transfer = match status.transfer_stage {

@@ -1,5 +1,5 @@
-//! Plays of a partition whose peer no longer has the start of the range, which as a rule leads to
-//! a state transfer.
+//! Tests of a partition whose peer no longer has the start of the range, which as a rule leads to a
+//! state transfer.
 
 use biplane_repair::TransferState;
 use biplane_wire::{Command, Op, RequestPreparesHeader};

@@ -231,8 +231,8 @@ fn nothing_is_served_while_transferring_or_before_a_purge_is_applied() {
     assert_eq!(served, Served::Ignored(ServeIgnored::WrongGroup));
 }
 
-/// Two of three are left. One wants the state of a primary, and there is none before it has given
-/// the elect the only copy of an operation.
+/// Two of three replicas are left. One waits for a primary's state, and there is no primary until
+/// it has sent the primary-elect the only copy of an op.
 #[test]
 fn an_elect_is_served_by_whoever_waits_for_a_transfer() {
     for group in [GroupId::METADATA, partition_group()] {

@@ -1,6 +1,6 @@
-//! Plays between one replica that lacks and peers that answer, do not answer, or lie. Metadata
-//! group unless a test says otherwise; the limits are the tiny ones: retry 10 ticks, debounce 5,
-//! two stalled rounds before the peer is changed.
+//! A replica that lacks ops, and peers that answer, stay silent, or send wrong data. Metadata group
+//! unless a test says otherwise; the limits are the tiny ones: retry 10 ticks, debounce 5, two
+//! stalled rounds before the peer is changed.
 
 use biplane_repair::{
     Budget, GroupStatus, NeedKind, RepairIgnored, RepairOutput, SessionOutcome, TransferState,
@@ -15,7 +15,7 @@ const RETRY: u32 = 10;
 
 fn backup(commit_min: u64, commit_max: u64) -> Backup {
     let mut backup = Backup::new(GroupId::METADATA, commit_min, commit_max, 1);
-    // Entering Normal prompts; the plays begin when that has worn off.
+    // Entering Normal skips the debounce for a while; the tests begin after that.
     let (min, max) = (backup.view.commit_min, backup.view.commit_max);
     backup.view.commit_max = min;
     backup.ticks(6);

@@ -16,7 +16,7 @@ pub struct PullBudget {
     tick: u64,
 }
 
-/// The tick in which a transfer got its place. Its start counts for that tick.
+/// The tick in which a transfer got its slot. Its start counts for that tick.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Since(u64);
 
@@ -53,7 +53,7 @@ impl PullBudget {
         self.live.saturating_add(self.started)
     }
 
-    /// A place for a transfer, if one is free.
+    /// Takes a slot for a transfer, if one is free.
     pub(crate) fn try_start(&mut self) -> Option<Since> {
         (self.live() < self.pulls_max).then(|| {
             self.started += 1;
@@ -61,7 +61,7 @@ impl PullBudget {
         })
     }
 
-    /// A transfer is under way at the end of its tick.
+    /// Counts a transfer that is running at the end of its tick.
     pub(crate) fn record_live(&mut self, since: Since) {
         if since.0 != self.tick {
             self.live_reported = self.live_reported.saturating_add(1);

@@ -11,12 +11,16 @@
 //!   Fetched ──► decide_metadata / check_partition ──► steps() ──► the plane installs
 //! ```
 //!
+//! The *provider* sends the state and the *puller* receives it. The *owner* is the code that embeds
+//! either and executes its outputs. An *offer* is the list of artifacts with which a provider
+//! answers a request. It travels in a *descriptor*, the `StateTransferTarget` frame, whose body is
+//! the *manifest*. An artifact's *digest* is the XXH3 hash of all its bytes.
+//!
 //! A [`Puller`] serves one group and has at most one attempt: a nonce, a peer, a manifest, and
-//! artifacts pulled one chunk at a time, hashed as they arrive. A [`Provider`] serves all groups
-//! of a plane: it answers every request that reaches it with an offer or a refusal, keeps an
-//! offer for as long as a peer pulls, and asks the plane for stored bytes. What a download may
-//! replace, and in which order, is decided by pure functions; their results are values the plane
-//! carries out.
+//! artifacts pulled one chunk at a time, hashed as they arrive. A [`Provider`] serves all groups of
+//! a plane: it answers every request that reaches it with an offer or a refusal, keeps an offer for
+//! as long as a peer pulls, and asks the plane for stored bytes. What a download may replace, and
+//! in which order, is decided by pure functions; their results are values the plane carries out.
 //!
 //! **What this crate does not do.** It opens no file and keeps no state of a plane. It does not
 //! know snapshots or client tables; to it an artifact is a length and a digest. The exceptions

@@ -46,12 +46,12 @@ pub(crate) const FAILURES_MAX_DEFAULT: u32 = 5;
 pub const PULLS_MAX_DEFAULT: u32 = 4;
 
 /// Largest exponent of the pause after failures: about a minute with the default interval. Requests
-/// at that rate do not burden the peer, and a replica that had a bad quarter of an hour shall not
-/// wait for another one.
+/// at that rate do not burden the peer, and a longer pause would needlessly delay the recovery
+/// after an outage.
 pub(crate) const BACKOFF_EXPONENT_MAX: u32 = 6;
 
-/// Bytes hashed on behalf of one request before it is told to come back. A request that is told
-/// so pauses for a retry interval; what bounds the wait is the time an offer may take to build.
+/// The bytes that are hashed for one request before it gets a transient refusal. The puller then
+/// pauses for a retry interval. The time that an offer may take to build bounds the wait.
 pub(crate) const HASH_BYTES_MAX_DEFAULT: u64 = 16 << 30;
 
 /// Bytes asked of storage at once while hashing.

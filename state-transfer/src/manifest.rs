@@ -57,9 +57,9 @@ pub enum OfferDefect {
 }
 
 impl OfferDefect {
-    /// Whether the offer stands and fails, which costs an attempt, instead of being ignored. On the
-    /// metadata plane kinds are checked at install time (section 3.9); finding that out before the
-    /// download changes nothing but the time it takes.
+    /// Whether the offer is accepted and then fails, which costs an attempt, instead of being
+    /// ignored. On the metadata plane, section 3.9 checks the kinds only at the install; checking
+    /// them before the download only saves time.
     pub(crate) fn fails_attempt(self, plane: PlaneKind) -> bool {
         plane == PlaneKind::Metadata && matches!(self, Self::Duplicate | Self::UnknownKind)
     }

@@ -14,8 +14,8 @@ pub struct MemorySpool {
 }
 
 impl MemorySpool {
-    /// Does what an output says about kept bytes: spool or discard. Other outputs are not its
-    /// matter. Returns whether it was.
+    /// Executes a spool or discard output, and ignores any other. Returns whether it executed the
+    /// output.
     pub fn apply(&mut self, output: &PullOutput) -> bool {
         match output {
             PullOutput::Spool {

@@ -1,4 +1,4 @@
-//! The CONSUMER_OFFSETS artifact: what a partition is besides its messages (chapter 04 section
+//! The CONSUMER_OFFSETS artifact: a partition's state other than its messages (chapter 04 section
 //! 4.4).
 //!
 //! ```text

@@ -170,8 +170,8 @@ impl Provider {
         }
     }
 
-    /// Keeps offers so much longer, and sizes chunks to the links for receivers that ask for more
-    /// than [`ProvideLimits::chunk_bytes`].
+    /// Keeps offers longer by the measured link delays, and sizes chunks to the links for receivers
+    /// that ask for more than [`ProvideLimits::chunk_bytes`].
     pub fn heed_delays(&mut self, delays: &Delays) {
         self.delays = *delays;
     }
@@ -295,7 +295,7 @@ impl Provider {
     }
 
     /// One tick: offers that no peer pulls from expire, and requests that waited too long for
-    /// theirs are told to come back. Any `load` says that the node has other work, and pauses
+    /// theirs get a transient refusal. Any `load` says that the node has other work, and pauses
     /// [`Provider::hash_ahead`].
     pub fn tick(&mut self, load: Option<u64>, out: &mut Vec<ProvideOutput>) {
         let ProvideLimits {
@@ -331,7 +331,7 @@ impl Provider {
         self.tick_jobs(out);
     }
 
-    /// The oldest artifacts of a group went. An offer that is being pulled stays, since its
+    /// The oldest artifacts of a group were removed. An offer that is being pulled stays, since its
     /// receiver may be past them; if it is not, the read fails with [`ReadError::Changed`].
     pub fn trim(&mut self, group: GroupId) {
         self.offers
@@ -341,23 +341,23 @@ impl Provider {
         self.hashes.forget_group(group);
     }
 
-    /// The bytes of a group changed or went: purge, truncation, deletion. Offers are
-    /// dropped without a word; the next chunk request is told.
+    /// The bytes of a group changed or were removed by a purge, truncation or deletion. Its offers
+    /// are dropped silently, and the next chunk request is refused.
     pub fn forget(&mut self, group: GroupId) {
         self.withdraw(group);
         self.hashes.forget_group(group);
     }
 
-    /// The replica stopped being primary of a group: no more offers, but its bytes are what they
-    /// were.
+    /// The replica is no longer primary of a group. It makes no more offers, but the group's bytes
+    /// are unchanged.
     pub fn withdraw(&mut self, group: GroupId) {
         self.offers.retain(|(of, _), _| *of != group);
         self.pending.retain(|(of, _), _| *of != group);
         self.jobs.remove(&group);
     }
 
-    /// Groups that are being served: storage is read for their offers, or for who pulls them, now
-    /// or when who asked comes back.
+    /// The groups that are being served: storage is read for their offers or for a puller, now or
+    /// when the requester asks again.
     #[must_use]
     pub fn groups_served(&self) -> BTreeSet<GroupId> {
         let offers = self.offers.iter().filter(|(_, offer)| offer.is_served());

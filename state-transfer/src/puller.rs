@@ -68,7 +68,7 @@ pub struct PullView {
 }
 
 impl PullView {
-    /// From a replica's own picture of itself, with no peer known to be absent.
+    /// Builds the view from a replica's status, with no peer known to be absent.
     #[must_use]
     pub fn of(status: &StatusView) -> Self {
         let StatusView {
@@ -146,7 +146,7 @@ impl Puller {
         }
     }
 
-    /// Waits so much longer before it asks again.
+    /// Lengthens the wait before a retry by the measured link delays.
     pub fn heed_delays(&mut self, delays: &Delays) {
         self.answer_delay = delays.catch_up;
     }
@@ -169,7 +169,8 @@ impl Puller {
         self.rearm.is_some()
     }
 
-    /// A used metadata replica boots wanting a transfer before it knows whom to ask.
+    /// Starts the wait of a restarted metadata replica, which needs a transfer before it knows
+    /// which peer to ask.
     pub fn await_start(&mut self, out: &mut Vec<PullOutput>) {
         if self.stage == Stage::Idle {
             self.set_stage(Stage::AwaitingTarget, out);
@@ -194,9 +195,9 @@ impl Puller {
         self.open(peer, out);
     }
 
-    /// Asks `peer` for a descriptor without a place among those that pull: the owner means to
-    /// compare it with what it has. Before the offer is taken [`Puller::take_place`] has to be
-    /// asked.
+    /// Asks `peer` for a descriptor without taking a slot in the pull budget, so that the owner can
+    /// compare the offer with its own state. Call [`Puller::take_place`] before accepting the
+    /// offer.
     pub fn look(&mut self, peer: ReplicaId, out: &mut Vec<PullOutput>) {
         let in_roster = peer != self.config.replica && peer.0 < self.config.replica_count;
         if self.attempt.is_some() || !in_roster {
@@ -209,7 +210,7 @@ impl Puller {
         }
     }
 
-    /// Whether the open attempt may go on to pull: it has a place, or gets one now.
+    /// Whether the open attempt may go on to pull: it has a slot in the budget, or gets one now.
     pub fn take_place(&mut self, budget: &mut PullBudget) -> bool {
         let Some(attempt) = &mut self.attempt else {
             return false;
@@ -230,7 +231,7 @@ impl Puller {
             return self.count_down(view, budget, out);
         }
         self.age(out);
-        // An install leaves its place, and the link, to the next group.
+        // An install leaves its slot, and the link, to the next group.
         let pulls = self
             .attempt
             .as_ref()
@@ -503,7 +504,7 @@ impl Puller {
         if attempt.peer != from {
             return Err(PullIgnored::WrongSender);
         }
-        // While it installs, the bytes are all here and the peer has no say any more.
+        // During the install all bytes are here, so the peer no longer matters.
         if self.stage == Stage::Installing || self.is_fetched() {
             return Err(PullIgnored::NotExpected);
         }

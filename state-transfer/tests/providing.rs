@@ -1,4 +1,4 @@
-//! Plays of the serving side. The limits are the tiny ones: chunks of 16 bytes, reads of 64, at
+//! Tests of the serving side. The limits are the tiny ones: chunks of 16 bytes, reads of 64, at
 //! most 256 bytes hashed per request, two groups at once, offers lapse after 100 idle ticks.
 
 use biplane_state_transfer::{Flush, Gate, MetadataGate, PartitionGate, ProviderView, ReadError};

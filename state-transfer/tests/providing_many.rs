@@ -1,4 +1,4 @@
-//! Plays of a node that serves several partitions: how many at once, and what an offer costs that
+//! Tests of a node that serves several partitions: how many at once, and what an offer costs that
 //! nobody pulls. The limits are the tiny ones: two groups at once.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Plays of the receiving side. The limits are the tiny ones: retry 10 ticks, two stalls, three
+//! Tests of the receiving side. The limits are the tiny ones: retry 10 ticks, two stalls, three
 //! metadata failures, chunks of 16 bytes.
 
 use biplane_state_transfer::{Ended, PullIgnored, Stage};

@@ -1,4 +1,4 @@
-//! Plays of the receiving side of a partition. The limits are the tiny ones: retry 10 ticks, two
+//! Tests of the receiving side of a partition. The limits are the tiny ones: retry 10 ticks, two
 //! stalls, chunks of 16 bytes.
 
 use biplane_state_transfer::{

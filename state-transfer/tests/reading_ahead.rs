@@ -1,4 +1,4 @@
-//! Plays of what a provider reads before it is asked: blocks of chunks, digests with several reads
+//! Tests of what a provider reads before it is asked: blocks of chunks, digests with several reads
 //! under way, digests that nobody waits for yet.
 
 use biplane_state_transfer::{Manifest, ProvideLimits, ReadError};

@@ -349,8 +349,8 @@ impl Large {
         self.size.min(self.storage.size())
     }
 
-    /// The part to fill next. Doubles the memory when the part before is full, so a peer pays
-    /// with bytes for every byte we allocate.
+    /// The part to fill next. Doubles the memory when the part before is full, so the allocation
+    /// grows only with the bytes that the peer has sent.
     fn unfilled(&mut self) -> &mut [u8] {
         if self.filled == self.capacity() && self.filled < self.size {
             self.storage

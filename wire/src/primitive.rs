@@ -52,7 +52,7 @@ impl<'a> Codec<'a> for Name<'a> {
     }
 }
 
-/// `len u8 | UTF-8`, 0..=255 bytes: passwords and tokens.
+/// A string of 0 to 255 bytes, encoded as `len u8 | UTF-8`, for passwords and tokens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text8<'a>(&'a str);
 

@@ -58,8 +58,8 @@ impl Memory {
         Self(Storage::at_least(size, None))
     }
 
-    /// At least `size` bytes that go back to `home`. They hold what their last user left, so the
-    /// caller overwrites whatever it shows to anybody.
+    /// Returns at least `size` bytes that go back to `home`. They still contain their last user's
+    /// data, so the caller must overwrite every byte that it exposes.
     #[must_use]
     pub fn recycled(size: usize, home: &Arc<dyn Recycler>) -> Self {
         Self(Storage::at_least(size, Some(home)))
@@ -108,8 +108,8 @@ impl Storage {
         }
     }
 
-    /// At least `size` bytes: recycled ones where there are any, zeroed ones otherwise. The
-    /// caller overwrites whatever it shows to anybody.
+    /// At least `size` bytes: recycled ones where there are any, zeroed ones otherwise. The caller
+    /// must overwrite every byte that it exposes.
     pub(crate) fn at_least(size: usize, home: Option<&Arc<dyn Recycler>>) -> Self {
         let fresh = || Self::homed(vec![0; size.div_ceil(BLOCK_SIZE)], home);
         Self::recycled(size, home).unwrap_or_else(fresh)

@@ -215,8 +215,8 @@ impl<'a> Suffix<'a> {
     }
 }
 
-/// Whether the body seal of a suffix frame holds: an empty body always passes, a non-empty one
-/// must match, and zero is no excuse (section 7.3).
+/// Whether the body seal of a suffix frame holds: an empty body always passes, a non-empty one must
+/// match, even if the seal is zero (section 7.3).
 ///
 /// # Errors
 ///

@@ -76,7 +76,7 @@ macro_rules! by_command {
 }
 use by_command;
 
-/// Header and body of a frame, to be described. Nothing about them need hold.
+/// Header and body of a frame, to be described. They need not be valid.
 #[derive(Clone, Copy)]
 pub struct Summary<'a> {
     header: &'a [u8; HEADER_SIZE],

@@ -1,8 +1,8 @@
 //! When a session begins, waits, repeats itself and gives up (chapter 04 section 2.12).
 //!
-//! Everything here is local pacing without effect on the wire format. Two rules run through it:
-//! whatever a peer answers at network speed must not be answered at network speed for ever, and
-//! whatever a peer does not answer must be asked again.
+//! Everything here is local pacing without effect on the wire format. There are two rules: an
+//! exchange that makes no progress must not repeat at network speed for ever, and an unanswered
+//! request must be repeated.
 
 use biplane_wire::Op;
 
@@ -129,8 +129,8 @@ impl Requester {
         self.request(group, need, out);
     }
 
-    /// The peer retains nothing of use: on to the next one, and after a whole round of such
-    /// answers a pause, because they come as fast as the network carries them.
+    /// Handles a peer that retains nothing of use: asks the next one, and pauses after a whole
+    /// round of such answers, because they arrive at network speed.
     pub(super) fn refused(&mut self, need: Option<&RepairNeed>, out: &mut Vec<RepairOutput>) {
         self.refusals = self.refusals.saturating_add(1);
         let candidates = match need {
@@ -164,14 +164,14 @@ impl Requester {
         });
     }
 
-    /// Keeps a transfer that is refused and a repair that is evicted from chasing each other. The
-    /// pause ends early when the transfer worked.
+    /// Pauses repair, so that a refused transfer and a `RangeEvicted` do not trigger each other in
+    /// a loop. The pause ends early if the transfer succeeds.
     fn pause_for_transfer(&mut self, group: &GroupView) {
         self.cooldown = self.cooldown.max(self.config.limits.retry_ticks);
         self.armed_at = Some(group.commit_min);
     }
 
-    /// The log cannot be completed by repair.
+    /// Asks the owner for a state transfer, because repair cannot complete the log.
     pub(super) fn arm_transfer(&mut self, group: &GroupView, out: &mut Vec<RepairOutput>) {
         let outcome = SessionOutcome::Evicted;
         if group.transfer != TransferState::Idle {
@@ -188,8 +188,8 @@ impl Requester {
         } else {
             primary
         };
-        // A backup that lacks the same ops calls them evicted. Should the transfer be refused,
-        // another peer is asked next, also a primary that has failed before.
+        // A backup that lacks the same ops reports them as evicted. If the transfer is refused,
+        // another peer is asked next, even a primary that has failed before.
         if session.peer != primary && !biplane_vsr::mutated!(LaggardAskedAgain) {
             self.failed = Some(session.peer);
         }

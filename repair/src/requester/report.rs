@@ -1,4 +1,4 @@
-//! What a requester says: effects for its owner, reasons, and how far it is.
+//! The outputs of a requester, the reasons that it reports, and its progress.
 
 use biplane_wire::{Message, Op, ReplicaId};
 
@@ -69,8 +69,8 @@ pub enum SessionOutcome {
     ViewChanged,
 }
 
-/// What to tell an operator of a session that ended like this; `None` where it did what it was
-/// for, or something else took its place.
+/// Describes this outcome for an operator. Returns `None` if the session succeeded or was
+/// superseded.
 #[must_use]
 pub fn trouble(peer: ReplicaId, outcome: SessionOutcome) -> Option<String> {
     let what = match outcome {

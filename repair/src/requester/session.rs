@@ -20,7 +20,8 @@ pub(super) struct Session {
     pub(super) from: Op,
     /// Last op of the window.
     pub(super) to: Op,
-    /// Ticks since the last usable frame or request: those that the links explain, and the others.
+    /// Ticks since the last usable frame or request: those within the link's delay, and those
+    /// beyond it.
     under_way: u32,
     pub(super) idle: u32,
     /// Retries since the last progress.

@@ -1,4 +1,4 @@
-//! A model of both sides for the plays: a log that serves, a log that lacks, and golden bytes.
+//! Models of a serving replica and of a lagging one, and golden bytes.
 //!
 //! The models keep prepares in a map and walk commits the simplest way there is; what they test
 //! is the crate's behaviour between them.

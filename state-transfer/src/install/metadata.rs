@@ -1,9 +1,9 @@
 //! What a metadata replica does with a downloaded snapshot and client table (chapter 04 section
 //! 3.10).
 //!
-//! The two reflect different ops: the snapshot is as old as the server's last checkpoint, the
-//! table is as new as the offer. Between them, the commit walk applies effects on the state and
-//! leaves the table alone, because the table has them already.
+//! The two reflect different ops: the snapshot is as old as the server's last checkpoint, the table
+//! is as new as the offer. Between them, applying an op changes only the state, because the table
+//! has them already.
 
 use biplane_wire::Op;
 
@@ -82,8 +82,8 @@ pub enum MetadataStep {
     },
     /// Replace the state in memory.
     ReplaceState,
-    /// Replace the client table in memory, and skip its part of the commit walk up to the
-    /// frontier ([`table_covers`]).
+    /// Replace the client table in memory, and do not apply the ops up to the frontier to it
+    /// ([`table_covers`]).
     ReplaceTable {
         /// The op it reflects.
         frontier: Op,
@@ -155,8 +155,8 @@ pub fn decide_metadata(facts: &MetadataInstallFacts) -> Result<MetadataInstall, 
 }
 
 impl MetadataInstall {
-    /// The steps, in order. After them the stage becomes Idle, the commits are walked, and the
-    /// tail is repaired from the serving peer.
+    /// The steps, in order. After them the stage becomes Idle, the committed ops are applied, and
+    /// the tail is repaired from the serving peer.
     #[must_use]
     pub fn steps(&self) -> Vec<MetadataStep> {
         match *self {
@@ -201,7 +201,7 @@ impl MetadataInstall {
 }
 
 /// Whether an installed table of this frontier contains the effects of `op` already, so that the
-/// commit walk applies the op to the state only.
+/// replica applies the op to the state only.
 #[must_use]
 pub fn table_covers(frontier: Op, op: Op) -> bool {
     op <= frontier

@@ -1,7 +1,7 @@
 //! What must hold before a partition's files are replaced (chapter 04 section 3.11).
 //!
-//! The result is a value that only this check can make, and the steps of the install are asked of
-//! it: nothing is deleted on the strength of unchecked artifacts.
+//! Only this check can create the value that lists the steps of the install, so nothing is deleted
+//! for unchecked artifacts.
 
 use biplane_wire::{
     Batch, Checksum, Command, GroupId, Message, Op, Operation, PrepareHeader, Verify,

@@ -101,8 +101,8 @@ impl PartitionInstall {
         self.next_offset.checked_sub(1).map(|last| offset.min(last))
     }
 
-    /// The steps, in order. After them the stage becomes Idle, the commits are walked, and the
-    /// tail is repaired from the serving peer.
+    /// The steps, in order. After them the stage becomes Idle, the committed ops are applied, and
+    /// the tail is repaired from the serving peer.
     #[must_use]
     pub fn steps(&self) -> Vec<InstallStep> {
         let next_offset = self.next_offset;

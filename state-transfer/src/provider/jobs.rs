@@ -1,8 +1,8 @@
 //! Which digests are being computed: those an offer waits for, and those one is likely to need.
 //!
-//! A job belongs to a group and goes on while offers of it wait, and for a while after the last of
-//! them was told to come back: it comes back. A job ahead of any offer reads only while the node
-//! has no other work.
+//! A job belongs to a group. It runs while offers of that group wait, and for a while after the
+//! last request got a transient refusal, because the puller will ask again. A job that no offer
+//! needs yet reads only while the node has no other work.
 
 use std::collections::VecDeque;
 
@@ -37,8 +37,8 @@ fn unhashed(group: GroupId, artifacts: &[ArtifactSpec]) -> Vec<(ArtifactKey, u64
 }
 
 impl Provider {
-    /// Computes the digests of artifacts of a group before anybody asks for them: a peer is away
-    /// and will. Does nothing for a group whose digests are being computed.
+    /// Computes the digests of artifacts of a group in advance, for an absent peer that will ask
+    /// for them. Does nothing for a group whose digests are being computed.
     pub fn hash_ahead(
         &mut self,
         group: GroupId,
@@ -160,7 +160,7 @@ impl Provider {
         self.advance(group, out);
     }
 
-    /// What a job needs cannot be read: no offer comes of it.
+    /// Handles a failed read of a job: no offer can be made.
     pub(super) fn hash_failed(
         &mut self,
         group: GroupId,
@@ -183,15 +183,16 @@ impl Provider {
         }
     }
 
-    /// A request was told to come back because enough was hashed for it: unless others wait for
-    /// the same digests, the rest is computed when it does.
+    /// A request was refused because enough was hashed for it. Unless other requests wait for the
+    /// same digests, the rest is computed when it is repeated.
     pub(super) fn rest_job(&mut self, group: GroupId) {
         if self.waiting_for_digests(group).is_empty() {
             self.jobs.remove(&group);
         }
     }
 
-    /// A tick: jobs go on that had to wait, and end when no peer came back for them.
+    /// Advances by one tick: continues the jobs that had to wait, and ends those for which no peer
+    /// has asked again.
     pub(super) fn tick_jobs(&mut self, out: &mut Vec<ProvideOutput>) {
         let idle_max = self.config.limits.idle_ticks;
         let pending = &self.pending;

@@ -170,7 +170,7 @@ pub(super) struct Piece {
     pub(super) chunk: Option<Message>,
 }
 
-/// What a chunk request comes to.
+/// How a chunk request is answered.
 pub(super) enum ChunkPlan<'a> {
     /// The bytes are at hand.
     Bytes(&'a [u8]),

@@ -1,10 +1,9 @@
 //! Chunks: what a peer asks for, and what it will ask for next.
 //!
-//! A receiver pulls an artifact in lockstep, so what it wants after a chunk is known. While that
-//! chunk travels and is taken in at the other end, the next ones are read and made ready here: a
-//! block of several at once, because storage gives large pieces more quickly, and one block ahead
-//! of the one that is being sent. One that fails to be read ahead is no failure: it is read again
-//! when it is asked for.
+//! A receiver pulls an artifact in lockstep, so its next request is known. While one chunk is in
+//! transit, the provider reads ahead: a block of several chunks at once, because large reads are
+//! faster, and one block ahead of the one that is being sent. A failed read-ahead is ignored, and
+//! the chunk is read again when it is requested.
 
 use biplane_wire::{Message, ReplicaId, RequestStateChunkHeader};
 

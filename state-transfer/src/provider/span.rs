@@ -26,7 +26,8 @@ impl Span {
         ahead: 1,
     };
 
-    /// The receiver has come back for what follows `sent`, and takes `most` pieces at once.
+    /// Records that the receiver has asked for what follows `sent`, and accepts `most` pieces at
+    /// once.
     pub(super) fn adapt(&mut self, sent: Option<Sent>, now: u32, wanted: u32, most: usize) {
         if let Some(sent) = sent {
             let took = now.wrapping_sub(sent.at_tick).max(1);

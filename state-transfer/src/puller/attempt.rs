@@ -14,7 +14,8 @@ pub(super) struct Attempt {
     pub(super) peer: ReplicaId,
     /// Whether the attempt asks only for a descriptor, and so takes no slot in the pull budget.
     pub(super) is_descriptor_only: bool,
-    /// Ticks since the last progress or request: those that the links explain, and the others.
+    /// Ticks since the last progress or request: those within the link's delay, and those beyond
+    /// it.
     under_way: u32,
     pub(super) idle: u32,
     /// Requests repeated since the last progress.
@@ -39,7 +40,7 @@ impl Attempt {
         }
     }
 
-    /// Something came: the attempt is alive.
+    /// Records that a frame arrived, so the attempt is not stalled.
     pub(super) fn mark_progress(&mut self) {
         self.begin_wait();
         self.stalls = 0;

@@ -127,8 +127,8 @@ impl Puller {
         let is_primary = peer == view.view.primary(self.config.replica_count);
         self.failed = (!transient || !is_primary).then_some(peer);
         let charge = if transient {
-            // Who answers gets ready as long as it is asked. A pause that grew over peers that
-            // are silent would keep it from getting on.
+            // A peer that answers builds its offer only while it is asked. A pause that has grown
+            // because of silent peers would stall that work.
             self.failures = 0;
             Charge::Nothing
         } else {
@@ -191,8 +191,8 @@ impl Puller {
         }
     }
 
-    /// The bytes, the offer or the content did not hold. The peer stays the same unless the
-    /// caller moved on from it: what arrived damaged once may arrive whole next time.
+    /// Handles bytes, an offer or content that failed a check. The peer stays the same unless the
+    /// caller has moved on from it, because the next download may arrive intact.
     pub(super) fn fail(&mut self, out: &mut Vec<PullOutput>) {
         self.discard_partial(out);
         if self.config.plane == PlaneKind::Partition {
@@ -236,8 +236,9 @@ impl Puller {
             ..
         } = self.config;
         let primary = view.view.primary(replica_count);
-        // A backup stays with a primary that says "later". A primary has to go round, and must not
-        // spend most of each round on silence while another peer gets ready only as it is asked.
+        // A backup stays with a primary whose refusal is transient. A primary must try all peers in
+        // turn. It must not spend most of each round on silent ones, because a peer builds its
+        // offer only while it is asked.
         let is_put_off = primary == replica && self.failures == 0;
         let passed = match self.failed {
             Some(peer) if is_put_off && !biplane_vsr::mutated!(SilentPeerAsked) => {

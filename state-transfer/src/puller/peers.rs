@@ -1,4 +1,4 @@
-//! Whom a partition asks next (chapter 04 section 3.8).
+//! Chooses the peer that a partition asks next (chapter 04 section 3.8).
 
 use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
@@ -20,7 +20,8 @@ impl Silent {
         self.attempts_left = SILENT_ATTEMPTS;
     }
 
-    /// Whom one more attempt passes over, now that `answered` has said "later".
+    /// Returns the peers that the next attempt skips, after `answered` has sent a transient
+    /// refusal.
     pub(super) fn pass_over(&mut self, answered: ReplicaId) -> ReplicaSet {
         self.peers = match self.attempts_left {
             0 => ReplicaSet::EMPTY,
@@ -33,8 +34,8 @@ impl Silent {
 
 /// The primary of the view, unless it is this replica or just failed; then on along the ring.
 ///
-/// Peers without a link are passed over while another has one: each would take a whole budget of
-/// stalls and a pause from a peer that gets ready only as long as it is asked.
+/// Peers without a link are skipped while another has one. Each would cost all allowed stalls and a
+/// pause, during which the reachable peer would stop building its offer.
 pub(super) fn next_peer(
     own: ReplicaId,
     replica_count: u8,

@@ -1,4 +1,4 @@
-//! What a puller says: effects for its owner, reasons, and how far it is.
+//! The outputs of a puller, the reasons that it reports, and its progress.
 
 use biplane_wire::{
     ManifestEntry, ManifestError, Message, Op, ReplicaId, StateChunkHeader, Typed, View,
@@ -48,7 +48,8 @@ pub enum PullOutput {
     /// Every artifact is complete. The owner checks them as a whole, then calls
     /// [`crate::Puller::begin_install`] or [`crate::Puller::reject`].
     Fetched(Offer),
-    /// The attempt is over and the stage is Idle. The owner walks the commits and repairs.
+    /// The attempt is over and the stage is Idle. The owner applies the committed ops and starts
+    /// repair.
     Ended {
         /// How.
         outcome: Ended,

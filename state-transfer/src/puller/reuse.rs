@@ -11,9 +11,10 @@ use crate::prefix::SegmentPrefix;
 use crate::stage::{PlaneKind, Stage};
 
 impl Puller {
-    /// Artifacts the owner has already, digest and all: they are complete from the start when an
-    /// offer lists them, and are reported as reused. To be said again for every attempt; one
-    /// that is not listed, or no longer wanted, comes back as a [`PullOutput::Discard`].
+    /// Declares the artifacts that the owner already has, with their digests. If an offer lists
+    /// them, they are complete from the start and reported as reused. Call it again for every
+    /// attempt. An artifact that is not listed, or no longer needed, comes back as a
+    /// [`PullOutput::Discard`].
     pub fn hold(&mut self, entries: impl IntoIterator<Item = ManifestEntry>) {
         self.verified.extend(entries);
     }

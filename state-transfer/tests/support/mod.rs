@@ -1,4 +1,4 @@
-//! A model of both sides for the plays: a node that pulls, a node that serves, golden bytes.
+//! A model of both sides for the tests: a node that pulls, a node that serves, golden bytes.
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 

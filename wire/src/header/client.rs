@@ -82,8 +82,9 @@ impl Header for RequestHeader {
     }
 }
 
-/// Request (5) between the parts of a server and, in principle, between replicas: the same
-/// bytes with the group at 248..256 (section 6.3).
+/// The header of a client's request to which the server has added the target group, at bytes
+/// 248..256 (section 6.3). It travels between the parts of a server, and the protocol also allows
+/// it between replicas.
 #[derive(Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct RoutedRequestHeader {

@@ -96,8 +96,8 @@ body! {
 
 /// `partition_id u32 | consensus_group_id u64`.
 ///
-/// The second number is minted by the metadata primary and never appears in a header; it is
-/// not the packed key of a group.
+/// The second number is allocated by the metadata primary and never appears in a header; it is not
+/// the packed key of a group.
 #[derive(Clone, Copy, PartialEq, Eq, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct Assignment {

@@ -10,7 +10,7 @@ const TAG: u128 = 0xB1_9A12 << 104;
 /// The client ids under which Biplane registers 0.12 sessions (chapter 12 section 10.1).
 pub const KEYS: RangeInclusive<ClientId> = ClientId(TAG)..=ClientId(TAG | u128::MAX >> 24);
 
-/// Whether `client` is one of the [`KEYS`].
+/// Whether `client` is one of the [`KEYS`], and so is a session of protocol 0.12 and not of 0.11.
 #[must_use]
 pub fn is_key(client: ClientId) -> bool {
     KEYS.contains(&client)
