@@ -83,7 +83,7 @@ pub struct MetadataPlane {
     /// The consensus core (Viewstamped Replication).
     replica: Replica,
     /// The replicated state machine: the metadata and the client table.
-    machine: StateMachine,
+    state_machine: StateMachine,
     /// Writes the prepare log, the superblock, the snapshot and the recovery mark.
     storage: Storage,
     /// Fetches missing prepares from peers (journal repair).
@@ -193,7 +193,11 @@ impl MetadataPlane {
                 self.on_logout(token, client, session, request, out);
             }
             Input::CompleteRevocation(key) => self.propose_revocation(key),
-            Input::PartitionView(view) => self.machine.partition_numbers.views.note_reached(view),
+            Input::PartitionView(view) => self
+                .state_machine
+                .partition_numbers
+                .views
+                .note_reached(view),
         }
         // After a conflict the plane must not change its files, so no part may run.
         if self.conflict.is_none() {
@@ -274,9 +278,10 @@ impl MetadataPlane {
             // The answer to a peer query is a `StateTransferTarget` too. Its nonce shows whether it
             // belongs to the core's query, to a read index round, or to a real transfer.
             ReplicaFrame::StateTransferTarget(frame) if self.replica.is_answer(frame.header()) => {
-                let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+                let (state_machine, core_outputs) =
+                    (&mut self.state_machine, &mut self.core_outputs);
                 self.replica
-                    .take_answer(frame.header(), machine, core_outputs);
+                    .take_answer(frame.header(), state_machine, core_outputs);
             }
             ReplicaFrame::StateTransferTarget(frame) if self.on_round_answer(frame.header()) => {}
             ReplicaFrame::RepairPrepare(frame) => self.on_repair_prepare(frame, out),
@@ -343,7 +348,7 @@ impl MetadataPlane {
 
     fn step_core(&mut self, input: vsr::Input) {
         self.replica
-            .step(input, &mut self.machine, &mut self.core_outputs);
+            .step(input, &mut self.state_machine, &mut self.core_outputs);
         self.new_op_bound.on_replica_step(&self.replica);
     }
 
@@ -353,19 +358,19 @@ impl MetadataPlane {
     fn refresh_machine_status(&mut self) {
         let limit = self.storage.op_limit();
         let pipeline = u64::from(self.config.limits.prepare_queue_depth);
-        self.machine.caught_up = self.replica.is_caught_up_primary()
+        self.state_machine.caught_up = self.replica.is_caught_up_primary()
             && self
                 .first_boot_members
                 .has_enough_members_to_append(&self.replica);
         // The limit is the highest op that fits into the log before the next checkpoint.
-        self.machine.op_limit = limit;
+        self.state_machine.op_limit = limit;
         // The records that the log had at boot must be synced before they are acknowledged.
-        self.machine.is_boot_log_synced = self.storage.is_boot_log_synced();
-        self.machine.has_log_capacity = self.replica.op_head().0.saturating_add(pipeline)
+        self.state_machine.is_boot_log_synced = self.storage.is_boot_log_synced();
+        self.state_machine.has_log_capacity = self.replica.op_head().0.saturating_add(pipeline)
             <= limit.0
             && self.storage.disk_full_error().is_none();
         // Logins that are prepared but not applied will need slots in the client table.
-        self.machine.registers_in_flight = self.registers_in_flight();
+        self.state_machine.registers_in_flight = self.registers_in_flight();
     }
 
     /// Runs all parts, and passes their outputs to each other, until none can make progress.
@@ -384,7 +389,7 @@ impl MetadataPlane {
             self.refresh_machine_status();
             let promoted = self
                 .replica
-                .promote(&mut self.machine, &mut self.core_outputs);
+                .promote(&mut self.state_machine, &mut self.core_outputs);
             self.advance_request_queue(out);
             self.advance_install(out);
             self.advance_repair(out);
@@ -475,14 +480,14 @@ impl MetadataPlane {
             let header = *prepare.header::<PrepareHeader>();
             // Both record what the op is about to remove, so they need the state from before it.
             self.stale_grants
-                .before_apply(header.operation(), &self.machine.state);
+                .before_apply(header.operation(), &self.state_machine.state);
             self.removed_tokens.before_apply(
                 &header,
                 prepare.body(),
-                &self.machine.state,
+                &self.state_machine.state,
                 self.ticks,
             );
-            let committed = match self.machine.commit(&prepare) {
+            let committed = match self.state_machine.commit(&prepare) {
                 Ok(committed) => committed,
                 Err(reason) => {
                     self.halt(
@@ -496,7 +501,7 @@ impl MetadataPlane {
                 }
             };
             if committed.code == 0 {
-                let (body, state) = (prepare.body(), &self.machine.state);
+                let (body, state) = (prepare.body(), &self.state_machine.state);
                 self.stale_grants.after_apply(&header, body, state);
                 self.credential_ages
                     .record_creation(&header, body, state, self.ticks);
@@ -528,7 +533,7 @@ impl MetadataPlane {
             any = true;
         }
         if self.install.is_none() && !self.is_recovering() {
-            let revision = self.machine.state.streams().revision();
+            let revision = self.state_machine.state.streams().revision();
             self.new_op_bound
                 .record_revision(self.replica.commit_min(), revision);
         }

@@ -62,7 +62,7 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let client = request.header::<RoutedRequestHeader>().client();
-        self.machine.requests_not_in_log.remove(&client);
+        self.state_machine.requests_not_in_log.remove(&client);
         self.route_request(token, request, expected, out);
     }
 
@@ -103,14 +103,14 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) -> bool {
         let evict = |reason| Output::Evicted { token, reason };
-        match self.machine.check(header) {
+        match self.state_machine.check(header) {
             Check::New => return false,
             Check::NoSession => out.push(evict(EvictionReason::NoSession)),
             Check::SessionTooLow => out.push(evict(EvictionReason::SessionTooLow)),
             // The client has used this request number before, possibly for a different request.
             Check::Drop(_) | Check::Replay(_)
                 if reused_request_numbers::may_be_other_request(
-                    &self.machine.client_table,
+                    &self.state_machine.client_table,
                     header,
                 ) =>
             {
@@ -156,7 +156,7 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let view = self.replica.view();
-        let numbers = &mut self.machine.partition_numbers;
+        let numbers = &mut self.state_machine.partition_numbers;
         let prepared = prepare_body(header.operation(), request.body(), view, numbers);
         let (operation, body) = match prepared {
             Ok(prepared) => prepared,
@@ -170,13 +170,13 @@ impl MetadataPlane {
             let reason = EvictionReason::InvalidRequestBody;
             return out.push(Output::Evicted { token, reason });
         }
-        if !self.machine.has_log_capacity {
+        if !self.state_machine.has_log_capacity {
             return self.refuse(token, &header, ErrorCode::TransientNotAccepted, out);
         }
         let mut routed = header;
         // Each replica checks the permissions of this user when it applies the op, so the id comes
         // from the session and not from the client's header.
-        let session = self.machine.client_table.get(header.client());
+        let session = self.state_machine.client_table.get(header.client());
         routed.set_user_id(session.map_or(u32::MAX, |session| session.user_id));
         routed.set_operation(operation);
         routed.set_group(GroupId::METADATA);
@@ -201,13 +201,13 @@ impl MetadataPlane {
     /// Whether a full pipeline of Registers would evict a session.
     fn is_table_nearly_full(&self) -> bool {
         let pipeline = usize::from(self.config.limits.prepare_queue_depth);
-        self.machine.would_evict_after_logins(pipeline)
+        self.state_machine.would_evict_after_logins(pipeline)
     }
 
     /// Counts the Registers that are prepared and not applied. Returns 0 unless this is a caught-up
     /// primary whose client table is nearly full, since the count matters only then.
     pub(super) fn registers_in_flight(&self) -> usize {
-        if !self.machine.caught_up || !self.is_table_nearly_full() {
+        if !self.state_machine.caught_up || !self.is_table_nearly_full() {
             return 0;
         }
         let unapplied = self.replica.commit_min().0 + 1..=self.replica.op_head().0;
@@ -217,7 +217,7 @@ impl MetadataPlane {
             .count()
     }
 
-    /// Puts a request into the core's queue, where it waits until `machine` lets the core promote
+    /// Puts a request into the core's queue, where it waits until `state_machine` lets the core promote
     /// it.
     fn enqueue(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
@@ -232,11 +232,14 @@ impl MetadataPlane {
 
     /// Passes a request to the core, which prepares it or queues it.
     pub(super) fn admit(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
-        let (wall, machine, core_outputs) =
-            (self.wall_micros, &mut self.machine, &mut self.core_outputs);
+        let (wall, state_machine, core_outputs) = (
+            self.wall_micros,
+            &mut self.state_machine,
+            &mut self.core_outputs,
+        );
         let admit = |number| {
             self.replica
-                .admit(request, number, wall, machine, core_outputs)
+                .admit(request, number, wall, state_machine, core_outputs)
         };
         self.waiters.add(waiter, admit)
     }
@@ -295,7 +298,7 @@ impl MetadataPlane {
         let caught_up = self.replica.is_caught_up_primary();
         if caught_up
             && self
-                .machine
+                .state_machine
                 .client_table
                 .check_register(client, user_id)
                 .is_err()
@@ -303,7 +306,7 @@ impl MetadataPlane {
             return self.end_register(reply_to, client, Err(Failure::OwnedByAnother), out);
         }
         // A repeated login of protocol 0.12 keeps its session.
-        if caught_up && let Some(kept) = self.machine.reusable_session(client, user_id) {
+        if caught_up && let Some(kept) = self.state_machine.reusable_session(client, user_id) {
             return self.end_register(reply_to, client, Ok((kept.epoch, kept.watermark.0)), out);
         }
         let request = own_request(
@@ -318,7 +321,7 @@ impl MetadataPlane {
         // If the host wants a login refused at a full table, that is decided when the login leaves
         // the core's queue.
         let may_find_table_full =
-            self.machine.logins_refused.is_some() && self.is_table_nearly_full();
+            self.state_machine.logins_refused.is_some() && self.is_table_nearly_full();
         // At a first boot, the primary appends nothing until enough replicas have become members to
         // elect its successor.
         let admitted = if !caught_up
@@ -328,7 +331,7 @@ impl MetadataPlane {
             || may_find_table_full
         {
             self.enqueue(request, waiter)
-        } else if self.machine.has_log_capacity {
+        } else if self.state_machine.has_log_capacity {
             self.admit(request, waiter)
         } else {
             Err(Refusal::Full)
@@ -375,13 +378,13 @@ impl MetadataPlane {
         if !self.replica.is_caught_up_primary() {
             return self.end_logout(reply_to, client, Err(Failure::NotPrimary), out);
         }
-        if !self.machine.has_session(client, session) {
+        if !self.state_machine.has_session(client, session) {
             return self.end_logout(reply_to, client, Ok(self.commit_min()), out);
         }
-        if !self.machine.has_log_capacity {
+        if !self.state_machine.has_log_capacity {
             return self.end_logout(reply_to, client, Err(Failure::Full), out);
         }
-        let user_id = self.machine.client_table.owner(client, session);
+        let user_id = self.state_machine.client_table.owner(client, session);
         let frame = own_request(Operation::Logout, client, session, request, user_id, &[]);
         if let Err(refusal) = self.admit(frame, Waiter::Logout { reply_to, client }) {
             self.end_logout(reply_to, client, Err(refusal.into()), out);

@@ -113,7 +113,7 @@ impl MetadataPlane {
     /// Returns the owner and name of each token that has existed here for its whole lifetime,
     /// although its expiry timestamp lies in the future.
     pub(super) fn tokens_expired_by_age(&self) -> impl Iterator<Item = (u32, String)> + '_ {
-        let owners = self.machine.state.users().tokens().iter();
+        let owners = self.state_machine.state.users().tokens().iter();
         let tokens = owners.flat_map(|(owner, tokens)| tokens.iter().map(move |it| (*owner, it)));
         tokens
             .filter(|(_, (_, it))| self.is_expired(it) && it.expiry > Some(self.wall_micros))

@@ -23,7 +23,7 @@ impl MetadataPlane {
                 Unready::NoQuorum,
             ),
             (
-                self.lag.is_behind() || self.replica.leads() && !self.machine.caught_up,
+                self.lag.is_behind() || self.replica.leads() && !self.state_machine.caught_up,
                 Unready::Lagging,
             ),
         ];
@@ -71,9 +71,9 @@ impl MetadataPlane {
     /// answers yet, by starting a first boot or a refill.
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
-            let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+            let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
             self.replica
-                .trust(peers, may_conclude, machine, core_outputs);
+                .trust(peers, may_conclude, state_machine, core_outputs);
             self.settle(out);
         }
     }
@@ -88,7 +88,8 @@ impl MetadataPlane {
     /// have stored the new one for the next start.
     pub fn adopt_root(&mut self, root: RootUser) {
         if self.is_empty() {
-            self.machine.state = MetadataState::with_root(&root.username, &root.password_hash);
+            self.state_machine.state =
+                MetadataState::with_root(&root.username, &root.password_hash);
             self.config.root = root;
         }
     }
@@ -102,8 +103,9 @@ impl MetadataPlane {
     /// Makes a primary pass its role to `successor`.
     pub fn hand_over_to(&mut self, successor: ReplicaId, out: &mut Vec<Output>) {
         if !self.halted {
-            let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
-            self.replica.hand_over_to(successor, machine, core_outputs);
+            let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
+            self.replica
+                .hand_over_to(successor, state_machine, core_outputs);
             self.settle(out);
         }
     }
@@ -130,8 +132,9 @@ impl MetadataPlane {
     /// primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
-            let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
-            self.replica.retire_to(successor, machine, core_outputs);
+            let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
+            self.replica
+                .retire_to(successor, state_machine, core_outputs);
             self.settle(out);
         }
     }
@@ -174,7 +177,7 @@ impl MetadataPlane {
             // Forget the answers, so that each set of them causes only one attempt.
             self.liveness.forget_answers();
             self.replica
-                .resume_first_boot(view, &mut self.machine, &mut self.core_outputs);
+                .resume_first_boot(view, &mut self.state_machine, &mut self.core_outputs);
         }
     }
 
@@ -196,7 +199,7 @@ impl MetadataPlane {
             // The partitions have lost nothing if only the snapshot was lost, or if no node had any
             // data to refill from.
             let revision = if is_amnesic && self.replica.is_normal() {
-                self.machine.state.streams().revision()
+                self.state_machine.state.streams().revision()
             } else {
                 0
             };
@@ -208,7 +211,10 @@ impl MetadataPlane {
 
     /// Whether a restart would find as much state as the lost snapshot and the log had together.
     fn has_recovered_state(&self) -> bool {
-        let saved = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
+        let saved = self
+            .storage
+            .snapshot_on_disk()
+            .map_or(Op::ZERO, |saved| saved.op);
         let mut logged = (saved.0 + 1..=self.committed_at_boot.0).map(Op);
         self.replica.commit_min() >= self.committed_at_boot
             && logged.all(|op| self.replica.log().is_durable(op))
@@ -217,12 +223,12 @@ impl MetadataPlane {
     /// Tells the core that the recovery mark, its amnesia marker, is durable (`Set`) or has been
     /// removed (`Clear`).
     pub(super) fn on_recovery_mark(&mut self, state: RecoveryMarkState) {
-        let (machine, core_outputs) = (&mut self.machine, &mut self.core_outputs);
+        let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
         match state {
-            RecoveryMarkState::Set => self.replica.amnesia_marked(machine, core_outputs),
+            RecoveryMarkState::Set => self.replica.amnesia_marked(state_machine, core_outputs),
             RecoveryMarkState::Clear => {
                 let op = self.replica.commit_min().0;
-                self.replica.end_amnesia(machine, core_outputs);
+                self.replica.end_amnesia(state_machine, core_outputs);
                 tracing::info!(
                     op,
                     "metadata is complete; this node now takes part in elections"

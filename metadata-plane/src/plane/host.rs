@@ -99,7 +99,7 @@ impl MetadataPlane {
             // enough of them count.
             plane.trust(ReplicaSet::EMPTY, true, &mut out);
         }
-        plane.machine.logins_refused = start.keeps_sessions.then_some(0);
+        plane.state_machine.logins_refused = start.keeps_sessions.then_some(0);
         plane.step(Input::PartitionView(start.partition_view), &mut out);
         Ok((plane, out))
     }

@@ -111,8 +111,11 @@ impl MetadataPlane {
         }
         let prepare = message.repair_to_prepare();
         let header = *prepare.header::<PrepareHeader>();
-        let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
-        let outcome = match self.replica.ingest_repaired(prepare, machine, outputs) {
+        let (state_machine, outputs) = (&mut self.state_machine, &mut self.core_outputs);
+        let outcome = match self
+            .replica
+            .ingest_repaired(prepare, state_machine, outputs)
+        {
             Ingest::Journaled => Ingested::Stored,
             Ingest::Duplicate => Ingested::Duplicate,
             // The prepare is part of the cluster's log, but does not chain to the local one. If its

@@ -53,7 +53,7 @@ impl MetadataPlane {
         }
         let is_cut_off = self.is_cut_off();
         self.replica
-            .set_cut_off(is_cut_off, &mut self.machine, &mut self.core_outputs);
+            .set_cut_off(is_cut_off, &mut self.state_machine, &mut self.core_outputs);
         // An idle primary commits nothing, so the answers to its peer queries must show that its
         // state is recent.
         let since = self.recent_state_notifier.next_quorum_tick();
@@ -78,7 +78,8 @@ impl MetadataPlane {
             self.fail_forward(pending, Failure::TimedOut, out);
         }
         self.retry_logouts(out);
-        self.credential_ages.tick(&self.machine.state, self.ticks);
+        self.credential_ages
+            .tick(&self.state_machine.state, self.ticks);
         self.expire_tokens();
         // To even out a consumer group's partitions, the primary lets a placeholder client join the
         // group. That client must log out again.
@@ -91,16 +92,19 @@ impl MetadataPlane {
     pub(super) fn checkpoint_if_due(&mut self, out: &mut Vec<Output>) {
         let margin = self.config.limits.checkpoint_margin();
         let op = self.replica.commit_min();
-        let newest = self.storage.saved().map_or(Op::ZERO, |saved| saved.op);
+        let newest = self
+            .storage
+            .snapshot_on_disk()
+            .map_or(Op::ZERO, |saved| saved.op);
         let idle = !self.storage.is_checkpointing() && self.install.is_none();
         if !idle || op <= newest || self.storage.free_slots() > margin {
             return;
         }
-        let sessions = &self.machine.client_table;
+        let sessions = &self.state_machine.client_table;
         let exists = |client, epoch| sessions.get(client).is_some_and(|it| it.epoch == epoch);
-        self.machine.state.access.retain_sessions(exists);
-        let table = sessions::image(&self.machine.client_table);
-        let payload = encode_snapshot(self.wall_micros, op, &self.machine.state, &table);
+        self.state_machine.state.access.retain_sessions(exists);
+        let table = sessions::image(&self.state_machine.client_table);
+        let payload = encode_snapshot(self.wall_micros, op, &self.state_machine.state, &table);
         let saved = SavedSnapshot::new(op, payload.into());
         // The snapshot is this replica's own, so the log's record at its op is the committed one.
         self.with_disk(out, |storage, disk| {
@@ -135,7 +139,7 @@ impl MetadataPlane {
             return;
         }
         if self.ticks.is_multiple_of(interval) {
-            let users = self.machine.state.users();
+            let users = self.state_machine.state.users();
             let mut expired = users.expired_tokens(self.wall_micros, EXPIRED_TOKENS_MAX);
             expired.extend(self.tokens_expired_by_age().take(EXPIRED_TOKENS_MAX));
             expired.reverse();
@@ -147,7 +151,7 @@ impl MetadataPlane {
         // If the expiry timestamp is still in the future, the state machine would not see the token
         // as expired, so the deletion must be unconditional. Such a deletion must not follow a
         // request that creates a new token with the same name.
-        let token = self.machine.state.users().token(user_id, &name);
+        let token = self.state_machine.state.users().token(user_id, &name);
         let is_expired_by_age =
             token.is_some_and(|it| self.is_expired(it) && it.expiry > Some(self.wall_micros));
         if is_expired_by_age && self.is_in_flight(|it| it == Operation::CreatePersonalAccessToken) {
@@ -170,7 +174,7 @@ impl MetadataPlane {
     /// Proposes the completion of a revocation, if it is pending and this replica is a caught-up
     /// primary.
     pub(super) fn propose_revocation(&mut self, key: RevocationKey) {
-        let is_pending = self.machine.state.is_pending(&key);
+        let is_pending = self.state_machine.state.is_pending(&key);
         if is_pending && self.replica.is_caught_up_primary() {
             let operation = Operation::CompleteConsumerGroupRevocation;
             let request = RequestNumber(u64::MAX);
@@ -197,10 +201,10 @@ impl MetadataPlane {
 
     /// Retries the logouts of sessions whose connection has ended.
     fn retry_logouts(&mut self, out: &mut Vec<Output>) {
-        let machine = &self.machine;
+        let state_machine = &self.state_machine;
         let due = self
             .pending_logouts
-            .due(|client, session| machine.has_session(client, session));
+            .due(|client, session| state_machine.has_session(client, session));
         for (client, session) in due {
             if self.primary() == self.config.replica {
                 let request = REQUEST_DISCONNECT;

@@ -127,7 +127,7 @@ impl MetadataPlane {
                 applied_timestamp = header.timestamp();
             }
         }
-        let machine = StateMachine {
+        let state_machine = StateMachine {
             state,
             client_table: table,
             partition_numbers: numbers,
@@ -149,7 +149,7 @@ impl MetadataPlane {
             .unwrap_or(snapshot_op);
         let mut plane = Self::compose(
             config,
-            machine,
+            state_machine,
             storage,
             replica,
             first_boot_members,
@@ -175,7 +175,7 @@ impl MetadataPlane {
     /// Creates the remaining parts, and assembles the plane.
     fn compose(
         config: Config,
-        machine: StateMachine,
+        state_machine: StateMachine,
         storage: Storage,
         replica: Replica,
         first_boot_members: FirstBootMembers,
@@ -218,7 +218,7 @@ impl MetadataPlane {
             ),
         });
         let new_op_bound = NewOpBound::of(&replica);
-        let stale_grants = StaleGrants::of_snapshot(&machine.state);
+        let stale_grants = StaleGrants::of_snapshot(&state_machine.state);
         let forwarding = Forwarding::new(config.cluster, config.replica, config.incarnation);
         let random = seeds.next_u64();
         Self {
@@ -231,7 +231,7 @@ impl MetadataPlane {
             conflict: None,
             config,
             replica,
-            machine,
+            state_machine,
             storage,
             repair_requester: requester,
             // A budget limits what many groups fetch at once, and this plane has only one.

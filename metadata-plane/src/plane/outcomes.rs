@@ -130,7 +130,7 @@ impl MetadataPlane {
                 });
             }
             Waiter::Register { reply_to, client } => {
-                let session = self.machine.client_table.get(client);
+                let session = self.state_machine.client_table.get(client);
                 let watermark = session.map_or(0, |session| session.watermark.0);
                 self.end_register(reply_to, client, Ok((op.0, watermark)), out);
             }
@@ -199,13 +199,15 @@ impl MetadataPlane {
                 // A login is denied if its 0.12 session already exists, if another user owns the
                 // client id, or if the client table is full. In the first case the login succeeds
                 // with that session (`reusable_session`).
-                let reusable = self.machine.reusable_session(client, header.user_id());
+                let reusable = self
+                    .state_machine
+                    .reusable_session(client, header.user_id());
                 let reusable = reusable.map(|it| (it.epoch, it.watermark.0));
-                let failure = match self.machine.client_table.get(client) {
+                let failure = match self.state_machine.client_table.get(client) {
                     Some(_) => Failure::OwnedByAnother,
                     None => {
                         // The count exists only if the host wants logins refused at a full table.
-                        self.machine
+                        self.state_machine
                             .logins_refused
                             .iter_mut()
                             .for_each(|count| *count += 1);

@@ -39,11 +39,15 @@ impl MetadataPlane {
         // Give the state machine the replica's current status, and forget any earlier request of
         // this client that it was told to treat as new.
         self.refresh_machine_status();
-        self.machine.requests_not_in_log.remove(&header.client());
+        self.state_machine
+            .requests_not_in_log
+            .remove(&header.client());
         match self.find_after(absent_through, &header) {
-            LogSearchResult::Absent => self.machine.record_not_in_log(&header),
+            LogSearchResult::Absent => self.state_machine.record_not_in_log(&header),
             // The table would answer "already applied", which may be false.
-            LogSearchResult::Uncertain if self.machine.check(&header) == Check::AlreadyApplied => {
+            LogSearchResult::Uncertain
+                if self.state_machine.check(&header) == Check::AlreadyApplied =>
+            {
                 return self.refuse(token, &header, ErrorCode::TransientNotCommitted, out);
             }
             LogSearchResult::Uncertain | LogSearchResult::Applied => {}

@@ -27,7 +27,7 @@ impl MetadataPlane {
     /// [`Self::even_out`] would move.
     #[doc(hidden)]
     pub fn uneven_groups(&self) -> Vec<(GroupAddress, Vec<u32>)> {
-        let state = &self.machine.state;
+        let state = &self.state_machine.state;
         let groups = state.members().flat_map(|it| state.memberships_of(it));
         let groups: BTreeSet<GroupAddress> = groups.collect();
         let moves = |address: GroupAddress| {
@@ -42,7 +42,7 @@ impl MetadataPlane {
     /// Whether the placeholder has joined a group, and not left yet.
     #[doc(hidden)]
     pub fn is_evening_out(&self) -> bool {
-        self.machine
+        self.state_machine
             .state
             .memberships_of(REBALANCE_CLIENT)
             .next()
@@ -74,7 +74,11 @@ impl MetadataPlane {
 
     /// Returns the body of the placeholder's join, if the group exists and is uneven.
     fn placeholder_join(&self, (stream, topic, group): GroupAddress) -> Option<Vec<u8>> {
-        let found = self.machine.state.streams().topic_by_id(stream, topic)?;
+        let found = self
+            .state_machine
+            .state
+            .streams()
+            .topic_by_id(stream, topic)?;
         found.groups().get(&group).filter(|it| it.is_uneven())?;
         // List all partitions as in flight, so that the join itself moves none.
         let all = encode_list(&found.partition_ids());
@@ -126,6 +130,6 @@ impl MetadataPlane {
 
     /// Whether this replica is a caught-up primary with capacity in its log.
     pub(super) fn may_propose(&self) -> bool {
-        self.replica.is_caught_up_primary() && self.machine.has_log_capacity
+        self.replica.is_caught_up_primary() && self.state_machine.has_log_capacity
     }
 }

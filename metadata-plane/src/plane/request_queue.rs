@@ -105,7 +105,7 @@ impl MetadataPlane {
                     fixed_partitions::depends_on(other) || preconditions::changes_partitions(other)
                 })
             || self.user_to_clear(submission).is_some_and(|user_id| {
-                self.machine.state.users().token_count(user_id) > 0
+                self.state_machine.state.users().token_count(user_id) > 0
                     || self.is_in_flight(access::changes_tokens)
             })
     }
@@ -115,9 +115,16 @@ impl MetadataPlane {
     fn user_to_clear(&self, submission: &Submission) -> Option<u32> {
         let header = submission.header();
         let user = self.user_losing_access(header.operation(), submission.request.body())?;
-        let caller = self.machine.client_table.get(header.client())?.user_id;
+        let caller = self
+            .state_machine
+            .client_table
+            .get(header.client())?
+            .user_id;
         let is_meant = (submission.expected.created_at).is_none_or(|it| it == user.created_at);
-        let is_allowed = self.machine.state.is_allowed(caller, Action::ManageUsers)
+        let is_allowed = self
+            .state_machine
+            .state
+            .is_allowed(caller, Action::ManageUsers)
             && !self.has_lost_access(caller, header.client(), header.session());
         (is_meant && is_allowed).then_some(user.id)
     }
@@ -151,8 +158,9 @@ impl MetadataPlane {
         for submission in std::mem::take(&mut self.queued_requests) {
             let token = submission.token;
             let header = submission.header();
-            let session = self.machine.client_table.get(header.client());
-            let user = session.and_then(|it| self.machine.state.users().by_id().get(&it.user_id));
+            let session = self.state_machine.client_table.get(header.client());
+            let user =
+                session.and_then(|it| self.state_machine.state.users().by_id().get(&it.user_id));
             if !can_commit {
                 self.refuse(token, header, ErrorCode::TransientNotAccepted, out);
             } else if user.is_none_or(|it| it.status != UserStatus::Active) {
@@ -216,7 +224,7 @@ impl MetadataPlane {
             changes_permissions(operation)
                 || matches!(operation, CreateStream | CreateTopicWithAssignments)
         };
-        if !self.machine.has_log_capacity || self.is_in_flight(may_revalidate_grants) {
+        if !self.state_machine.has_log_capacity || self.is_in_flight(may_revalidate_grants) {
             return;
         }
         let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
@@ -225,7 +233,7 @@ impl MetadataPlane {
         if self.replica.status().requests_queued == 0
             && self.replica.op_head().0 - self.replica.commit_min().0
                 < self.config.limits.prepare_queue_depth.into()
-            && let Some((grants, body)) = self.stale_grants.next_removal(&self.machine.state)
+            && let Some((grants, body)) = self.stale_grants.next_removal(&self.state_machine.state)
             && self.propose(operation, ClientId(0), 0, request, &body)
         {
             for Grant {
@@ -253,7 +261,7 @@ impl MetadataPlane {
             expected,
         } = *submission;
         let header = *submission.header();
-        let session = self.machine.client_table.get(header.client());
+        let session = self.state_machine.client_table.get(header.client());
         // The logout of such a session may not have committed yet.
         if session.is_some_and(|it| self.has_lost_access(it.user_id, it.client, it.epoch)) {
             let reason = EvictionReason::NoSession;
@@ -262,7 +270,7 @@ impl MetadataPlane {
         // This is "not found" if the target is not the incarnation that the request expects.
         let replaced = expected.created_at.and_then(|created_at| {
             preconditions::check(
-                &self.machine.state,
+                &self.state_machine.state,
                 header.operation(),
                 request.body(),
                 created_at,
@@ -270,10 +278,10 @@ impl MetadataPlane {
             .err()
         });
         let is_fixed = session.is_some_and(|session| {
-            fixed_partitions::is_forbidden(&self.machine.state, session.user_id, request)
+            fixed_partitions::is_forbidden(&self.state_machine.state, session.user_id, request)
         });
         let is_outdated = session.is_some_and(|session| {
-            expected.is_outdated(&self.machine.state, session.user_id, request.body())
+            expected.is_outdated(&self.state_machine.state, session.user_id, request.body())
         });
         let commit = self.commit_min();
         let refusal = |status| fixed_partitions::refusal(status, token, &header, commit);
@@ -289,7 +297,7 @@ impl MetadataPlane {
     /// Returns the error for a request that would leave no *manager*: an active user who may manage
     /// users.
     fn last_manager_error(&self, header: &RoutedRequestHeader, body: &[u8]) -> Option<ErrorCode> {
-        let state = &self.machine.state;
+        let state = &self.state_machine.state;
         let manages = |user: &&User| {
             user.status == UserStatus::Active && state.is_allowed(user.id, Action::ManageUsers)
         };
@@ -314,7 +322,11 @@ impl MetadataPlane {
         let target = state.users().user(&target)?.id;
         let is_possible =
             target != crate::state::users::ROOT_USER_ID || operation == Operation::UpdateUser;
-        let caller = self.machine.client_table.get(header.client())?.user_id;
+        let caller = self
+            .state_machine
+            .client_table
+            .get(header.client())?
+            .user_id;
         let managers = state.users().by_id().values().filter(manages);
         let is_last = managers.map(|it| it.id).eq([target]);
         (is_possible && caller == target && is_last).then_some(code)

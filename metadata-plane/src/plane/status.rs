@@ -51,7 +51,7 @@ impl MetadataPlane {
 
     /// The metadata as applied here, which may lag behind the cluster.
     pub fn state(&self) -> &MetadataState {
-        &self.machine.state
+        &self.state_machine.state
     }
 
     /// Highest op applied here.
@@ -77,7 +77,7 @@ impl MetadataPlane {
 
     /// The session of a client in the table as applied here.
     pub fn session(&self, client: ClientId) -> Option<&Session> {
-        self.machine.client_table.get(client)
+        self.state_machine.client_table.get(client)
     }
 
     /// Makes this primary refuse a login that would evict a session. The host watches
@@ -85,12 +85,12 @@ impl MetadataPlane {
     #[doc(hidden)]
     #[deprecated(note = "use `Start::keeps_sessions`")]
     pub fn keep_sessions(&mut self) {
-        self.machine.logins_refused.get_or_insert(0);
+        self.state_machine.logins_refused.get_or_insert(0);
     }
 
     /// How many logins have found the table of sessions full.
     pub fn logins_refused(&self) -> u64 {
-        self.machine.logins_refused.unwrap_or(0)
+        self.state_machine.logins_refused.unwrap_or(0)
     }
 
     /// Whether this replica is retrying the logout of a session whose connection has ended.
@@ -100,7 +100,7 @@ impl MetadataPlane {
 
     /// The sessions of these clients, ascending by client.
     pub fn sessions(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
-        self.machine.client_table.range(clients)
+        self.state_machine.client_table.range(clients)
     }
 
     /// Whether the name of a stream or topic may differ by the time that a request submitted now is
@@ -136,13 +136,13 @@ impl MetadataPlane {
     /// the views of deleted partitions, so the host stores this value, and passes it back after a
     /// restart as an [`Input::PartitionView`](crate::io::Input::PartitionView).
     pub fn highest_partition_view(&self) -> View {
-        self.machine.partition_numbers.views.reached()
+        self.state_machine.partition_numbers.views.reached()
     }
 
     /// The timestamp of the last op that this replica has applied itself, or 0.
     #[doc(hidden)]
     pub fn applied_timestamp(&self) -> u64 {
-        self.machine.applied_timestamp
+        self.state_machine.applied_timestamp
     }
 
     /// The consensus core, for the simulator's checks and for metrics.
@@ -155,8 +155,11 @@ impl MetadataPlane {
         Status {
             replica: self.replica.status(),
             is_caught_up_primary: self.replica.is_caught_up_primary(),
-            checkpoint_op: self.storage.saved().map_or(Op::ZERO, |saved| saved.op),
-            sessions: self.machine.client_table.len(),
+            checkpoint_op: self
+                .storage
+                .snapshot_on_disk()
+                .map_or(Op::ZERO, |saved| saved.op),
+            sessions: self.state_machine.client_table.len(),
             waiting: self.waiters.len() + self.queued_requests.len() + self.forwarding.len(),
             halted: self.halted,
         }
@@ -199,8 +202,8 @@ impl MetadataPlane {
     /// root password that was never changed, and the slots and older replies of a table that came
     /// by state transfer.
     pub fn encode_state(&self) -> Vec<u8> {
-        let table = sessions::image(&self.machine.client_table);
-        encode_snapshot(0, self.commit_min(), &self.machine.state, &table)
+        let table = sessions::image(&self.state_machine.client_table);
+        encode_snapshot(0, self.commit_min(), &self.state_machine.state, &table)
     }
 
     /// Checks the invariants within and between the parts.
@@ -210,8 +213,8 @@ impl MetadataPlane {
     /// If an invariant is violated, which is a bug.
     pub fn check_invariants(&self) {
         self.replica.check_invariants();
-        self.machine.state.check_invariants();
-        self.machine.client_table.check_invariants();
+        self.state_machine.state.check_invariants();
+        self.state_machine.client_table.check_invariants();
         self.removed_tokens.check_invariants();
         self.storage.check_invariants();
         self.repair_requester.check_invariants();

@@ -199,7 +199,7 @@ impl Storage {
     }
 
     /// The newest snapshot that is on disk.
-    pub(crate) fn saved(&self) -> Option<&SavedSnapshot> {
+    pub(crate) fn snapshot_on_disk(&self) -> Option<&SavedSnapshot> {
         self.saved.as_ref()
     }
 

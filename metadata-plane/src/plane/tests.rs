@@ -43,7 +43,7 @@ fn deprecated_wrappers_keep_their_effects() {
     assert_eq!(plane.delays, delays);
     // `keep_sessions` makes a primary with a full client table refuse a login instead of evicting a
     // session. Only then are refused logins counted.
-    assert_eq!(plane.machine.logins_refused, None);
+    assert_eq!(plane.state_machine.logins_refused, None);
     plane.keep_sessions();
-    assert_eq!(plane.machine.logins_refused, Some(0));
+    assert_eq!(plane.state_machine.logins_refused, Some(0));
 }

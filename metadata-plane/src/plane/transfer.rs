@@ -184,15 +184,17 @@ impl MetadataPlane {
             Ok(MetadataInstall::KeepLocal) => self.end_install(out),
             Ok(MetadataInstall::TableOnly { .. }) => {
                 if let Some((frontier, table)) = download.table {
-                    self.machine.client_table = table;
-                    self.machine.client_table_op = frontier;
+                    self.state_machine.client_table = table;
+                    self.state_machine.client_table_op = frontier;
                 }
                 self.end_install(out);
             }
             Ok(MetadataInstall::Replace { commit_op, .. }) => {
                 let later = &download.snapshot.state;
                 // The node halts if the snapshot contradicts what it has committed.
-                if !self.halt_on_conflict(conflict::in_snapshot(&self.machine.state, later), out) {
+                if !self
+                    .halt_on_conflict(conflict::in_snapshot(&self.state_machine.state, later), out)
+                {
                     self.begin_install(download, commit_op, out);
                 }
             }
@@ -279,24 +281,25 @@ impl MetadataPlane {
             return;
         }
         install.progress = InstallStep::Switched;
-        self.machine.state = std::mem::take(&mut install.snapshot.state);
-        self.machine.client_table = std::mem::replace(&mut install.table, ClientTable::new(2));
-        self.machine.client_table_op = install.client_table_op;
+        self.state_machine.state = std::mem::take(&mut install.snapshot.state);
+        self.state_machine.client_table =
+            std::mem::replace(&mut install.table, ClientTable::new(2));
+        self.state_machine.client_table_op = install.client_table_op;
         // The stale grants must be found anew in the new state.
-        self.stale_grants = StaleGrants::of_snapshot(&self.machine.state);
+        self.stale_grants = StaleGrants::of_snapshot(&self.state_machine.state);
         // Users and access tokens may have changed: update the record of when each appeared here,
         // and the counter that makes the host check its sessions again.
         self.credential_ages.on_snapshot_loaded(self.ticks);
         self.user_updates += 1;
-        let streams = self.machine.state.streams();
+        let streams = self.state_machine.state.streams();
         // A new partition gets a number that is never reused, and a view in which its group starts.
         // Both must take account of the partitions in the new state.
-        self.machine.partition_numbers.note_state(streams);
+        self.state_machine.partition_numbers.note_state(streams);
         let commit_op = install.commit_op;
-        let (machine, outputs) = (&mut self.machine, &mut self.core_outputs);
+        let (state_machine, outputs) = (&mut self.state_machine, &mut self.core_outputs);
         // The core drops its log up to the snapshot's op.
         self.replica
-            .install_floor(op, None, commit_op, machine, outputs);
+            .install_floor(op, None, commit_op, state_machine, outputs);
         self.evicted_through = self.evicted_through.max(op);
         self.emit_topology_change(TopologyChange::Replaced, out);
     }
@@ -347,7 +350,7 @@ impl MetadataPlane {
             // again. The requester may be the only replica that can acknowledge those ops, and the
             // offer contains only committed ones.
             caught_up_primary: self.replica.is_primary() && status.commit_min == status.commit_max,
-            has_checkpoint: self.storage.saved().is_some(),
+            has_checkpoint: self.storage.snapshot_on_disk().is_some(),
         });
         let mut outputs = Vec::new();
         if let Some(ticket) =
@@ -365,7 +368,7 @@ impl MetadataPlane {
     /// Describes the offer: the snapshot on disk, and the current client table, which is never
     /// older than the snapshot.
     fn offer_spec(&self) -> Option<OfferSpec> {
-        let saved = self.storage.saved()?;
+        let saved = self.storage.snapshot_on_disk()?;
         let status = self.replica.status();
         let checksum = u64::try_from(saved.checksum.0).ok();
         let snapshot = ArtifactSpec {
@@ -380,7 +383,7 @@ impl MetadataPlane {
             kind: artifact_kind::CLIENT_TABLE,
             frontier: status.commit_min.0,
             source: ArtifactSource::Memory {
-                bytes: self.machine.client_table.encode().into(),
+                bytes: self.state_machine.client_table.encode().into(),
                 checksum: None,
             },
         };

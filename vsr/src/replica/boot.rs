@@ -169,10 +169,10 @@ impl Replica {
     fn identify_applied_from_log(&mut self) {
         let stored = self.log.entry(self.commit_min());
         // The mutation takes the identity from an unverified entry too.
-        let sure =
+        let verified =
             stored.filter(|stored| stored.trust == Trust::Verified || mutated!(StaleRecordNames));
         self.commit
-            .set_applied_identity(sure.map(PrepareEntry::checksum));
+            .set_applied_identity(verified.map(PrepareEntry::checksum));
         if self.commit.applied().identity.is_none() {
             // The applied entries cannot be verified, so they are dropped from memory. The log of
             // the view that this replica joins will supply the identity.
@@ -225,7 +225,7 @@ impl Replica {
         let mut is_unbroken = true;
         // Timestamps rise along a log. An entry that is not older than a verified entry above it
         // belongs to another log, even if the entries between them are gone.
-        let mut sure_since = None;
+        let mut verified_timestamp = None;
         let mut op = self
             .log
             .highest_entry()
@@ -246,11 +246,11 @@ impl Replica {
             if !is_linked {
                 proven_commit = Op::ZERO;
             }
-            let is_above_sure = above.is_some_and(|above| above.trust == Trust::Verified);
-            let is_verified_parent = is_linked && is_above_sure;
+            let is_above_verified = above.is_some_and(|above| above.trust == Trust::Verified);
+            let is_verified_parent = is_linked && is_above_verified;
             // An entry is *refuted* if the verified entry above it belongs to a later log, and has
             // another parent.
-            let is_refuted = link == Some(false) && is_above_sure;
+            let is_refuted = link == Some(false) && is_above_verified;
             let (log_view, commit_max) = (self.views.log_view(), self.commit_max());
             let stored = self
                 .log
@@ -259,16 +259,16 @@ impl Replica {
             if let Some(stored) = stored {
                 proven_commit = proven_commit.max(stored.header().commit());
                 let has_unverified_view = stored.header().frame.view() == VIEW_UNVERIFIED;
-                let is_sure = op <= proven_commit
+                let is_proven = op <= proven_commit
                     || is_verified_parent
                     || stored.header().frame.view() == log_view
                     || (op >= commit_max && is_unbroken && !has_unverified_view);
                 let timestamp = stored.header().timestamp();
-                let is_late = sure_since.is_some_and(|above| timestamp >= above);
+                let is_late = verified_timestamp.is_some_and(|above| timestamp >= above);
                 // The mutation trusts an entry although a later one contradicts it.
                 let is_refuted = (is_refuted || is_late) && !mutated!(RefutedIsCertain);
-                stored.trust = if is_sure && !is_refuted {
-                    sure_since = Some(timestamp);
+                stored.trust = if is_proven && !is_refuted {
+                    verified_timestamp = Some(timestamp);
                     Trust::Verified
                 } else {
                     Trust::Suspect

@@ -40,7 +40,8 @@ impl Replica {
     fn congested_round_trip(&self, timer: TimerName, delays: &Delays) -> u16 {
         // The longest delay among the fastest of these peers that form a view change quorum with
         // this replica.
-        let quorum_of = |peers| delays.congestion_delay_among(peers, self.quorums.view_change - 1);
+        let quorum_delay =
+            |peers| delays.congestion_delay_among(peers, self.quorums.view_change - 1);
         let reachable = self.peers.reachable();
         let all = self.config.replica_count;
         let views_tried = self.view().0.saturating_sub(self.views.log_view().0);
@@ -53,14 +54,16 @@ impl Replica {
             Role::Primary(_) | Role::Backup { .. } => delays.congestion_delay(self.primary()),
             Role::Recovering { .. } => delays
                 .congestion_delay(self.primary())
-                .max(quorum_of(reachable)),
+                .max(quorum_delay(reachable)),
             Role::ViewChange(_) if self.peers.is_down_for_quorum(self.primary()) => 0,
             // Every replica has failed as primary-elect, so the fastest quorum may lack an op that
             // a slower replica has.
             Role::ViewChange(_) if views_tried > all.into() && !is_fallback => {
                 delays.congestion_delay_among(reachable, all)
             }
-            Role::ViewChange(election) => quorum_of(election.peers()).max(quorum_of(reachable)),
+            Role::ViewChange(election) => {
+                quorum_delay(election.peers()).max(quorum_delay(reachable))
+            }
         }
     }
 }

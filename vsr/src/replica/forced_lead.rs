@@ -73,9 +73,9 @@ impl Replica {
             return false;
         };
         let answered = forced.query.answered();
-        let silent = self.peers.reachable().minus(answered);
-        if !silent.is_empty() || answered.len() + 1 < self.quorums.replication {
-            for to in silent.iter() {
+        let unanswered = self.peers.reachable().minus(answered);
+        if !unanswered.is_empty() || answered.len() + 1 < self.quorums.replication {
+            for to in unanswered.iter() {
                 self.send(to, forced.query.request(&self.config), cx.out);
             }
             self.controls.forced_lead = Some(forced);

@@ -95,13 +95,13 @@ impl Replica {
         for pair in entries.windows(2) {
             let [below, above] = pair else { continue };
             assert!(below.op() < above.op(), "entries ascend");
-            let is_sure = |op| {
+            let is_verified = |op| {
                 self.log
                     .entry(op)
                     .is_some_and(|stored| stored.trust == Trust::Verified)
             };
             let adjacent = below.op().next() == above.op();
-            if adjacent && is_sure(below.op()) && is_sure(above.op()) {
+            if adjacent && is_verified(below.op()) && is_verified(above.op()) {
                 assert!(
                     has_parent(above, below.frame.checksum()),
                     "verified neighbours chain: op {} to {}",

@@ -329,8 +329,8 @@ impl Replica {
             return;
         };
         // Without its own acknowledgement the primary waits for its disk, not for a backup.
-        let is_stalled = acknowledged.contains(self.config.replica) && is_small(self, op);
-        if is_stalled
+        let waits_for_backup = acknowledged.contains(self.config.replica) && is_small(self, op);
+        if waits_for_backup
             && self.may_retransmit()
             && let Some(successor) = self
                 .peers

@@ -28,7 +28,7 @@ impl Replica {
             return None;
         }
         match &self.role {
-            Role::Primary(_) | Role::Backup { .. } => self.need_of_follower(),
+            Role::Primary(_) | Role::Backup { .. } => self.need_when_normal(),
             Role::ViewChange(election) => {
                 self.need_of_elect(election.primary_elect.as_ref()?, election.votes())
             }
@@ -37,7 +37,7 @@ impl Replica {
     }
 
     /// Returns the ops that a Normal replica lacks, whether it is a backup or the primary.
-    fn need_of_follower(&self) -> Option<RepairNeed> {
+    fn need_when_normal(&self) -> Option<RepairNeed> {
         let view = self.view();
         let need = |kind, from, to| RepairNeed {
             kind,
