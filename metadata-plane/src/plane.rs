@@ -278,8 +278,8 @@ impl MetadataPlane {
             // The answer to a peer query is a `StateTransferTarget` too. Its nonce shows whether it
             // belongs to the core's query, to a read index round, or to a real transfer.
             ReplicaFrame::StateTransferTarget(frame) if self.replica.is_answer(frame.header()) => {
-                let (state_machine, core_outputs) =
-                    (&mut self.state_machine, &mut self.core_outputs);
+                let state_machine = &mut self.state_machine;
+                let core_outputs = &mut self.core_outputs;
                 self.replica
                     .take_answer(frame.header(), state_machine, core_outputs);
             }
@@ -312,7 +312,8 @@ impl MetadataPlane {
                 }
             }
             ReplicaFrame::Prepare(frame) => {
-                let (before, op) = (self.replica.op_head(), frame.header().op());
+                let before = self.replica.op_head();
+                let op = frame.header().op();
                 self.step_core(vsr::Input::Frame(ReplicaFrame::Prepare(frame)));
                 // The core appended the prepare, so it came from the primary of this view. If this
                 // op or a later one had been committed, the prepare would not be in flight.
@@ -501,7 +502,8 @@ impl MetadataPlane {
                 }
             };
             if committed.code == 0 {
-                let (body, state) = (prepare.body(), &self.state_machine.state);
+                let body = prepare.body();
+                let state = &self.state_machine.state;
                 self.stale_grants.after_apply(&header, body, state);
                 self.credential_ages
                     .record_creation(&header, body, state, self.ticks);

@@ -242,7 +242,8 @@ type Answers = BTreeSet<(String, bool, u32)>;
 
 fn run(seed: u64, steps: u64, answers: &mut Answers) {
     let mut prng = Prng::new(seed);
-    let (mut state, mut twin) = (fresh(), fresh());
+    let mut state = fresh();
+    let mut twin = fresh();
     let mut model = Model::new();
     let mut listener = Listener::default();
     for number in 0..steps {

@@ -37,10 +37,8 @@ fn exchanges() -> Vec<Exchange> {
         .lines()
         .filter(|line| field(line, "reply") == "Reply")
         .map(|line| {
-            let (request, reply) = (
-                hex(field(line, "request_hex")),
-                hex(field(line, "reply_hex")),
-            );
+            let request = hex(field(line, "request_hex"));
+            let reply = hex(field(line, "reply_hex"));
             Exchange {
                 request: *RequestHeader::over(request[..256].try_into().expect("a header")),
                 request_body: request[256..].to_vec(),
@@ -129,7 +127,8 @@ impl Statistics for Captured<'_> {
 }
 
 fn check_read(state: &MetadataState, exchange: &Exchange) -> bool {
-    let (body, theirs) = (&exchange.request_body[..], &exchange.reply_body);
+    let body = &exchange.request_body[..];
+    let theirs = &exchange.reply_body;
     let stats = &NoStatistics;
     let ours = match ClientCode::from_u32(exchange.request.code()) {
         Some(ClientCode::GetStreams) => state.read_streams(0, stats),
@@ -193,7 +192,8 @@ fn check_read(state: &MetadataState, exchange: &Exchange) -> bool {
 fn replies_of_the_peer_are_reproduced() {
     let mut state = fresh();
     let mut numbers = GroupNumbers::default();
-    let (mut operations, mut reads) = (0, 0);
+    let mut operations = 0;
+    let mut reads = 0;
     for exchange in exchanges() {
         let operation = exchange.request.operation();
         if operation == Operation::NonReplicated {

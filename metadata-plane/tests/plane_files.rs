@@ -263,7 +263,8 @@ fn halt_by_superblock(kind: DiskErrorKind) -> Option<(u64, HaltReason)> {
                 } else {
                     Ok(biplane_journal::DiskReply::Done)
                 };
-                let (queue, token) = (request.queue, request.token);
+                let queue = request.queue;
+                let token = request.token;
                 let completion = biplane_journal::DiskCompletion {
                     queue,
                     token,

@@ -175,7 +175,8 @@ fn a_stored_prepare_goes_out_with_one_byte_changed() {
         frames[0].to_vec(),
         golden(include_str!("golden/repair_prepare_6.txt"))
     );
-    let (sent, kept) = (frames[0].to_vec(), stored.to_vec());
+    let sent = frames[0].to_vec();
+    let kept = stored.to_vec();
     let changed: Vec<usize> = (0..sent.len())
         .filter(|at| sent[*at] != kept[*at])
         .collect();

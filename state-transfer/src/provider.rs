@@ -186,7 +186,8 @@ impl Provider {
         gate: &Gate,
         out: &mut Vec<ProvideOutput>,
     ) -> Option<Ticket> {
-        let (group, nonce) = (request.group(), request.nonce());
+        let group = request.group();
+        let nonce = request.nonce();
         if from == self.config.replica || from.0 >= self.config.replica_count {
             return None;
         }
@@ -240,7 +241,8 @@ impl Provider {
             "the offered op is at most commit_max"
         );
         if let Some(pending) = self.pending_of(&ticket) {
-            let (view, commit_max) = (spec.view, spec.commit_max);
+            let view = spec.view;
+            let commit_max = spec.commit_max;
             pending.view = ProviderView { view, commit_max };
             pending.spec = Some(spec);
             self.build(ticket, out);
@@ -428,8 +430,9 @@ impl Provider {
         };
         let Some(spec) = &pending.spec else { return };
         while let Some(artifact) = spec.artifacts.get(pending.entries.len()) {
-            let (kind, frontier, length) =
-                (artifact.kind, artifact.frontier, artifact.source.len());
+            let kind = artifact.kind;
+            let frontier = artifact.frontier;
+            let length = artifact.source.len();
             let hashes = &mut self.hashes;
             let checksum = artifact.source.checksum();
             let Some(checksum) =

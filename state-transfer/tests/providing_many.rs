@@ -55,7 +55,8 @@ impl Many {
                 frontier: 100,
                 source,
             }];
-            let (commit_op, commit_max) = (Op(100), Op(100));
+            let commit_op = Op(100);
+            let commit_max = Op(100);
             let spec = OfferSpec {
                 view: VIEW,
                 commit_op,
@@ -163,7 +164,8 @@ fn ticket_can_be_refused_and_is_void_afterwards() {
     provider.refuse(&ticket, false, &mut out);
     assert_eq!(out.len(), 1);
     provider.refuse(&ticket, false, &mut out);
-    let (commit_op, commit_max) = (Op(1), Op(1));
+    let commit_op = Op(1);
+    let commit_max = Op(1);
     let spec = OfferSpec {
         view: VIEW,
         commit_op,

@@ -321,7 +321,8 @@ fn failed_install_starts_over_with_nothing_kept() {
     assert_eq!(node.ended, [(Ended::Failed, None)]);
     assert_eq!(node.discarded.len(), 3);
     // Repair may close the gap of ops; the removed segments come back by transfer alone.
-    (node.view.commit_min, node.view.commit_max) = (Op(90), Op(90));
+    node.view.commit_min = Op(90);
+    node.view.commit_max = Op(90);
     node.ticks(2 * RETRY);
     let talk = converse(&mut node, &mut source);
     assert_eq!(talk[2], "want 0@0+16");
@@ -441,7 +442,8 @@ fn segments_the_owner_has_already_are_not_pulled() {
 #[test]
 fn look_takes_no_place_until_it_goes_on() {
     let mut budget = PullBudget::new(1);
-    let (mut looks, mut pulls) = (partition().0, partition().0);
+    let mut looks = partition().0;
+    let mut pulls = partition().0;
     let mut out = Vec::new();
     budget.begin_tick();
     looks.puller.look(SERVER, &mut out);

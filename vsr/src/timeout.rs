@@ -180,7 +180,8 @@ impl TimerSet {
     pub(crate) fn postpone(&mut self, name: TimerName, ticks: u64) {
         if self.is_due_next(name) && self.timer(name).attempts == 0 {
             let timer = self.timer_mut(name);
-            (timer.deadline, timer.attempts) = (timer.deadline + ticks, 1);
+            timer.deadline += ticks;
+            timer.attempts = 1;
         }
     }
 

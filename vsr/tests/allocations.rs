@@ -112,7 +112,9 @@ impl Group {
     fn commit(&mut self, count: u64) {
         for _ in 0..count {
             let request = self.request();
-            let (number, plane, out) = (self.number, &mut self.plane, &mut self.out);
+            let number = self.number;
+            let plane = &mut self.plane;
+            let out = &mut self.out;
             let admission = self.replicas[0].admit(request, number, 1, plane, out);
             let Admission::Prepared { op } = admission else {
                 panic!("there is room: {admission:?}");

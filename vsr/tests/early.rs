@@ -182,7 +182,8 @@ fn nothing_above_holes_is_promised_before_the_superblock_says_how_far_they_reach
     backup.feed(frames::start_view(0, (7, 6), 0, &named));
     backup.disk_works = false;
     backup.ingest(&log[6]);
-    let (checksum, op) = (frames::identity(&log[6]), Op(7));
+    let checksum = frames::identity(&log[6]);
+    let op = Op(7);
     backup.out.clear();
     backup.step(Input::Appended { op, checksum });
     assert_eq!(recorded(&backup), [6]);

@@ -148,7 +148,9 @@ fn told(votes: &[Vote]) -> String {
     };
     let vote = |vote: &Vote| {
         let entries: Vec<String> = vote.entries.iter().map(entry).collect();
-        let (view, op, commit) = (vote.log_view, vote.op, vote.commit);
+        let view = vote.log_view;
+        let op = vote.op;
+        let commit = vote.commit;
         format!("{view}/{op}/{commit} [{}]", entries.join(" "))
     };
     votes.iter().map(vote).collect::<Vec<_>>().join("; ")

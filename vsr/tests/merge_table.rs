@@ -50,10 +50,8 @@ fn vote(replica: u8, text: &str) -> Vote {
         let core = word.trim_end_matches(['P', 'n']);
         let letter = core.as_bytes()[0];
         let (op, commit) = core[1..].split_once('c').unwrap_or((&core[1..], "0"));
-        let (op, commit) = (
-            op.parse().expect("an op"),
-            commit.parse().expect("a commit"),
-        );
+        let op = op.parse().expect("an op");
+        let commit = commit.parse().expect("a commit");
         let header = match letter {
             b'_' => None,
             b'a' if commit == 0 => Some(a(op)),

@@ -532,10 +532,8 @@ fn parked_request_waits_for_the_plane() {
 
 #[test]
 fn chain_ends_before_the_primary() {
-    let (mut last, log) = (
-        Solo::normal(2, 3),
-        frames::chain(3, 1, 1, Checksum::ZERO, 1),
-    );
+    let mut last = Solo::normal(2, 3);
+    let log = frames::chain(3, 1, 1, Checksum::ZERO, 1);
     last.feed(log[0].clone());
     assert!(last.sent(Command::Prepare).is_empty());
     let mut middle = Solo::normal(1, 3);

@@ -170,7 +170,8 @@ impl Soup {
             }
             3 => {
                 let near = self.replica.commit_max().0;
-                let (commit, counter) = (self.number(near), self.prng.up_to(50));
+                let commit = self.number(near);
+                let counter = self.prng.up_to(50);
                 frames::commit(from, view, commit, counter)
             }
             4 | 5 => frames::start_view_change(from, view),

@@ -205,7 +205,9 @@ impl<'a> Summary<'a> {
             Command::PrepareOk => write!(out, " {}", self.over::<PrepareOkHeader>().operation()),
             Command::Reply => {
                 let h = self.over::<ReplyHeader>();
-                let (operation, request, status) = (h.operation(), h.request(), h.status());
+                let operation = h.operation();
+                let request = h.request();
+                let status = h.status();
                 write!(out, " {operation} request {request} status {status}")
             }
             Command::DoViewChange => {
@@ -313,7 +315,8 @@ impl<'a> From<&'a Message> for Summary<'a> {
 impl fmt::Debug for Summary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let frame = &self.over::<GenericHeader>().frame;
-        let (command, size) = (frame.command(), frame.size());
+        let command = frame.command();
+        let size = frame.size();
         write!(
             f,
             "{command}({size}B from {} v{}",

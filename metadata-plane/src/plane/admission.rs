@@ -122,7 +122,8 @@ impl MetadataPlane {
             }
             Check::Replay(cached) => {
                 let committed = cached.header::<biplane_wire::ReplyHeader>();
-                let (op, operation) = (committed.op(), committed.operation());
+                let op = committed.op();
+                let operation = committed.operation();
                 let code = reply::code_of(cached);
                 // The new access token was sent with the first reply and is stored nowhere, so the
                 // cached reply is useless.
@@ -232,11 +233,9 @@ impl MetadataPlane {
 
     /// Passes a request to the core, which prepares it or queues it.
     pub(super) fn admit(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
-        let (wall, state_machine, core_outputs) = (
-            self.wall_micros,
-            &mut self.state_machine,
-            &mut self.core_outputs,
-        );
+        let wall = self.wall_micros;
+        let state_machine = &mut self.state_machine;
+        let core_outputs = &mut self.core_outputs;
         let admit = |number| {
             self.replica
                 .admit(request, number, wall, state_machine, core_outputs)

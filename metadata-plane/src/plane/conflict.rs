@@ -22,7 +22,8 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
         && prefix.replica() == prefix.view().primary(config.replica_count);
     match frame {
         ReplicaFrame::StartView(typed) if is_of_primary => {
-            let (header, applied) = (typed.header(), replica.commit_min());
+            let header = typed.header();
+            let applied = replica.commit_min();
             // The log of a delayed `StartView` may rightly end below ops that were applied since.
             // But one that echoes this replica's incarnation answers a probe of this boot. It must
             // therefore reach the ops applied at boot and, if its view is later, all applied ops.
@@ -51,7 +52,8 @@ pub(super) fn in_frame(replica: &Replica, at_boot: Op, frame: &ReplicaFrame) -> 
 /// Describes the conflict that a prepare of the cluster's log proves, if any. It compares the
 /// identity of the last applied op with that prepare, or with its parent.
 pub(super) fn in_prepare(replica: &Replica, header: &PrepareHeader) -> Option<String> {
-    let (op, own) = (replica.commit_min(), replica.applied_identity()?);
+    let op = replica.commit_min();
+    let own = replica.applied_identity()?;
     let theirs = match header.op() {
         at if at == op => header.frame.checksum(),
         above if above == op.next() => header.parent(),

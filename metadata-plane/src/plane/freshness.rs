@@ -158,7 +158,9 @@ impl MetadataPlane {
 
     /// Starts, resends and completes rounds.
     pub(super) fn advance_rounds(&mut self, out: &mut Vec<Output>) {
-        let (replica, rounds, now) = (&self.replica, &mut self.read_index_rounds, self.ticks);
+        let replica = &self.replica;
+        let rounds = &mut self.read_index_rounds;
+        let now = self.ticks;
         let is_active = replica.is_normal() && replica.transfer_stage() == TransferStage::Idle;
         if !is_active || rounds.view != replica.view() {
             // A view change or a transfer may replace the ops that the rounds wait for, so start

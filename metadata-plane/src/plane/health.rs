@@ -71,7 +71,8 @@ impl MetadataPlane {
     /// answers yet, by starting a first boot or a refill.
     pub fn trust(&mut self, peers: ReplicaSet, may_conclude: bool, out: &mut Vec<Output>) {
         if !self.halted {
-            let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
+            let state_machine = &mut self.state_machine;
+            let core_outputs = &mut self.core_outputs;
             self.replica
                 .trust(peers, may_conclude, state_machine, core_outputs);
             self.settle(out);
@@ -103,7 +104,8 @@ impl MetadataPlane {
     /// Makes a primary pass its role to `successor`.
     pub fn hand_over_to(&mut self, successor: ReplicaId, out: &mut Vec<Output>) {
         if !self.halted {
-            let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
+            let state_machine = &mut self.state_machine;
+            let core_outputs = &mut self.core_outputs;
             self.replica
                 .hand_over_to(successor, state_machine, core_outputs);
             self.settle(out);
@@ -132,7 +134,8 @@ impl MetadataPlane {
     /// primary.
     pub fn retire_to(&mut self, successor: Option<ReplicaId>, out: &mut Vec<Output>) {
         if !self.halted {
-            let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
+            let state_machine = &mut self.state_machine;
+            let core_outputs = &mut self.core_outputs;
             self.replica
                 .retire_to(successor, state_machine, core_outputs);
             self.settle(out);
@@ -223,7 +226,8 @@ impl MetadataPlane {
     /// Tells the core that the recovery mark, its amnesia marker, is durable (`Set`) or has been
     /// removed (`Clear`).
     pub(super) fn on_recovery_mark(&mut self, state: RecoveryMarkState) {
-        let (state_machine, core_outputs) = (&mut self.state_machine, &mut self.core_outputs);
+        let state_machine = &mut self.state_machine;
+        let core_outputs = &mut self.core_outputs;
         match state {
             RecoveryMarkState::Set => self.replica.amnesia_marked(state_machine, core_outputs),
             RecoveryMarkState::Clear => {

@@ -65,11 +65,9 @@ impl MetadataPlane {
             &mut RepairOutputs,
         ),
     ) {
-        let (view, need, mut outputs) = (
-            self.group_view(),
-            self.replica.repair_need(),
-            RepairOutputs::new(),
-        );
+        let view = self.group_view();
+        let need = self.replica.repair_need();
+        let mut outputs = RepairOutputs::new();
         let budget = &mut self.repair_budget;
         act(
             &mut self.repair_requester,
@@ -111,7 +109,8 @@ impl MetadataPlane {
         }
         let prepare = message.repair_to_prepare();
         let header = *prepare.header::<PrepareHeader>();
-        let (state_machine, outputs) = (&mut self.state_machine, &mut self.core_outputs);
+        let state_machine = &mut self.state_machine;
+        let outputs = &mut self.core_outputs;
         let outcome = match self
             .replica
             .ingest_repaired(prepare, state_machine, outputs)
@@ -133,7 +132,8 @@ impl MetadataPlane {
     /// Whether a repaired prepare is known to be part of the cluster's log: the view's headers list
     /// it, or the primary serves it as committed.
     fn is_in_cluster_log(&self, header: &PrepareHeader) -> bool {
-        let (replica, op) = (&self.replica, header.op());
+        let replica = &self.replica;
+        let op = header.op();
         let server = self
             .repair_requester
             .progress()

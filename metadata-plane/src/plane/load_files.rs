@@ -178,7 +178,8 @@ impl FolderContents {
             Err(error) => error,
         };
         if let Some(record) = &mut self.files.superblock.record {
-            (record.checkpoint_op, record.checkpoint_checksum) = (Op::ZERO, Checksum::ZERO);
+            record.checkpoint_op = Op::ZERO;
+            record.checkpoint_checksum = Checksum::ZERO;
         }
         self.record_damage(path.clone(), None, error.to_string());
         self.to_quarantine.push(path);
@@ -261,7 +262,8 @@ impl FolderContents {
         disk: &dyn DiskView,
         suffix: &str,
     ) -> Result<Vec<DiskOp>, OpenError> {
-        let (snapshot_op, config) = (self.snapshot_op(), &self.files.log_config);
+        let snapshot_op = self.snapshot_op();
+        let config = &self.files.log_config;
         // This is the last op up to which all records are intact and chained.
         let head = self.files.log.contiguous_head();
         if head >= self.files.log.head() {

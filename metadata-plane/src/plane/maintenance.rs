@@ -229,7 +229,8 @@ impl MetadataPlane {
             let reply_to = ReplyTo::Host(token);
             return self.end_register(reply_to, client, Err(Failure::Unreachable), out);
         }
-        let (view, deadline) = (self.replica.view(), self.forward_deadline());
+        let view = self.replica.view();
+        let deadline = self.forward_deadline();
         let message = self
             .forwarding
             .register(token, client, (user_id, tag), to, view, deadline);
@@ -246,7 +247,8 @@ impl MetadataPlane {
         out: &mut Vec<Output>,
     ) {
         let to = self.replica.primary();
-        let (view, deadline) = (self.replica.view(), self.forward_deadline());
+        let view = self.replica.view();
+        let deadline = self.forward_deadline();
         let client_session = (client, session);
         let message = self
             .forwarding

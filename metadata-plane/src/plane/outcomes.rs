@@ -242,7 +242,8 @@ impl MetadataPlane {
                 out.push(Output::Registered { token, outcome });
             }
             ReplyTo::ForwardingBackup { replica: to, nonce } => {
-                let (view, result) = (self.view(), result.map_err(Failure::register_outcome));
+                let view = self.view();
+                let result = result.map_err(Failure::register_outcome);
                 let message = self.forwarding.register_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }
@@ -267,7 +268,8 @@ impl MetadataPlane {
                 out.push(Output::LoggedOut { token, outcome });
             }
             ReplyTo::ForwardingBackup { replica: to, nonce } => {
-                let (view, result) = (self.view(), result.map_err(Failure::logout_outcome));
+                let view = self.view();
+                let result = result.map_err(Failure::logout_outcome);
                 let message = self.forwarding.logout_result(nonce, client, view, result);
                 out.push(Output::Send { to, message });
             }

@@ -218,7 +218,8 @@ impl PeerLiveness {
     /// Returns the peers that this node has lost, and that enough other nodes have lost to form a
     /// view change quorum with it.
     pub(super) fn gone(&self, replica: &Replica, now: u64) -> ReplicaSet {
-        let (count, lost) = (replica.config().replica_count, self.lost(now));
+        let count = replica.config().replica_count;
+        let lost = self.lost(now);
         let is_gone = |id: &u8| {
             let has_lost = |peer: &&Peer| peer.has_lost >> id & 1 == 1;
             let others = self.peers.iter().filter(has_lost).count();
@@ -244,7 +245,8 @@ impl PeerLiveness {
         replica: &Replica,
         now: u64,
     ) -> Option<ReplicaSet> {
-        let (primary, mut missing) = (replica.primary(), self.connected.minus(peers_in_view));
+        let primary = replica.primary();
+        let mut missing = self.connected.minus(peers_in_view);
         if self.peers[usize::from(primary.0)].supports_queries == Some(false) {
             missing.remove(primary);
             if self.has_quorum(replica, now) {

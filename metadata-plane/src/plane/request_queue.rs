@@ -227,7 +227,8 @@ impl MetadataPlane {
         if !self.state_machine.has_log_capacity || self.is_in_flight(may_revalidate_grants) {
             return;
         }
-        let (operation, request) = (Operation::UpdatePermissions, RequestNumber(0));
+        let operation = Operation::UpdatePermissions;
+        let request = RequestNumber(0);
         // The op must enter the log at once: `is_in_flight` does not see the plane's own proposals
         // in the core's queue. Client id 0 marks an op that the primary proposes itself.
         if self.replica.status().requests_queued == 0

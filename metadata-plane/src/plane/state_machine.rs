@@ -97,7 +97,8 @@ impl StateMachine {
                 if !in_table {
                     self.client_table.commit_register(header, reply.clone());
                 }
-                let (session, user_id) = (header.op().0, header.user_id());
+                let session = header.op().0;
+                let user_id = header.user_id();
                 Some(SessionChange::Registered {
                     client,
                     session,
@@ -138,7 +139,8 @@ impl StateMachine {
     /// start a new epoch, because the session's other connections use the current one. A session
     /// that has lost its access is not reused.
     pub(crate) fn reusable_session(&self, client: ClientId, user_id: u32) -> Option<&Session> {
-        let (session, records) = (self.client_table.get(client)?, &self.state.access);
+        let session = self.client_table.get(client)?;
+        let records = &self.state.access;
         let has_access = session.epoch >= records.ended_before(user_id)
             && (records.login(client, session.epoch)).is_none_or(|login| !login.is_revoked);
         (v12::is_key(client) && session.user_id == user_id && has_access).then_some(session)

@@ -324,10 +324,8 @@ impl Storage {
     }
 
     fn on_mark_step(&mut self, completion: &DiskCompletion, disk: &mut Vec<DiskRequest>) {
-        let (before, was_prepared) = (
-            self.recovery_mark.state(),
-            self.recovery_mark.is_folder_ready(),
-        );
+        let before = self.recovery_mark.state();
+        let was_prepared = self.recovery_mark.is_folder_ready();
         self.recovery_mark
             .complete(completion.result.as_ref().err());
         if self.recovery_mark.state() != before {

@@ -209,7 +209,8 @@ impl MetadataPlane {
     /// Decodes the artifacts. The error is the index of the invalid one.
     fn decode_download(&mut self, offer: &Offer) -> Result<Download, u32> {
         let capacity = usize::try_from(self.config.limits.clients_table_max).unwrap_or(usize::MAX);
-        let (mut snapshot, mut table) = (None, None);
+        let mut snapshot = None;
+        let mut table = None;
         for (index, entry) in (0_u32..).zip(&offer.entries) {
             let bytes = self.spool.take(entry).ok_or(index)?;
             match entry.kind {
@@ -296,7 +297,8 @@ impl MetadataPlane {
         // Both must take account of the partitions in the new state.
         self.state_machine.partition_numbers.note_state(streams);
         let commit_op = install.commit_op;
-        let (state_machine, outputs) = (&mut self.state_machine, &mut self.core_outputs);
+        let state_machine = &mut self.state_machine;
+        let outputs = &mut self.core_outputs;
         // The core drops its log up to the snapshot's op.
         self.replica
             .install_floor(op, None, commit_op, state_machine, outputs);

@@ -61,7 +61,8 @@ pub(super) fn token(
     let (user_id, request) = check_token(state, caller, body)?;
     let token_hash = <&[u8; 64]>::try_from(hash.as_bytes())
         .map_err(|_| Refusal::Evict(EvictionReason::InvalidRequestBody))?;
-    let (name, expiry) = (request.name, request.expiry);
+    let name = request.name;
+    let expiry = request.expiry;
     Ok(CreatePersonalAccessTokenPrepared {
         user_id,
         name,

@@ -139,7 +139,8 @@ fn global_bits(global: &GlobalPermissions) -> [bool; 10] {
 }
 
 pub(super) fn users(record: UsersRecord) -> Decoded<(Users, AccessRecords)> {
-    let (mut users, mut access) = (Users::default(), AccessRecords::default());
+    let mut users = Users::default();
+    let mut access = AccessRecords::default();
     for (key, record) in record.items {
         require(
             key == u64::from(record.id),

@@ -64,7 +64,8 @@ impl MetadataState {
             .partitions
             .binary_search_by_key(&body.partition, |partition| partition.id)
             .map_err(|_| ErrorCode::PartitionNotFound)?;
-        let (topic_id, partition) = (topic.id, &mut topic.partitions[at]);
+        let topic_id = topic.id;
+        let partition = &mut topic.partitions[at];
         partition.deleted_up_to_offset = partition.deleted_up_to_offset.max(body.up_to_offset);
         let group = GroupId::partition(stream, topic_id, partition.id);
         let change = group.map(|group| TopologyChange::PartitionTruncated {

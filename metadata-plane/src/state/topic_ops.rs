@@ -24,7 +24,8 @@ use crate::options::{OptionsMap, TopicFieldOptions, check_value_widths};
 /// Returns the ids of new partitions, which the assignments give relative to `base`. Refuses an id
 /// that is too large or occurs twice.
 fn partition_ids(assignments: &[Assignment], base: u32) -> Result<Vec<u32>, ErrorCode> {
-    let (mut seen, mut ids) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut ids = Vec::new();
     for assignment in assignments {
         let id = base
             .checked_add(assignment.partition_id())

@@ -254,7 +254,8 @@ impl Backup {
         } else {
             NeedKind::Gap
         };
-        let (sources, view) = (self.sources.clone(), self.view.view);
+        let sources = self.sources.clone();
+        let view = self.view.view;
         self.need = first.map(|first| RepairNeed {
             kind,
             from: Op(first),

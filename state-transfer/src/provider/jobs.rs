@@ -88,7 +88,8 @@ impl Provider {
                 ahead,
             }
         });
-        (job.idle, job.ahead) = (0, job.ahead && ahead);
+        job.idle = 0;
+        job.ahead = job.ahead && ahead;
         for want in wants {
             if !job.wants.contains(&want) {
                 job.wants.push_back(want);

@@ -29,7 +29,8 @@ impl Provider {
             replica: from,
             nonce: request.nonce(),
         };
-        let (artifact, offset) = (request.artifact(), request.offset());
+        let artifact = request.artifact();
+        let offset = request.offset();
         let most = self.config.limits.chunk_bytes;
         let has_capacity = self.admits(ticket.group);
         let chunk_ticks = self.delays.chunk;
@@ -48,7 +49,8 @@ impl Provider {
         match offer.plan(artifact, offset, request.length(), most) {
             ChunkPlan::Outside => {}
             ChunkPlan::Bytes(bytes) => {
-                let (len, bytes) = (bytes.len() as u64, bytes.to_vec());
+                let len = bytes.len() as u64;
+                let bytes = bytes.to_vec();
                 offer.mark_served(artifact, offset, len);
                 let chunk = self.chunk(&ticket, artifact, offset, &[&bytes]);
                 out.push(ProvideOutput::Send {

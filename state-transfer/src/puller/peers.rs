@@ -63,7 +63,8 @@ mod tests {
     fn prefers_the_primary_and_otherwise_goes_round() {
         let own = ReplicaId(1);
         let next = |count, primary, failed: Option<u8>| {
-            let (primary, failed) = (ReplicaId(primary), failed.map(ReplicaId));
+            let primary = ReplicaId(primary);
+            let failed = failed.map(ReplicaId);
             next_peer(own, count, primary, failed, ReplicaSet::EMPTY).map(|peer| peer.0)
         };
         assert_eq!(next(3, 0, None), Some(0));
@@ -79,10 +80,12 @@ mod tests {
     #[test]
     fn passes_over_peers_without_a_link_while_another_has_one() {
         let next = |primary, failed: Option<u8>, absent| {
-            let (primary, failed) = (ReplicaId(primary), failed.map(ReplicaId));
+            let primary = ReplicaId(primary);
+            let failed = failed.map(ReplicaId);
             next_peer(ReplicaId(1), 3, primary, failed, absent).map(|peer| peer.0)
         };
-        let (first, all) = (ReplicaSet::all(1), ReplicaSet::all(3));
+        let first = ReplicaSet::all(1);
+        let all = ReplicaSet::all(3);
         assert_eq!(next(1, Some(2), first), Some(2));
         assert_eq!(next(0, None, first), Some(2));
         assert_eq!(next(0, None, all), Some(0));

@@ -362,7 +362,8 @@ impl Source {
         let mut out = Vec::new();
         match decode_replica(frame.clone()).expect("a sound frame") {
             ReplicaFrame::RequestStateTransfer(typed) => {
-                let (header, gate) = (typed.header(), self.gate);
+                let header = typed.header();
+                let gate = self.gate;
                 self.ticket = self.provider.on_request(from, header, &gate, &mut out);
                 if let Some(ticket) = self.ticket.take() {
                     let spec = self.spec();

@@ -80,7 +80,8 @@ impl Peers {
     /// Returns the connected replicas that follow this one in the ring, stopping before the
     /// primary.
     fn ring(&self, primary: ReplicaId) -> impl Iterator<Item = ReplicaId> + '_ {
-        let (own, count) = (self.own.0, self.replica_count);
+        let own = self.own.0;
+        let count = self.replica_count;
         let ring = (1..count).map(move |step| ReplicaId((own + step) % count));
         ring.take_while(move |peer| *peer != primary)
             .filter(|peer| self.connected.contains(*peer))

@@ -120,7 +120,8 @@ impl Superblock {
         self.requested.view = self.requested.view.max(done.view);
         self.requested.log_view = self.requested.log_view.max(done.log_view);
         if self.durable.has_views_of(&self.requested) {
-            (self.persist, self.failures) = (Persist::Idle, 0);
+            self.persist = Persist::Idle;
+            self.failures = 0;
         }
     }
 

@@ -150,7 +150,8 @@ impl Replica {
     /// its log is in memory and it [may have lost all](Self::may_have_lost_all), it goes on like a
     /// replica that has crashed.
     pub fn end_amnesia<P: Plane>(&mut self, plane: &mut P, out: &mut Vec<Output>) {
-        let (may_have_lost_all, view) = (self.may_have_lost_all(), self.view());
+        let may_have_lost_all = self.may_have_lost_all();
+        let view = self.view();
         let Some(amnesia) = self.role.take_amnesia() else {
             return;
         };
@@ -352,7 +353,9 @@ impl Replica {
 
     /// Ends the query when the answers suffice.
     fn conclude_query<P>(&mut self, cx: &mut Context<'_, P>) {
-        let (view, is_detached, now) = (self.view(), self.is_detached(), self.timers.now());
+        let view = self.view();
+        let is_detached = self.is_detached();
+        let now = self.timers.now();
         let Role::Recovering {
             probe,
             amnesia: Some(amnesia),

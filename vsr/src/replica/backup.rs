@@ -37,7 +37,8 @@ impl Replica {
         if !self.is_normal() {
             return Err(Ignored::Status);
         }
-        let (op, view) = (header.op(), header.frame.view());
+        let op = header.op();
+        let view = header.frame.view();
         if view > self.view() {
             // This does not show that the current primary is alive, so the heartbeat timer keeps
             // running. When it expires, this replica probes for the newer view instead of starting

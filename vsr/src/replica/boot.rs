@@ -129,7 +129,8 @@ impl Replica {
         while op <= top {
             let log_view = self.views.log_view();
             if let Some(stored) = self.log.entry_mut(op) {
-                let (view, commit) = (stored.header().frame.view(), stored.header().commit());
+                let view = stored.header().frame.view();
+                let commit = stored.header().commit();
                 if view == VIEW_UNVERIFIED {
                     stored.trust = Trust::Suspect;
                     self.op_head = self.op_head.max(op);
@@ -251,7 +252,8 @@ impl Replica {
             // An entry is *refuted* if the verified entry above it belongs to a later log, and has
             // another parent.
             let is_refuted = link == Some(false) && is_above_verified;
-            let (log_view, commit_max) = (self.views.log_view(), self.commit_max());
+            let log_view = self.views.log_view();
+            let commit_max = self.commit_max();
             let stored = self
                 .log
                 .entry_mut(op)

@@ -117,7 +117,8 @@ impl Replica {
         let Some(in_memory) = &self.in_memory else {
             return;
         };
-        let (own, elect) = (self.config.replica, self.primary());
+        let own = self.config.replica;
+        let elect = self.primary();
         let peers = if elect == own || self.ranks_peers() {
             peers.without(own)
         } else if self.is_member() || in_memory.peers_with_positions.contains(elect) {
@@ -231,7 +232,8 @@ impl Replica {
     /// Whether an older peer should lead in place of this replica, judged by its commit point or
     /// the extent of its state. `has_offered` says whether it offered state for a transfer.
     fn is_behind_older_peer(&self, older: &Standing, has_offered: bool, extent: u64) -> bool {
-        let (own, commit) = (self.position().op, older.commit_max);
+        let own = self.position().op;
+        let commit = older.commit_max;
         let unknown = if has_offered { extent.max(1) } else { extent };
         let theirs = older.extent.unwrap_or(unknown);
         match (commit == Op::ZERO, self.is_member()) {
@@ -257,8 +259,10 @@ impl Replica {
             is_in_view: true,
             is_older_and_ahead: false,
         };
-        let (now, timers) = (self.timers.now(), self.config.timers);
-        let (age, all) = (census.age(now), census.with(own));
+        let now = self.timers.now();
+        let timers = self.config.timers;
+        let age = census.age(now);
+        let all = census.with(own);
         let counted: Vec<_> = all.iter().copied().filter(|it| it.is_in_view).collect();
         let quorum = self.quorums.view_change;
         // A replica must not start a view while it installs transferred state.
@@ -372,7 +376,8 @@ impl Replica {
             self.assign_position(highest.next().max(ASSIGNED_OP_MIN), cx);
             outcome.has_new_base = true;
         }
-        let (head, mut commit) = (self.hash_chain_end(), self.commit_min());
+        let head = self.hash_chain_end();
+        let mut commit = self.commit_min();
         while commit < self.commit_max().min(head) && self.log.is_verified(commit.next()) {
             commit = commit.next();
         }

@@ -150,7 +150,8 @@ impl Replica {
 
     /// Ends the operator's command, because the group has a primary again.
     pub(super) fn end_forced_lead(&mut self) {
-        (self.controls.forced_lead, self.controls.accepts_loss) = (None, false);
+        self.controls.forced_lead = None;
+        self.controls.accepts_loss = false;
     }
 
     fn usable_commit(&self) -> Op {

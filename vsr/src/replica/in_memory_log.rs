@@ -169,7 +169,8 @@ impl Replica {
 
     /// Drops the log and ends membership, but remembers the old position for an election.
     pub(super) fn detach_log<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        let (view, applied) = (self.position().view, self.applied_with_header());
+        let view = self.position().view;
+        let applied = self.applied_with_header();
         let Some(in_memory) = self.in_memory.as_mut().filter(|it| !it.is_detached()) else {
             return;
         };

@@ -406,7 +406,8 @@ impl Replica {
             // A frame of a later view was seen, so this primary may have been replaced.
             return self.begin_probe(cx);
         }
-        let (is_idle, may_send) = (self.has_no_work(), self.may_send_heartbeat());
+        let is_idle = self.has_no_work();
+        let may_send = self.may_send_heartbeat();
         let Some(primary) = self.role.primary_mut() else {
             return self.timers.stop(TimerName::SendHeartbeat);
         };

@@ -238,10 +238,8 @@ impl Replica {
         }
         // In the first election after a start, replicas with old copies of their data may nack ops
         // that the newest replica has committed but not yet recorded as committed.
-        let (count, is_first) = (
-            self.config.replica_count,
-            self.views.first_election_waits_for_all(),
-        );
+        let count = self.config.replica_count;
+        let is_first = self.views.first_election_waits_for_all();
         let merged = match merge_with(votes, count, self.commit_min(), is_first) {
             Merge::Decided(merged) => merged,
             Merge::Await { op } => {

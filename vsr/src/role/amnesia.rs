@@ -164,7 +164,8 @@ impl Amnesia {
 
     /// Sets the peers whose answers count, and counts those of their answers that already arrived.
     pub(crate) fn trust(&mut self, peers: ReplicaSet, may_conclude: bool) {
-        (self.trusted, self.may_conclude) = (peers, may_conclude);
+        self.trusted = peers;
+        self.may_conclude = may_conclude;
         for from in peers.iter() {
             if let Some(standing) = self.untrusted_answers.remove(&from) {
                 self.query.note(from, standing);
@@ -284,7 +285,8 @@ impl Amnesia {
         let (true, AmnesiaStage::Querying { blank_since }) = (may_decide, &mut self.stage) else {
             return None;
         };
-        let (answered, quorum) = (self.query.answered(), quorums.view_change);
+        let answered = self.query.answered();
+        let quorum = quorums.view_change;
         let is_complete = answered.len() + 1 == config.replica_count;
         let is_majority = self.first_boot == FirstBoot::Majority && answered.len() + 1 >= quorum;
         *blank_since = (is_blank && is_majority).then(|| blank_since.unwrap_or(now));
@@ -370,7 +372,8 @@ impl Amnesia {
     /// Chooses how to join a group in which there is nothing to recover, and no replica is above
     /// `view`.
     fn choose_join_mode(&self, view: View, own: ReplicaId, replica_count: u8) -> JoinMode {
-        let (primary, answered) = (view.primary(replica_count), self.query.answered());
+        let primary = view.primary(replica_count);
+        let answered = self.query.answered();
         if matches!(self.first_boot, FirstBoot::Never | FirstBoot::Restored) || view > View(0) {
             JoinMode::Probe
         } else if primary == own {

@@ -115,7 +115,8 @@ impl Election {
     /// Returns the failed round, once as many views have failed as there are replicas, and this
     /// replica was primary-elect in one of them.
     pub(crate) fn failed_round(&self, config: &Config, now: u64) -> Option<FailedRound> {
-        let (failed, round) = (self.failed, u32::from(config.replica_count));
+        let failed = self.failed;
+        let round = u32::from(config.replica_count);
         (failed.lacked_ops && failed.count >= round).then(|| FailedRound {
             is_complete: failed.complete >= round,
             ticks: now - failed.since,

@@ -44,7 +44,8 @@ impl ClientTable {
             reply_header(&reply).request() == RequestNumber(0),
             "a register has number 0"
         );
-        let (client, epoch) = (prepare.client(), prepare.op().0);
+        let client = prepare.client();
+        let epoch = prepare.op().0;
         if let Some(session) = self.get_mut(client) {
             session.epoch = epoch;
             session.user_id = prepare.user_id();

@@ -383,7 +383,8 @@ impl Cluster {
         let Some(source) = &self.nodes[usize::from(from)].replica else {
             return;
         };
-        let (floor, commit_max) = (source.commit_min(), source.commit_max());
+        let floor = source.commit_min();
+        let commit_max = source.commit_max();
         let applied = self.nodes[usize::from(from)].applied.clone();
         let checksum = applied.get(&floor).copied();
         let target = &mut self.nodes[usize::from(node)];

@@ -159,7 +159,8 @@ impl Play {
     }
 
     fn chain(&mut self, rest: &[&str]) {
-        let (letter, view) = (rest[0], number(rest[1]));
+        let letter = rest[0];
+        let view = number(rest[1]);
         let (first, last) = rest[2].split_once("..").expect("first..last");
         let mut parent = match value(rest, "on") {
             Some(name) => frames::identity(&self.named(name)),
@@ -322,10 +323,12 @@ impl Play {
     }
 
     fn feed(&mut self, rest: &[&str], line: &str) {
-        let (to, kind) = (number(rest[0]), command(rest[1]));
+        let to = number(rest[0]);
+        let kind = command(rest[1]);
         let from = value_or(rest, "from", 0);
         let view = value_or(rest, "view", 0);
-        let (op, commit) = (value_or(rest, "op", 0), value_or(rest, "commit", 0));
+        let op = value_or(rest, "op", 0);
+        let commit = value_or(rest, "commit", 0);
         let entries: Vec<(Option<Message>, bool, bool)> = list(line)
             .into_iter()
             .map(|word| {

@@ -64,7 +64,9 @@ impl Header for RequestHeader {
 
     fn validate(&self) -> Result<(), FieldError> {
         self.validate_command()?;
-        let (operation, session, request) = (self.operation(), self.session(), self.request());
+        let operation = self.operation();
+        let session = self.session();
+        let request = self.request();
         require(self.client() != ClientId(0), FieldError::ClientZero)?;
         require(operation != Operation::Reserved, FieldError::OperationZero)?;
         match operation {

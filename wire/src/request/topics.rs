@@ -111,7 +111,8 @@ impl Assignment {
     /// An assignment.
     #[must_use]
     pub fn new(partition_id: u32, consensus_group_id: u64) -> Self {
-        let (partition_id, consensus_group_id) = (partition_id.into(), consensus_group_id.into());
+        let partition_id = partition_id.into();
+        let consensus_group_id = consensus_group_id.into();
         Self {
             partition_id,
             consensus_group_id,
