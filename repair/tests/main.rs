@@ -1,5 +1,6 @@
 //! The integration tests of this crate, in one binary.
 
+mod budget;
 mod ingest;
 mod lossy_link;
 mod new_group;
