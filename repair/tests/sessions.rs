@@ -46,7 +46,8 @@ fn outcomes(backup: &Backup) -> Vec<SessionOutcome> {
 
 #[test]
 fn gap_is_closed_chunk_by_chunk_under_one_nonce() {
-    let (mut backup, server) = (backup(5, 198), server());
+    let mut backup = backup(5, 198);
+    let server = server();
     let first = opened(&mut backup);
     assert_eq!(
         (first.from_op(), first.to_op()),
@@ -66,7 +67,8 @@ fn gap_is_closed_chunk_by_chunk_under_one_nonce() {
 
 #[test]
 fn receiver_of_the_specification_goes_on_at_the_hole() {
-    let (mut backup, server) = (backup(5, 133), server());
+    let mut backup = backup(5, 133);
+    let server = server();
     let first = opened(&mut backup);
     let frames = server.answer(&first);
     let served = [6, 7, 9, 10].map(|op: usize| frames[op - 6].clone());
@@ -130,7 +132,8 @@ fn adopting_a_view_starts_at_once_with_its_primary() {
     backup.view.status = GroupStatus::ViewChange;
     backup.ticks(20);
     assert!(backup.sent().is_empty());
-    (backup.view.status, backup.view.view) = (GroupStatus::Normal, View(4));
+    backup.view.status = GroupStatus::Normal;
+    backup.view.view = View(4);
     backup.advance();
     assert_eq!(backup.sent_one().0, ReplicaId(1));
 }
@@ -159,7 +162,8 @@ fn lost_request_is_repeated_to_the_same_peer_under_the_same_nonce() {
 
 #[test]
 fn lost_closing_frame_costs_one_retry() {
-    let (mut backup, server) = (backup(5, 198), server());
+    let mut backup = backup(5, 198);
+    let server = server();
     let first = opened(&mut backup);
     let frames = server.answer(&first);
     backup.receive_all(&frames[..frames.len() - 1]);
@@ -195,7 +199,8 @@ fn every_single_lost_frame_heals() {
 
 #[test]
 fn flowing_frames_keep_the_retry_away() {
-    let (mut backup, server) = (backup(5, 30), server());
+    let mut backup = backup(5, 30);
+    let server = server();
     let first = opened(&mut backup);
     for frame in &server.answer(&first)[..10] {
         backup.ticks(RETRY - 1);
@@ -215,7 +220,8 @@ fn flowing_frames_keep_the_retry_away() {
 
 #[test]
 fn chunk_without_progress_is_not_asked_for_again_at_once() {
-    let (mut backup, server) = (backup(5, 9), server());
+    let mut backup = backup(5, 9);
+    let server = server();
     let first = opened(&mut backup);
     let done = server.answer(&first).pop().expect("a closing frame");
     backup.receive(&done);
@@ -262,7 +268,8 @@ fn lost_connection_moves_on_at_the_next_tick() {
 
 #[test]
 fn frames_of_an_old_session_do_no_harm() {
-    let (mut backup, server) = (backup(5, 20), server());
+    let mut backup = backup(5, 20);
+    let server = server();
     let old = opened(&mut backup);
     let frames = server.answer(&old);
     backup.ticks(3 * RETRY);
@@ -301,7 +308,8 @@ fn notices_of_an_old_session_arm_nothing() {
 
 #[test]
 fn prepares_without_a_session_or_outside_of_it_are_dropped() {
-    let (mut backup, server) = (backup(5, 9), server());
+    let mut backup = backup(5, 9);
+    let server = server();
     let frames = server.answer(&support::request(GroupId::METADATA, 4, 30));
     let ignored = |reason: RepairIgnored| reason.to_string();
     backup.receive(&frames[2]);
@@ -324,7 +332,8 @@ fn prepares_without_a_session_or_outside_of_it_are_dropped() {
 
 #[test]
 fn lies_are_dropped_and_do_not_keep_the_session_alive() {
-    let (mut backup, server) = (backup(5, 9), server());
+    let mut backup = backup(5, 9);
+    let server = server();
     let first = opened(&mut backup);
     let mut bytes = server.answer(&first)[0].to_vec();
     *bytes.last_mut().expect("a body") ^= 1;
@@ -340,7 +349,8 @@ fn lies_are_dropped_and_do_not_keep_the_session_alive() {
 
 #[test]
 fn prepare_that_breaks_the_chain_is_dropped() {
-    let (mut backup, server) = (backup(5, 9), server());
+    let mut backup = backup(5, 9);
+    let server = server();
     opened(&mut backup);
     let stranger = support::build(GroupId::METADATA, 7, biplane_wire::Checksum(1), b"forged");
     backup.log.insert(6, server.log[&6].clone());
@@ -402,7 +412,8 @@ fn transfer_that_worked_ends_the_pause() {
     backup.receive_all(&server.answer(&first));
     backup.view.transfer = TransferState::Active;
     backup.tick();
-    (backup.view.transfer, backup.view.commit_min) = (TransferState::Idle, Op(192));
+    backup.view.transfer = TransferState::Idle;
+    backup.view.commit_min = Op(192);
     backup.requester.prompt(Some(SERVER));
     backup.advance();
     let tail = backup.sent().pop().expect("the tail is repaired at once").1;
@@ -453,7 +464,8 @@ fn sessions_end_with_view_status_and_transfer() {
 /// A primary-elect of view 5 that lacks bodies of its merged log; votes came from 0 and 1.
 fn elect() -> Backup {
     let mut backup = Backup::new(GroupId::METADATA, 5, 9, 3);
-    (backup.view.view, backup.view.status) = (View(5), GroupStatus::ViewChange);
+    backup.view.view = View(5);
+    backup.view.status = GroupStatus::ViewChange;
     backup.elect = true;
     backup.sources = vec![ReplicaId(1), ReplicaId(0)];
     backup
