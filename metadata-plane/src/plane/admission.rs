@@ -218,8 +218,8 @@ impl MetadataPlane {
             .count()
     }
 
-    /// Puts a request into the core's queue, where it waits until `state_machine` lets the core promote
-    /// it.
+    /// Puts a request into the core's queue, where it waits until `state_machine` lets the core
+    /// promote it.
     fn enqueue(&mut self, request: FrameBuffer, waiter: Waiter) -> Result<(), Refusal> {
         self.waiters
             .add(waiter, |number| self.replica.park(request, number))
