@@ -36,6 +36,8 @@ fn start_view_change(world: &mut World, group: GroupId) {
 #[test]
 fn a_prepare_waits_for_its_unknown_partition_and_other_frames_are_dropped() {
     let mut world = World::new(3, Limits::tiny(), spec(TopicOptions::default()), 1);
+    // With barriers, a peer would send nothing until this node knows the partition.
+    world.drop_barriers();
     let group = GroupId::partition(1, 2, 4).unwrap();
     let status = |world: &World, at: usize| world.nodes[at].plane.as_ref()?.status(group);
     create(&mut world, 0, group);
