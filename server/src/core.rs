@@ -38,9 +38,6 @@
 //! phase of a freeze, whether the folder is an old copy, which peers count as connected, which node
 //! should lead, coalesced heartbeats and the time.
 //!
-//! *Partition recovery* reads a partition's folder before it opens. A *batch* here is the inputs of
-//! one turn of the driver's loop. `io.rs` documents every `Input` and `Output`.
-//!
 //! Each part that owns state has a `check_invariants`. `invariants.rs` joins them for the
 //! simulator.
 
@@ -287,7 +284,6 @@ impl Core {
         for peer in self.gone_peers.minus(known).iter() {
             self.queue_shard(shard::Input::PeerGone(peer));
         }
-        // The pace says whether the disk keeps up with the write backlog.
         let pace = self.backlog.pace();
         let mut conditions = self
             .agreement
@@ -302,8 +298,7 @@ impl Core {
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);
-        // With this feature, the views in the routes (which tell clients each partition's primary)
-        // include a time, so that they never fall.
+        // With this feature, the views in routes include a time, so that they never fall.
         if self.agreement.has_feature(Feature::TimedRoutes) {
             let applied = self.metadata.applied_timestamp();
             self.clients.route_views.advance(applied);
@@ -314,8 +309,8 @@ impl Core {
 
     fn end_batch(&mut self, out: &mut Vec<Output>) {
         self.with_shards(Shards::stop_batching, out);
-        // Barriers may announce a revision once no deletion from before the boot is undecided (the
-        // topology is "settled"), and the shards have all changes.
+        // Barriers may announce a revision once no deletion from before the boot is undecided, and
+        // the shards have all changes.
         if self.metadata.is_topology_settled()
             && self.shards.have_all_topology_changes()
             && !self.stop.is_offline()
@@ -419,13 +414,11 @@ impl Core {
                     self.metadata.step(input, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                // The retry of a refused request, after a later one of its client has committed.
                 Some(Work::SubmitOvertaken(after, token, request)) => {
                     self.metadata
                         .submit_overtaken(after, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                // A write with preconditions.
                 Some(Work::SubmitIf(expected, token, request)) => {
                     (self.metadata).submit_if(expected, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
@@ -439,12 +432,10 @@ impl Core {
                     self.metadata.tick(&tick, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                // Reassigns the partitions of a consumer group whose members have uneven numbers.
                 Some(Work::Rebalance(group)) => {
                     self.metadata.even_out(group, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
-                // Commits an op that only advances the applied timestamp.
                 Some(Work::RenewTimestamp) => {
                     self.metadata.renew_timestamp(&mut self.metadata_out);
                     self.route_metadata(out);
@@ -501,7 +492,6 @@ impl Core {
         self.metadata_out = outputs;
         let updates = self.metadata.user_updates();
         if std::mem::replace(&mut self.user_updates, updates) != updates {
-            // End the sessions that have lost their access.
             self.serve(out, Clients::end_revoked);
         }
     }
@@ -530,7 +520,6 @@ impl Core {
                     (self.monitor).on_view(&self.metadata, change.group, change.view);
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
-                // The partition was quarantined or refuses service.
                 Plane(From::Fenced { group, reason }) => {
                     self.monitor.on_fenced(&self.metadata, group, &reason);
                     out.push(Output::Fenced(group, reason));

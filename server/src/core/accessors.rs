@@ -67,8 +67,7 @@ impl Core {
         serde_json::to_string(&self.report(self.planes()?)).ok()
     }
 
-    /// Returns a `MemberRow`, which describes one client's membership, for every member of every
-    /// consumer group.
+    /// Returns a row for every member of every consumer group.
     pub(crate) fn members(&self) -> Vec<MemberRow> {
         clients::members(&self.metadata, &self.sessions)
     }

@@ -242,7 +242,6 @@ impl Agreement {
     pub(super) fn cluster_identity(&self) -> Option<ClusterIdentity> {
         self.features.record().identity.or_else(|| {
             let mut peers = self.peers.iter();
-            // `levels` is the peer's level record.
             peers.find_map(|peer| peer.report.as_ref()?.levels.as_ref()?.identity)
         })
     }
@@ -354,8 +353,7 @@ impl Agreement {
         self.history.on_disk_request(&request.op);
     }
 
-    /// Updates the feature level and the history id, which share the level record. A `Moment` is a
-    /// time in both ticks and wall-clock microseconds.
+    /// Updates the feature level and the history id, which share the level record.
     pub(super) fn update_features(
         &mut self,
         metadata: &MetadataPlane,
@@ -380,22 +378,19 @@ impl Agreement {
         disk_pace: DiskPace,
         metadata: &MetadataPlane,
     ) -> Conditions {
-        // A peer without a link to this node may still acknowledge ops over its other links. The
-        // deliberate bug `UnlinkedIsAbsent` ignores that.
+        // A peer without a link to this node may still acknowledge ops over its other links.
         let is_absent = |peer: &Peer| !peer.is_connected() && !mutated!(UnlinkedIsAbsent);
         let absent = self.peers.matching(is_absent);
         let connected = self.peers.iter().filter(|peer| peer.is_connected());
-        // `ByHost`: the core, and not each plane, applies the rules that span the whole node.
+        // The core, and not each plane, applies the rules that span the whole node.
         let coordination = Coordination::ByHost {
             clock: self.clock.majority(),
             disk_pace,
             is_cut_off: metadata.is_cut_off(),
-            // These are the disconnected peers that may have a link to another node.
             linked_elsewhere: PeerRecord::reached(
                 absent,
                 connected.map(Peer::known_clock_and_links),
             ),
-            // These are rounds of the read index: the next one, and the last that succeeded.
             next_round: metadata.next_round(),
             confirmed_round: metadata.confirmed_round(),
         };
@@ -405,8 +400,7 @@ impl Agreement {
         // No partition that was created after this revision has run here before this start, so
         // damage that the start found in the shared files cannot affect it.
         conditions.past_revision = metadata.past_revision();
-        // Under a freeze the planes are *closed*: they also refuse the writes that already wait for
-        // capacity.
+        // Under a freeze the planes also refuse the writes that already wait for capacity.
         conditions.is_closed = self.freezing.admission().is_frozen();
         self.leadership.fill_conditions(&mut conditions);
         self.heartbeats.fill_conditions(&mut conditions);

@@ -4,10 +4,6 @@
 //!
 //! A line never contains what a client sent as a credential. A name that matches no user or token
 //! may be a mistyped secret, so it is left out too.
-//!
-//! A *token* here is always an access token, and a *right* is a permission. A line has an *action*
-//! (the command), its *object* (the names of what it acts on) and, for a change, a *detail* (the
-//! new names, options or permissions).
 
 mod exports;
 pub(crate) mod logins;

@@ -8,13 +8,7 @@
 //!
 //! Every change is one disk request, and is safe to repeat after a power cut.
 //!
-//! A *marker* here is a small file, not an op, and a *backup* is a copy made by `biplane backup`.
-//! `RESTORED_MARK` is the marker of a folder that was restored from one. `levels` keeps the level
-//! record, and `formats` deletes the files that are outdated because an older release has run since
-//! this one.
-//!
-//! `Folder` gives blocking access to the data folder, and its `view()` is read-only access.
-//! `checked_json` is JSON with a checksum.
+//! A *marker* here is a small file, not an op.
 
 mod folder;
 pub(crate) mod formats;
@@ -76,8 +70,6 @@ impl Core {
         // If redo files are damaged, keep the writes that are still readable. The result lists the
         // files whose loss must be reported.
         let lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
-        // An `Order` is an operator command that `biplane recover` has left in the folder. It
-        // *covers* the groups to which it applies.
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
             reconcile_counters(folder, is_new || force_lead.covers_metadata())?;
@@ -120,11 +112,6 @@ impl Core {
 /// Marks the folder as amnesic if its last run found it to be an old copy. A folder that is marked,
 /// new or forced to lead then drops its own progress counter, or the peers would take it for an old
 /// copy after the next crash.
-///
-/// A progress counter is a number that a node raises while it runs and that its peers remember.
-/// `reached` and `lapsed` are what this node remembers of the counters of all nodes; `lapsed` is
-/// for those that were later seen with a build without counters. `must_rejoin` says that the folder
-/// is an old copy.
 fn reconcile_counters(folder: &mut dyn Folder, starts_anew: bool) -> Result<(), FileError> {
     let stored = ProgressCounters::read(folder.view());
     if stored.must_rejoin && !starts_anew {

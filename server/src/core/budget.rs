@@ -4,9 +4,6 @@
 //! enforces the shares for prepares when it passes a write to a shard, and the share for replies
 //! when it starts a poll. The shares belong to the whole node, so one busy shard may use all of
 //! them.
-//!
-//! `Setup` has the settings with which a core is opened. A shard's `prepare_budget` accounts for
-//! the memory of its prepares. *Eviction* here means dropping cached prepares from memory.
 
 use super::{Core, Setup};
 
@@ -71,8 +68,6 @@ impl Setup {
         // A partition whose files cannot be written must leave part of the share to the others.
         let unflushed = (shares.pending / 4 * 3) as u64;
         limits.unflushed_bytes_max = limits.unflushed_bytes_max.min(unflushed);
-        // `park_bytes` limits the frames and requests that are parked for partitions that are not
-        // open.
         let parked = shares.pending.max(limits.message_bytes_max);
         limits.park_bytes = limits.park_bytes.min(parked);
     }

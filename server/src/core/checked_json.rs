@@ -1,7 +1,6 @@
 //! The file format of the core's small records, which is JSON with a checksum so that damage is
 //! detected. A file has the XXH3 of its JSON in 16 hexadecimal digits, a line feed, and that JSON.
 
-// A `DiskView` gives blocking read access to the disk.
 use biplane_journal::{DiskPath, DiskView, read_file};
 use biplane_wire::xxh3;
 use serde::Serialize;

@@ -34,23 +34,17 @@
 //!
 //! In these modules, *group* and *member* often mean a consumer group and one of its consumers.
 
-// Which requests the node accepts in each phase of a freeze.
 mod admission;
-// The partitions that each 0.11 member has gained and lost.
 mod assignment_history;
-// The earlier attempts of a write, so that the retry of a refused one is executed.
 mod attempts;
 mod audit_events;
-// Checks ops that a client claims to have seen, and that this node has not reached.
 mod claims;
 mod codec;
 mod credentials;
-// The messages that this node has served to a 0.11 member.
 mod delivery;
 mod dispatch;
 mod early_sends;
 mod expiring_tokens;
-// Refuses requests during a freeze.
 mod frozen;
 mod groups;
 mod in_flight;
@@ -59,57 +53,41 @@ mod members;
 mod metadata_reads;
 mod metadata_writes;
 mod offsets;
-// What an administrator may do with another user's password and access tokens.
 mod on_behalf;
 pub(crate) mod options;
 mod pending;
 mod polls;
 mod purges;
-// The state of one 0.12 read, which may wait for messages.
 mod read_state;
 mod reply;
 mod request;
-// Finds the partition and the consumer that a request names.
 mod resolve;
-// Ends the sessions that have lost their access.
 mod revoked_sessions;
 mod route_views;
-// Keeps a connection's sends in order across retries.
 mod send_order;
 mod sends;
 mod session;
 mod session_eviction;
-// Binds connections to 0.12 sessions.
 mod session_links;
 mod step;
-// Answers requests about the cluster, the node and its clients.
 mod system;
-// The expiring access tokens that HTTP clients use.
 mod token_uses;
 mod traffic;
-// Finds the node of a member where the metadata does not show it.
 mod unlocated_members;
-// The access tokens with which 0.12 sessions have logged in at this node.
 mod v12_logins;
-// Converts replies from the layout of 0.11 to that of 0.12.
 mod v12_records;
 mod waiting_reads;
 
 pub(crate) use self::credentials::user_of;
-// One membership of a client in a consumer group.
 pub(crate) use self::members::MemberRow;
 pub(super) use self::members::members;
-// How long an HTTP write may wait for its turn.
 pub(crate) use self::request::HTTP_WAIT;
 pub(super) use admission::Admission;
-// Whether a request binds its connection to a 0.12 session, or cancels a waiting read.
 pub(crate) use codec::{is_bind, is_cancel};
 pub(super) use dispatch::Clients;
 pub(crate) use early_sends::EARLY_SENDS_MAX;
 pub(crate) use expiring_tokens::ExpiringToken;
 pub(super) use expiring_tokens::{expiring_tokens, expiry_warning};
-// `AS_MANAGER` is the owner generation that marks an operator's change of a group's offset. Such a
-// change stores `BEFORE_START` to make the group read offset 0 next.
 pub(crate) use offsets::{AS_MANAGER, BEFORE_START};
 pub(crate) use on_behalf::END_ACCESS;
 pub(super) use pending::Pending;
@@ -117,7 +95,5 @@ pub(crate) use resolve::partition_contexts;
 pub(super) use revoked_sessions::count_unknown_logins;
 pub(crate) use sends::send_target;
 pub(super) use session::Sessions;
-// A `FeatureGate` says whether the peers allow a feature.
 pub(super) use step::{FeatureGate, Step, Work};
-// Checks the user permission `read_servers`.
 pub(crate) use system::may_read_servers;

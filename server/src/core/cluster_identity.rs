@@ -51,7 +51,6 @@ impl ClusterIdentity {
 /// Whether two identities, as nodes print them, name the same cluster history.
 pub(crate) fn is_same(meant: &str, found: &str) -> bool {
     let history = |text| History::with_id(u64::from_str_radix(text, 16).ok());
-    // The `Kinship` of two histories is `Same`, `Other`, or unknown if an id is missing.
     history(meant).compare(history(found)) == Kinship::Same
 }
 

@@ -1,16 +1,9 @@
 //! Adapts the node to a disk with limited throughput and latency, so that a slow or full disk
 //! neither starves urgent requests nor lets unsynced data grow without bound.
 //!
-//! The driver runs a [`Scheduler`] that orders the core's disk requests. Its `Job` is the work for
-//! one disk thread: one request, or several that share a sync. The core watches the write backlog,
-//! the data that it has acknowledged but not synced, and withholds acknowledgements when that grows
-//! too old. It also warns of the operations that keep failing.
-//!
-//! `Backlog` tracks that data, and `DiskReport` shows it to operators. `SyncTotals` counts the
-//! syncs since the start. `reserve` divides the disk's reserve among the kinds of files:
-//! `holds_messages` recognises those that may use only a part, and `reserve_floor` is the space
-//! that a write to a file must leave free. `redo_share` is the part that is kept for copying writes
-//! from the redo files to the prepare logs, and so limits the bytes that wait for that.
+//! The driver runs a [`Scheduler`] that orders the core's disk requests. The core watches the write
+//! backlog, the data that it has acknowledged but not synced, and withholds acknowledgements when
+//! that grows too old. It also warns of the operations that keep failing.
 
 mod backlog;
 mod failures;

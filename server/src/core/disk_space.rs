@@ -105,15 +105,12 @@ impl Core {
         if self.space.needs_count(self.tick)
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
-            // `held_disk_bytes` is the disk space that deferred ops will need.
             let deferred: u64 = planes
                 .partitions
                 .planes()
                 .map(PartitionPlane::held_disk_bytes)
                 .sum();
             let memory = self.memory();
-            // `waiting` is the writes that await admission, and `pending` the prepares that are not
-            // committed or not flushed.
             let bytes = (memory.waiting + memory.pending) as u64 + deferred;
             self.space.on_counted(self.tick, bytes);
         }

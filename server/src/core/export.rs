@@ -4,9 +4,6 @@
 //!
 //! The node keeps no state between two queries. It exports only committed state, and messages as
 //! the batches that are stored.
-//!
-//! An `Export` is a query with the `Account` (user id and creation time) that asks, and `Exported`
-//! is its answer. "Backup" here means the copy that the command makes, and not a replica.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
@@ -17,12 +14,6 @@ use biplane_wire::{ErrorCode, GroupId, View};
 
 use super::clients::Work;
 use super::shard::export::{EXPORT_TOKEN_BIT, ExportTask};
-// - `Incarnation`: a partition from one purge to the next.
-// - `SurveyStatus`: the state of one replica. A primary `Leads`, with a `PrimaryState` that says
-//   what it has committed, including its consumer `Offsets`. `InView(v)` says that the replica has
-//   taken part in no view after `v`.
-// - `SyncGoal`, `SyncState`: how far a survey asks the node to sync a partition, and whether it
-//   has.
 pub(crate) use super::shard::export::{
     Incarnation, Offsets, PrimaryState, Query, READ_BYTES_MAX, ReadQuery, Reply, Survey,
     SurveyQuery, SurveyStatus, SyncGoal, SyncState,
@@ -84,7 +75,7 @@ impl Core {
         }
         let task = match export.query {
             Query::Metadata => {
-                // The exported snapshot has an empty client table (`TableImage`).
+                // The exported snapshot has an empty client table.
                 let (op, table) = (metadata.commit_min(), TableImage::default());
                 let payload = encode_snapshot(self.wall_micros, op, metadata.state(), &table);
                 return answer(Ok(Reply::Metadata(payload)));
@@ -110,17 +101,12 @@ impl Core {
                 let survey = Survey {
                     cluster: self.policy.identity.cluster_name.clone(),
                     node: self.policy.identity.own().name.clone(),
-                    // These identify the cluster's current and earlier encryption keys.
                     key_fingerprint: self.agreement.used_keys().latest(),
                     used_keys: self.agreement.used_keys().clone(),
                     // The driver fills in the id that `biplane restore` gave to the data folder.
                     restore: None,
                     history: self.agreement.history().id,
-                    // This is a digest of the hash that root's password had when the node was set
-                    // up.
                     first_root: Some(xxh3(metadata.first_root().password_hash.as_bytes())),
-                    // The id of the freeze, once nothing more is acknowledged under it and all
-                    // admitted writes are committed.
                     freeze: self.completed_freeze(),
                     metadata: metadata_status(metadata),
                     partitions: query.partitions.iter().map(status).collect(),
@@ -130,7 +116,6 @@ impl Core {
                 ExportTask::Survey {
                     query,
                     survey: Box::new(survey),
-                    // This counts the consumer offsets in the survey, to limit its size.
                     offsets: 0,
                 }
             }
@@ -160,8 +145,6 @@ pub(super) fn answer_to_read(token: u64, reply: PollReply) -> Output {
 /// Checks the permissions for a backup. It needs all three, because it contains every message and
 /// every password hash.
 pub(super) fn may_back_up(metadata: &MetadataPlane, account: Account) -> Result<(), ErrorCode> {
-    // A node that is recovering has not refilled its metadata yet. The topology is settled once the
-    // node knows whether each deletion in the log that it found at boot was committed.
     if metadata.is_recovering() || !metadata.is_topology_settled() {
         return Err(ErrorCode::TransientNotAccepted);
     }

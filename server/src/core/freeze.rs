@@ -1,7 +1,7 @@
 //! The record of `biplane freeze`, which makes a cluster refuse its applications' requests. The
 //! operator can then copy its data with every write that a client got a success reply for (a
 //! *confirmed* write), and start a successor cluster from that copy. Each node stores the record,
-//! as JSON with a checksum (`checked_json`), and sends it in its node reports.
+//! as JSON with a checksum, and sends it in its node reports.
 //!
 //! ```text
 //!   Open ─ command ─► Closing ─► Sealed ─► Complete ─ command ─► Thawing ─► Open

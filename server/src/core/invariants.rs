@@ -3,12 +3,6 @@
 //!
 //! Each part of the core checks its own state. The simulator runs these checks every few steps. A
 //! server does not, because they visit all connections and requests.
-//!
-//! Among the parts, `sessions` has the client connections, `pending` the requests that await a
-//! plane or a job, and `work` the tasks that a step has queued for itself. `backlog` is the write
-//! backlog, `space` the disk space for unwritten messages, and `monitor` what operators are shown.
-//! `clients` has the request handlers, `network` measures the links to the peers, `orphans` cleans
-//! up the offsets of deleted consumer groups, and `stop` is the graceful stop.
 
 use super::Core;
 

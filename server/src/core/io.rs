@@ -2,11 +2,7 @@
 //! partition recovery and password hashing all cross this interface, to the server's driver or to
 //! the simulator.
 //!
-//! *Partition recovery* is the reading of a partition's folder before it opens: a `Recovery` is
-//! that work, and `Recovered` is what it found. A *batch of inputs* is what the driver passes to
-//! the core in one turn of its loop. The *epoch* of a time is the Unix epoch. *Readiness* says
-//! whether the node has all its data and a quorum. `Typed<H>` is a frame whose header has been
-//! decoded as `H`.
+//! A *batch of inputs* is what the driver passes to the core in one turn of its loop.
 
 mod export;
 

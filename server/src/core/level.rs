@@ -3,8 +3,6 @@
 //! each node's build and which nodes have ever *joined*, which means that they have had data.
 //!
 //! Records merge to the same result in any order, so they need no log and no quorum.
-//!
-//! The file is JSON with a checksum (`checked_json`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,12 +6,7 @@
 //! their queueing delays to each other. From those and the round trips the core computes the
 //! [`Delays`] that extend the timers of both planes. It also chooses the shortcuts.
 //!
-//! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
-//! carries. A *bandwidth probe* measures an idle link with frames of zeros (*padding*), and the
-//! peer answers the last one with a *receipt*. A peer is *silent* here if nothing arrives from it.
-//! A `RingPath` is the route by which this node's prepares reach a backup: `Open`, with the lowest
-//! limit of its saturated links if any, or `Broken` if a node on it is silent. A `Moment` is a time
-//! both in ticks and by the wall clock.
+//! A peer is *silent* here if nothing arrives from it.
 
 mod bandwidth_probe;
 mod control_queue;
@@ -33,13 +28,10 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{ReplicaFrame, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-// `Ended` names the deleted partitions, whose queued frames a link must drop.
 pub use self::deleted_partitions::Ended;
 use self::link::{Link, RingPath};
 use self::ring::Node;
-// An `Echo` is the part of a node report by which a peer measures the round trip.
 pub(super) use self::round_trip::{Echo, Moment, RoundTrips};
-// `Moved` is what one direction of a link has carried, and `Queued` whether a frame was queued.
 pub use self::scheduler::{LinkLoad, Moved, Queued, Scheduler};
 use super::Output;
 use super::monitor::OperatorWarning;
@@ -206,7 +198,6 @@ impl Network {
                 .links
                 .get(&id)
                 .map_or(0, |link| link.received.idle_ticks());
-            // `beat` is the report interval.
             let is_heard =
                 reported.is_none() || idle_ticks <= SILENT_REPORT_INTERVALS * config.timers.beat();
             Node {
@@ -279,7 +270,6 @@ impl Network {
 
     /// Names the peers that fall behind because their link carries less than another of this node.
     pub(super) fn warnings(&self) -> impl Iterator<Item = OperatorWarning> {
-        // A flow is one direction of a link.
         let flows = self
             .links
             .values()

@@ -1,6 +1,6 @@
 //! Constructs the core from its settings (`Setup`) and the files of the node. It opens the
 //! metadata, replays the redo files and recovers the partitions that the metadata names, so that
-//! the node continues from what its disk has. A `DiskView` gives blocking read access to that disk.
+//! the node continues from what its disk has.
 
 use std::collections::VecDeque;
 
@@ -66,7 +66,6 @@ impl Core {
         wall_micros: u64,
         out: &mut Vec<Output>,
     ) -> Result<Self, OpenFailure> {
-        // This tracks the write backlog, and the disk rule's decision about it.
         let backlog = Backlog::new(DiskRule::new(
             &setup.partitions.limits,
             &setup.partitions.timers,
@@ -93,7 +92,6 @@ impl Core {
             info!(files, "replaying the redo files");
         }
         let started_clean = setup.partition_options.stopped_cleanly;
-        // This is the state machine of a graceful stop.
         let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
         let new_plane = |_| {
             let mut plane =
@@ -107,9 +105,7 @@ impl Core {
         let mut shards = Shards::open(
             planes.collect(),
             setup.memory,
-            // A shard with this much work, in bytes, is lent to another thread.
             setup.shard_job_bytes_min,
-            // The settings of the syncs that partitions share through the redo files.
             setup.commit,
             replay,
             disk,
@@ -122,68 +118,52 @@ impl Core {
             agreement: Agreement::new(
                 &metadata,
                 settings,
-                // These are the encryption keys other than the one that encrypts.
                 setup.other_keys,
                 setup.root_password,
                 view_floor,
                 disk,
             ),
-            // This measures the links to the peers.
             network: Network::default(),
             metadata,
             shards,
-            // These are the client connections. Early sends get a quarter of the memory for
-            // requests.
+            // Early sends get a quarter of the memory for requests.
             sessions: Sessions::new(
                 setup
                     .memory
                     .map_or(usize::MAX, |shares| shares.requests / 4),
             ),
-            // This is the table of tokens whose answer is outstanding.
             pending: Pending::default(),
             // The reads that wait for messages get another quarter.
             clients: Clients::new(
                 setup.memory.map_or(usize::MAX, |it| it.requests / 4),
                 setup.partitions.limits.poll_bytes_max,
             ),
-            // This keeps the counters for status reports and the log.
             monitor: Monitor::new(wall_micros),
-            // This finds stored offsets whose consumer group no longer exists.
             orphans: OrphanOffsets::default(),
             stop,
             tick: setup.first_tick,
-            // This node's own clock, which is not corrected by those of its peers.
             own_micros: wall_micros,
             wall_micros,
-            // The metadata's count of changes to users when the connections were last checked.
             user_updates: 0,
             is_disk_full: false,
             lacks_inodes: false,
             backlog,
             disk_failures: Default::default(),
-            // This counts the disk space that unwritten messages will need.
             space: disk_space::DiskSpace::default(),
             is_health_check_due: false,
-            // The peers to which a quorum has lost its links.
             gone_peers: ReplicaSet::EMPTY,
-            // These are the inputs that wait for a plane or a shard.
             work: VecDeque::new(),
             metadata_out,
             shard_out: Vec::new(),
         };
-        // A moment is a tick together with the node's own clock.
         let now = core.moment();
         core.agreement.update_features(&core.metadata, now, out);
         // The shards must learn the history id before they open a partition.
         core.work
             .extend(core.agreement.take_history_change().map(Work::Shard));
-        // The topology is the list of partitions. It is not final ("settled") while the metadata
-        // recovers, or has ops from before the boot that delete data and are not known to be
-        // committed.
         if core.metadata.is_topology_settled() {
             let partitions = core.metadata.state().topology().count();
             info!(partitions, "opening partitions");
-            // This input gives the shards the whole list.
             let all = topology::replace(&core.metadata, &core.policy);
             core.work.push_back(Work::Shard(all));
         } else {

@@ -68,8 +68,7 @@ fn deletes(planes: Planes<'_>, group: GroupId) -> Option<impl Iterator<Item = In
     // whose creation this node has not applied yet.
     let is_deleted = move |id: u64| id < topic.next_group_id && !topic.groups().contains_key(&id);
     let keys = plane.stored_offsets(group).into_iter().map(|(key, _)| key);
-    // A consumer group may have further keys, such as for an external offset. `owner` returns its
-    // ordinary key.
+    // A consumer group may have further keys, such as for an external offset.
     let orphans = keys
         .filter(move |key| matches!(key.owner(), ConsumerKey::Group(id) if is_deleted(id.into())));
     Some(

@@ -44,7 +44,6 @@ impl ProgressCounters {
     /// file proves nothing, and gives no counter.
     pub(super) fn read(disk: &dyn DiskView) -> Self {
         let is_missing = matches!(disk.len(&Self::path()), Ok(None));
-        // The file is JSON with a checksum.
         checked_json::read(disk, &Self::path()).unwrap_or(Self {
             own: is_missing.then_some(0),
             ..Self::default()

@@ -24,7 +24,7 @@ impl RootPasswordReset {
         DiskPath::new(Self::FILE).expect("the name of an order is legal")
     }
 
-    /// Reads the command, if there is one. The file is JSON with a checksum.
+    /// Reads the command, if there is one.
     pub(super) fn read(disk: &dyn DiskView) -> Option<Self> {
         let file = Self::FILE;
         let command = checked_json::read(disk, &Self::path());

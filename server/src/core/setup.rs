@@ -153,12 +153,10 @@ impl Setup {
         setup.reported_settings.previous_keys = host.other_keys.previous.clone();
         setup.other_keys = host.other_keys;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
-        // `safety` has the settings that bound what a failure can cost.
         let (options, safety) = (&mut setup.partition_options, config.safety());
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
-        // The longest time for which a partition defers a flush.
         options.hold_ticks = FLUSH_DEFERRAL_TICKS;
         options.offset_lease = config.partition.offset_reservation_lease;
         options.scrub_bytes_per_second = safety.scrub_rate.0;
@@ -236,7 +234,6 @@ fn reported_keys(config: &Config) -> Settings {
         limits: limits
             .map(|(key, value)| (key.to_owned(), value as u64))
             .into(),
-        // `added` has the configuration keys that are not fields of `Config`.
         level_max: config.added().node.feature_level_max.map(Level),
         ..Settings::default()
     }
@@ -248,8 +245,6 @@ pub(crate) fn message_size_max(config: &Config) -> u32 {
 
 fn replica_timers(config: &Config) -> biplane_vsr::Timers {
     let cluster = &config.cluster;
-    // `commit` and `commit_idle` are the intervals between a busy and an idle primary's heartbeats.
-    // `heartbeat` and `view_change_status` are the timeouts of a primary and of a view change.
     biplane_vsr::Timers {
         prepare: cluster.prepare_retransmit_interval.ticks(),
         commit: cluster.commit_broadcast_interval.ticks(),
@@ -278,12 +273,10 @@ fn metadata_config(
         replica_count: identity.replica_count(),
         root,
         limits: metadata::Limits {
-            // The capacity of the prepare log in ops, and that of the pipeline.
             journal_slots: config.metadata.journal_slots as u64,
             prepare_queue_depth: narrow(config.metadata.prepare_queue_depth, u16::MAX),
             clients_table_max: narrow(config.metadata.clients_table_max, u32::MAX),
             frame_bytes_max: message_size_max(config),
-            // The most prepares in one answer to a repair request.
             repair_chunk_max: narrow(cluster.repair_chunk_max, u32::MAX),
             view_probe_attempts_max: narrow(cluster.view_probe_attempts_max, u8::MAX),
         },
@@ -299,7 +292,6 @@ fn metadata_config(
             } else {
                 wedged.ticks()
             },
-            // The interval between two scans for expired access tokens.
             token_cleaner_ticks: if tokens.enabled {
                 tokens.interval.ticks()
             } else {
@@ -344,7 +336,6 @@ fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partitio
             retention_enabled: config.data_maintenance.messages.cleaner_enabled,
             ..partition::Limits::default()
         },
-        // `sparing` makes the heartbeats of idle partitions as rare as the timeout allows.
         timers: replica_timers(config).sparing(),
         view_probe_attempts_max: narrow(cluster.view_probe_attempts_max, u8::MAX),
         seed,

@@ -53,11 +53,10 @@ pub(super) enum Input {
     /// The client of the writes with these tokens is gone.
     CancelWrites(GroupId, Vec<u64>),
     Ask(u64, Question),
-    /// Starts a read barrier. `Recency` says which acknowledged writes the read must see. A
-    /// `BarrierEnd` with this token answers it when the replica has caught up, or time is up.
+    /// Starts a read barrier. A `BarrierEnd` with this token answers it when the replica has caught
+    /// up, or time is up.
     ReadBarrier(u64, GroupId, Recency),
-    /// Begins the watch with this token, or ends it. A watch reports when a poll would find
-    /// messages.
+    /// Begins the watch with this token, or ends it.
     Watch(u64, GroupId, Option<(PollQuery, Terms)>),
     /// A query of `biplane backup`, with its number. It is a survey, or a read of batches.
     Export(u64, Box<ExportTask>),
@@ -65,7 +64,7 @@ pub(super) enum Input {
     /// A completion for the group commit, which batches the synced writes of all partitions of the
     /// node. Its answers reach a shard as inputs of its plane.
     Disk(DiskCompletion),
-    /// Creates a partition. A `Log` describes it: its id, incarnation and options.
+    /// Creates a partition.
     Create(Box<Log>),
     /// Opens a partition that may already have a folder.
     OpenExisting(Box<Log>),
@@ -90,7 +89,7 @@ pub(super) enum Input {
     SharedRevision(ReplicaId, Option<u64>),
     /// A quorum has lost its links to this peer.
     PeerGone(ReplicaId),
-    /// Begins a graceful stop. `Lead` says which node should take over as primary.
+    /// Begins a graceful stop.
     BeginStop(Lead),
     /// Writes and syncs all committed data without the usual delays.
     SyncAll,

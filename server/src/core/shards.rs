@@ -15,10 +15,6 @@
 //! The *group commit* gathers the synced writes of all groups into the redo files, so that one sync
 //! covers them. There is one for all shards, and shard 0 writes the shared files, so nothing on
 //! disk depends on the number of shards.
-//!
-//! A `Recovery` is a job that reads the folders of partitions that are being opened. A `Replay` has
-//! the writes that were found in the redo files at the start. `Input` and `Output` are those of a
-//! shard, and a *step* is the handling of one input.
 
 mod lending;
 mod partitions;
@@ -114,7 +110,7 @@ pub(super) struct Shards {
 
 impl Shards {
     /// Creates one shard for each plane. `job_bytes_min` is the amount of work, in bytes of
-    /// batches, at which a shard is lent. `disk` is a read-only access, which blocks.
+    /// batches, at which a shard is lent.
     pub(super) fn open(
         mut planes: Vec<PartitionPlane>,
         memory: Option<Shares>,
@@ -125,7 +121,7 @@ impl Shards {
     ) -> Self {
         let count = planes.len();
         // With several planes, this reads the shared files, and divides the node's limits among the
-        // planes. `index_of` gives the shard of a group.
+        // planes.
         PartitionPlane::join(&mut planes, |group| index_of(group, count), disk);
         let polls = memory.map(|shares| PollAdmission::new(shares.replies, planes[0].limits()));
         let slots = planes.into_iter().enumerate().map(|(index, plane)| Slot {
@@ -215,7 +211,6 @@ impl Shards {
             self.run_inline(0, Input::AllowSharedFileWrites, out);
             self.relay_inputs(out);
         }
-        // To flush the group commit is to submit what it has gathered.
         self.commit.flush(&mut self.disk_out);
         self.relay_inputs(out);
         // The driver reads the node's backpressure from the first shard, which needs current
@@ -330,7 +325,7 @@ impl Shards {
                     }
                 }
                 Output::Surveyed(number, task) if index + 1 < count => {
-                    // Each shard adds its groups to a survey (`Export`), and passes it to the next.
+                    // Each shard adds its groups to a survey, and passes it to the next.
                     let next = (index + 1, Input::Export(number, task));
                     self.relayed.push_back(next);
                 }

@@ -18,7 +18,6 @@ pub(crate) fn node(replica: ReplicaId) -> Span {
 /// Returns the span around the handling of a replica's frame.
 pub(super) fn frame(peer: ReplicaId, frame: &ReplicaFrame) -> Span {
     let op = || match frame {
-        // A `RepairPrepare` is a prepare that answers a repair request.
         ReplicaFrame::Prepare(typed) | ReplicaFrame::RepairPrepare(typed) => {
             Some(typed.header().op().0)
         }

@@ -154,7 +154,7 @@ impl Stop {
     }
 
     /// Moves to the next phase if the current one has ended or timed out, and returns what the core
-    /// must do. `sessions` are the client connections.
+    /// must do.
     pub(super) fn advance(
         &mut self,
         planes: Planes<'_>,
@@ -229,7 +229,6 @@ impl Stop {
         let now = FlushProgress {
             tick,
             unflushed_groups: planes().map(PartitionPlane::unflushed_groups).sum(),
-            // `arrears` is the write backlog, which also counts the bytes synced since the start.
             synced_bytes: planes().map(|plane| plane.arrears().synced_bytes).sum(),
         };
         let is_further = |before: FlushProgress| {
@@ -244,8 +243,6 @@ impl Stop {
     /// still treat unopened partitions as crashed. In a cluster that includes partitions that
     /// refused to open, whose last checkpoint may be that of an earlier stop.
     fn has_opened_all(&self, planes: Planes<'_>) -> bool {
-        // `Unready` says why a partition cannot serve. `Unavailable` files cannot be read now.
-        // `Unusable` files and a missing directory make a partition refuse to open.
         let is_unopened = |why| match why {
             Unready::Opening | Unready::Unavailable => true,
             Unready::Unusable | Unready::DirectoryMissing => self.has_peers,
@@ -253,8 +250,7 @@ impl Stop {
         };
         let mut unready = planes.partitions.unready();
         // An op that has not been replayed yet may create a partition that has run here. And no
-        // partition opens before the topology is *settled*: the deletions and purges that the log
-        // had at boot are applied or truncated.
+        // partition opens before the topology is settled.
         let replica = planes.metadata.replica();
         replica.commit_min() >= self.first_head.min(replica.op_head())
             && planes.metadata.is_topology_settled()

@@ -2,9 +2,7 @@
 //! 06 section 2.2). This is how a partition is opened, updated or closed on every node. The two
 //! planes do not know each other, and no message between nodes creates a group.
 //!
-//! The *topology* is the set of all partitions with their options. The metadata plane describes a
-//! partition with a `PartitionSpec`, and the partition plane with a `Log`, which is built from a
-//! `GroupSpec`.
+//! The *topology* is the set of all partitions with their options.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::{Durability, TopicSettings};
@@ -32,13 +30,11 @@ pub(super) fn translate(
         // have files.
         TopologyChange::PartitionLearnt(spec) => vec![Input::OpenExisting(log(spec))],
         TopologyChange::PartitionDeleted { group, .. } => vec![Input::Close(group)],
-        // A truncation here deletes the messages below an offset (`deleted_up_to`).
         TopologyChange::PartitionPurged { group, .. }
         | TopologyChange::PartitionTruncated { group, .. } => update(&|spec| spec.group == group),
         TopologyChange::TopicUpdated { stream, topic, .. } => {
             update(&|spec| (spec.stream, spec.topic) == (stream, topic))
         }
-        // The group here is a consumer group, whose stored offsets must be dropped.
         TopologyChange::GroupDeleted {
             stream,
             topic,
@@ -64,8 +60,6 @@ pub(super) fn replace(metadata: &MetadataPlane, policy: &Policy) -> Input {
 fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     let stream = metadata.state().streams().by_id().get(&spec.stream);
     let topic = stream.and_then(|stream| stream.topics().get(&spec.topic));
-    // `size_divisor` scales down the sizes of segments and topics. It is 1 in the server, and the
-    // simulator uses it to get tiny segments.
     let mut log = Log::from(group_spec(spec, policy.size_divisor));
     log.created_at = Some(spec.created_at);
     log.is_preallocating = spec.settings.preallocate_segments;
@@ -73,10 +67,9 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     // (`shared_address`).
     log.is_spread = policy.shared_address.is_none()
         && topic.is_some_and(|topic| topic.options.spreads_primaries());
-    // With prompt retention, segments also roll by age and by the topic's size limit.
     log.has_prompt_retention = topic.is_some_and(|topic| topic.options.has_prompt_retention());
-    // `refilled_revision` is the topology revision at which this node's metadata was last refilled.
-    // If the partition was created later, the node has lost no disk since.
+    // If the partition was created after the metadata's last refill, the node has lost no disk
+    // since.
     log.has_same_disk = spec.created_revision > metadata.refilled_revision();
     log
 }
@@ -107,7 +100,6 @@ fn topic_options(settings: &TopicSettings, partitions_count: u32, divisor: u64) 
     TopicOptions {
         durability: policy(settings.durability),
         consumer_offset_durability: policy(settings.consumer_offset_durability),
-        // These two are the count and the size of unwritten messages that force a flush.
         messages_required_to_save: settings.messages_required_to_save,
         size_of_messages_required_to_save: settings.size_of_messages_required_to_save,
         segment_size: settings.segment_size / divisor,

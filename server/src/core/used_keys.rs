@@ -3,7 +3,7 @@
 //! copies that `biplane backup` makes (*backups* here) keep it.
 //!
 //! A key is named by its *fingerprint*, a hash of the key. It is *retired* once the operator has
-//! let the node start without it. `checked_json` is JSON with a checksum.
+//! let the node start without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Not;

@@ -1,11 +1,6 @@
 //! Carries the preconditions of a conditional HTTP write from the HTTP server to the core, so that
 //! a repeated write changes nothing.
 //!
-//! `Expected` has the preconditions that the metadata plane checks: the creation time of the
-//! stream, topic or user that the write names, a topic's number of partitions, and the incarnation
-//! of its last partition. That incarnation is a number that changes when the partition is created
-//! again or purged.
-//!
 //! They travel in the three fields of the request context, which a metadata write does not use
 //! otherwise. So the names of those fields say nothing about their content here. A field that is 0
 //! means no precondition, which is why the number of partitions is sent plus 1. A deletion of

@@ -51,8 +51,8 @@ impl Clock {
         // An older peer deletes messages by its own clock, which it never reports. For expiry, each
         // such peer counts as the earliest known clock.
         let older = peers.iter().filter(|peer| peer.is_older()).count();
-        // `awaiting_peers`: until a peer's clock is known, topics with an expiry refuse sends,
-        // because a slow clock would give the messages timestamps that have already expired.
+        // Until a peer's clock is known, topics with an expiry refuse sends, because a slow clock
+        // would give the messages timestamps that have already expired.
         self.majority =
             MajorityClock::of(peers.settings().nodes, own, clocks, older).awaiting_peers();
         let before = std::mem::replace(&mut self.own, own);
@@ -67,7 +67,6 @@ impl Clock {
     /// Returns warnings about skewed clocks, and about timestamps that lie in the future. `logged`
     /// is the last timestamp in the metadata log.
     pub(super) fn warnings(&self, peers: &Peers, logged: u64, now: u64) -> Vec<OperatorWarning> {
-        // This is the time in use: the own clock, unless the majority overrules it.
         let time = self.majority.correct(self.own);
         let skew = |whose: String, clock: u64| {
             let side = if clock > time { "ahead of" } else { "behind" };
@@ -77,7 +76,6 @@ impl Clock {
             (clock.abs_diff(time) > TOLERANCE_MICROS)
                 .then(|| OperatorWarning::new("clock_skew", message, advice))
         };
-        // Only a peer whose last report is recent has a condition.
         let present = peers.iter().filter(|it| it.condition().is_some());
         let of_peers = present.filter_map(|peer| {
             // A slow link makes a correct clock look late, so allow for the longest round trip.

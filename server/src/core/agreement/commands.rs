@@ -1,13 +1,8 @@
 //! Checks and runs the operator commands that act on the agreement: `biplane drain`, `biplane
 //! lead`, `biplane freeze`, and the handover for `biplane recover root-password`.
 //!
-//! A `Steering` is one such command. None of them is an op in a log: they change this node's state
-//! or start a handover. `Lead` makes a given node the metadata primary, a *thaw* undoes a freeze,
-//! and `Undrain` lets a drained node lead again. The driver first asks `check`, so that it can tell
-//! the operator of an *obstacle*: a reason why a command would have no effect.
-//!
-//! An `Account` identifies the operator's user. A node reports `wants_lead` while it has a reset of
-//! root's password to run. A `Moment` is a time both in ticks and by the wall clock.
+//! None of them is an op in a log: they change this node's state or start a handover. The driver
+//! first asks `check`, so that it can tell the operator why a command would have no effect.
 
 use biplane_metadata_plane::{MetadataPlane, io};
 use biplane_wire::{ErrorCode, ReplicaId};
@@ -101,7 +96,6 @@ pub(super) fn run(
         return false;
     }
     let may_change_freeze = may_change_freeze(agreement);
-    // `freezing` is this node's state of the freeze, and `leadership` decides whether it leads.
     let (view, freezing) = (metadata.view(), &mut agreement.freezing);
     match command {
         Steering::Freeze => freezing.freeze(view, now.micros, now.tick),
@@ -125,7 +119,7 @@ pub(super) fn hand_over_for_root_reset(
     let askers = agreement
         .peers
         .with_condition(|peer| peer.wants_lead && peer.is_fit);
-    // The beat is the report interval, which also separates two attempts to hand over.
+    // One report interval separates two attempts to hand over.
     let interval = metadata.replica().config().timers.beat();
     if let Some(successor) = askers.iter().next()
         && metadata.replica().leads()

@@ -6,10 +6,6 @@
 //! *silent*, and its peers elect without it. That only helps if their disks work, so it first waits
 //! until a quorum of them has completed a synced *test write* to the file `disk.probe`, and reports
 //! `has_synced`.
-//!
-//! `DiskPace` says whether the write backlog is within its bounds (`KeepsUp`). `GroupCommit`
-//! batches the synced writes of all partitions into the redo file. `FileQueue` names the disk
-//! queues of the core's own files.
 
 use std::collections::BTreeMap;
 

@@ -7,17 +7,7 @@
 //! that they have had data. That list is *complete* unless a build that does not keep it has taken
 //! part. A feature's *gate* is open, closed by a certain node, or undecided.
 //!
-//! A node's *cap* is the highest level that its setting `node.feature_level_max` allows. A peer's
-//! report is *current* if it arrived on the present link and has not expired, which normally takes
-//! three report intervals. `Support` says whether a peer has a feature, lacks it, or has not told
-//! yet. A `SmallFile` keeps one value on disk, and `FileQueue` names its disk queue. Each feature
-//! has a `Requirement`:
-//!
-//! - `Level`: the cluster has reached this level, and no node was last seen with a build below it.
-//! - `Roster`: every configured peer has reported the feature since this node started.
-//! - `Majority`: a majority has it, and no peer is known to lack it.
-//! - `Connected`: every connected peer has it.
-//! - `Link`: the other end of the link in question has it.
+//! A node's *cap* is the highest level that its setting `node.feature_level_max` allows.
 
 mod table;
 
@@ -207,7 +197,6 @@ impl Features {
         own: Condition,
         conditions: &mut Conditions,
     ) {
-        // Eager peers begin a state transfer at once, and move several segments at a time.
         let is_eager =
             |peer: &Peer| Self::of_peer(peer, Feature::EagerTransfers) != Support::Lacking;
         conditions.features.eager_peers = Some(peers.matching(is_eager));
@@ -215,13 +204,11 @@ impl Features {
         conditions.features.fingerprints = self.has(Feature::Fingerprints);
         conditions.features.segment_sums = self.has(Feature::SegmentSums);
         conditions.features.tail_log = self.has(Feature::TailLog);
-        // `FileRecords` makes a plane record which files must exist, so that it notices a lost one.
         conditions.features.file_records = self.has(Feature::FileRecords);
-        // With that feature, a read index round also proves that the plane knows of every committed
-        // purge.
+        // With `FileRecords`, a read index round also proves that the plane knows of every
+        // committed purge.
         conditions.rounds_confirm_purges = conditions.features.file_records;
         conditions.features.jumps = own.logs_jumps;
-        // `DeepPipelines` allows more than 32 prepares of a partition in flight.
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
             peers.least_pipeline_depth()
         } else {

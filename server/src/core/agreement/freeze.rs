@@ -9,9 +9,7 @@
 //!
 //! A *thaw* undoes a freeze: `Thawing` lasts until a majority has stored it, and then the cluster
 //! is `Open`. The *record* has the last freeze or thaw command (the operator's *order*) and its
-//! phase. A node's *progress* goes from `Answering` its admitted requests over `Applying` its log
-//! to `Syncing` and `Synced`. The last two carry a hash of every group's last op. A node reports
-//! its record and its progress in a `FreezeStatus`, which calls the progress `rest`.
+//! phase.
 
 mod progress;
 
@@ -39,8 +37,7 @@ const PARTITIONS_PER_TICK: u64 = 500;
 pub(in crate::core) struct Freezing {
     /// The latest freeze record that this node knows.
     record: FreezeRecord,
-    /// The record on disk, or `None` while the file is damaged. A `SmallFile` stores one value
-    /// durably, through the disk queue that its `FileQueue` names.
+    /// The record on disk, or `None` while the file is damaged.
     file: SmallFile<Option<FreezeRecord>>,
     /// The tick at which the record last changed.
     changed_at: u64,
@@ -63,7 +60,7 @@ fn majority(config: &Config) -> usize {
 }
 
 /// Returns the freeze status of each peer whose roster has the same size, and whose report is
-/// *current*: recent, and received on the present link.
+/// current.
 fn peer_statuses(peers: &Peers) -> impl Iterator<Item = (ReplicaId, FreezeStatus)> {
     peers.iter().filter_map(|peer| {
         let report = peer.current_report()?;
@@ -202,11 +199,9 @@ impl Freezing {
                 .freeze
                 .is_some_and(|status| status.record.is_sealed())
         };
-        // `Support::Present` means that a report on the present link shows the peer as sealed.
         self.unsealed = peers.matching(|peer| {
             self.record.is_sealed() && peer.support(is_sealed) != Support::Present
         });
-        // `checked_json` is JSON with a checksum.
         let encode =
             |record: &Option<FreezeRecord>| Some(checked_json::encode(record).into_bytes());
         let write = self.file.store(&Some(self.record), encode, now);
@@ -257,8 +252,7 @@ impl Freezing {
         self.record.phase <= Phase::Sealed && now >= self.due
     }
 
-    /// Measures how far the planes have come. `pending` has the client requests that are not
-    /// answered yet. Returns whether the planes have new ops to sync.
+    /// Measures how far the planes have come. Returns whether the planes have new ops to sync.
     pub(super) fn measure_progress(
         &mut self,
         planes: Planes<'_>,
@@ -285,8 +279,7 @@ impl Freezing {
         }
     }
 
-    /// Describes what the last command still waits for, or returns `None` if it has taken effect. A
-    /// node is *ready* if its replicas have their data and a primary.
+    /// Describes what the last command still waits for, or returns `None` if it has taken effect.
     fn waits_for(&self, peers: &Peers, config: &Config) -> Option<String> {
         let mut all = self.all_statuses(peers, config);
         all.sort_by_key(|(node, _)| *node);

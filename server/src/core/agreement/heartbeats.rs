@@ -86,9 +86,8 @@ impl CoalescedHeartbeats {
             nodes.insert(config.replica);
         }
         let before = std::mem::replace(&mut self.coalescing, nodes);
-        // A peer's condition expires `FRESH_INTERVALS` report intervals after its report, so a
-        // linked peer without one has sent no report for that long. That time counts toward the
-        // backups' heartbeat timeout, so that the election is not delayed by it.
+        // A linked peer without a condition has sent no report for `FRESH_INTERVALS`. That time
+        // counts toward the backups' heartbeat timeout, so that the election is not delayed by it.
         let overdue = peers.linked().minus(peers.with_condition(|_| true));
         let is_late = overdue.iter().any(|it| before.contains(it));
         let age = (u64::from(is_late) * FRESH_INTERVALS * config.timers.beat()) as u32;

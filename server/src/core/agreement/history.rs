@@ -11,12 +11,7 @@
 //! `claim.rs` and `relation.rs` compare claims, `stale_folder.rs` detects an old copy within one
 //! history, and `partition_folders.rs` informs the shards.
 //!
-//! To *adopt* a history is to take over its id and origin. `HISTORY_LEVEL` is the first feature
-//! level whose *builds* (server binaries) store those. `Features` keeps this node's level record,
-//! and *identity* here means the cluster identity in it. A `SmallFile` stores one value durably
-//! through the disk queue that its `FileQueue` names, and `checked_json` is JSON with a checksum. A
-//! `Moment` is a time both in ticks and by the wall clock. A peer's `any_report` is its last node
-//! report, even if that is old or the peer is foreign.
+//! To *adopt* a history is to take over its id and origin.
 
 mod claim;
 mod partition_folders;
@@ -159,8 +154,7 @@ impl ClusterHistory {
         self.origin_file.stored().is_some()
     }
 
-    /// Whether an empty node has durably chosen the history from which it will be refilled. A
-    /// `Joinable` peer has a history that this node has yet to adopt.
+    /// Whether an empty node has durably chosen the history from which it will be refilled.
     pub(super) fn is_decided(&self, peers: &Peers) -> bool {
         *self.origin_file.stored() == self.origin
             && *self.id_file.stored() == self.confirmed
@@ -169,9 +163,8 @@ impl ClusterHistory {
                 .all(|peer| peer.relation() != Relation::Joinable)
     }
 
-    /// Adopts the peers' history if this node may, and sets each peer's [`Relation`], which says
-    /// whether the peer has this history, another, or none yet. This call hides the reports of
-    /// foreign peers, so it must run before anything else reads reports.
+    /// Adopts the peers' history if this node may, and sets each peer's [`Relation`]. This call
+    /// hides the reports of foreign peers, so it must run before anything else reads reports.
     pub(super) fn classify_peers(
         &mut self,
         peers: &mut Peers,
@@ -202,9 +195,7 @@ impl ClusterHistory {
         }
     }
 
-    /// Classifies this node's folder. It is `Used` if the node has worked with its data in a
-    /// cluster, `Unused` if it has yet to, as after a restore, and `EmptyAmidConflict` if it is
-    /// empty and the peers' histories differ from each other.
+    /// Classifies this node's folder.
     fn folder(&self, peers: &Peers, metadata: &MetadataPlane) -> FolderState {
         let replica = metadata.replica();
         let is_contested = |report| claim::incompatible_peers(report, peers) > 0;
@@ -244,7 +235,6 @@ impl ClusterHistory {
         let prevailing = reports_with_data(peers).filter(prevails);
         if let Some(report) = prevailing.max_by_key(|report| report.history().id) {
             self.origin.clone_from(&report.origin);
-            // `Kinship` says whether two histories are the same, differ, or cannot be told apart.
             if self.history().compare(report.history()) != Kinship::Same {
                 self.confirmed = report.confirmed();
             }
@@ -294,8 +284,6 @@ impl ClusterHistory {
             let oldest = || streams.values().map(|stream| stream.created_at).min();
             self.oldest_stream_at = self.oldest_stream_at.or_else(oldest);
             status.oldest_stream_at = self.oldest_stream_at;
-            // The Paxos ballot has this node's metadata view, and the proposed id that it has
-            // stored.
             status.ballot = proposal::own_ballot(replica, features);
             if let Some(id) = proposal::advance(peers, features, replica) {
                 info!("the cluster's history has the id {id:016x}");
@@ -309,9 +297,8 @@ impl ClusterHistory {
             record.identity = Some(ClusterIdentity::of_confirmed(id, record.identity));
         }
         let is_empty = metadata.is_empty();
-        // `is_founding` says that the identity may still yield to another one, as at a first boot.
-        // That ends when an id is stored, or when a peer shows that the cluster is older than this
-        // folder.
+        // The identity may yield to another one only until an id is stored, or a peer shows that
+        // the cluster is older than this folder.
         record.is_founding = record.is_founding
             && self.confirmed.and(*self.id_file.stored()).is_none()
             && !peers
@@ -339,7 +326,6 @@ impl ClusterHistory {
         let action = self
             .old_copy_check
             .update(peers, features.record(), replica, now, out);
-        // Peers remember a counter that each node raises as it works, which reveals an old copy.
         peers.set_counters(self.old_copy_check.reported());
         own.age = self.old_copy_check.age();
         action
@@ -405,9 +391,7 @@ pub(crate) fn stored_history_id(disk: &dyn DiskView) -> Option<u64> {
     Some(stored.id)
 }
 
-/// Returns the history id that most of the node's partition folders name as their owner. A
-/// `FolderOwner` is the file in which such a folder records its history and its partition's
-/// creation time.
+/// Returns the history id that most of the node's partition folders name as their owner.
 fn id_from_partition_folders(metadata: &MetadataPlane, disk: &dyn DiskView) -> Option<ConfirmedId> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for spec in metadata.state().topology() {

@@ -62,8 +62,8 @@ impl Incarnations {
         self.barriers.advance(peers, config, now, out)
     }
 
-    /// Stores and reports `known`, the highest view that this node knows of any partition. `own` is
-    /// the condition for this node's next report. Returns a higher view if a peer has reported one.
+    /// Stores and reports `known`, the highest view that this node knows of any partition. Returns
+    /// a higher view if a peer has reported one.
     pub(super) fn share_view_floor(
         &mut self,
         known: View,

@@ -11,13 +11,6 @@
 //! open, and its last disk or key fault is at least `UNFIT_INTERVALS` ago. To be sure that the
 //! successor is alive, the leaving node starts a *round*: it raises a number in its report, which
 //! its peers *answer* at once by echoing it in theirs.
-//!
-//! The result is a `Lead`: the partitions that this node leads stay (`Keep`), move gradually to one
-//! node (`Gather`), or move away at once (`Leave`), to the successor or else to the next connected
-//! peer.
-//!
-//! The re-exported `front_warning` tells the operator that no topic is spread while clients use a
-//! single address in front of the cluster (`cluster.front`).
 
 mod spread;
 
@@ -105,7 +98,6 @@ impl Leadership {
         self.spread.update(peers, interval, now);
         own.is_leaving = self.is_leaving;
         own.round = self.round;
-        // In a report, a "settled" view is one that has lasted long enough.
         own.settled_view = self.stable_view(interval, now);
         own.is_fit =
             self.has_recovered(interval, now) && metadata.unready().is_none() && has_opened;
@@ -118,7 +110,6 @@ impl Leadership {
     /// Tells the partition planes where their groups belong in this tick.
     pub(super) fn fill_conditions(&self, conditions: &mut Conditions) {
         conditions.lead = Some(self.lead);
-        // These are the peers that may lead their part of the spread topics.
         conditions.spread_hosts = self.spread.candidates();
     }
 
@@ -246,7 +237,6 @@ impl Leadership {
                 successor => Lead::Leave(successor),
             };
         }
-        // The mutation leaves each group with the node that won its election.
         let stable = self
             .stable_view(interval, now)
             .filter(|_| !mutated!(GroupsStayApart));

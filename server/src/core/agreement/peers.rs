@@ -5,12 +5,7 @@
 //! agreement read the peers' reports here, and write their parts of this node's report through the
 //! `set_*` methods.
 //!
-//! A peer's `PeerKind` says whether it exchanges reports. Its `PeerState` says which other frames
-//! pass: all if it is `Connected`, none from it if it is `Ignored`, and none in either direction if
-//! it is `Blocked`. Its `clock_and_links` records its clock, links and barriers, and `due` is the
-//! tick of the next report to it. A report is *fresh* for `FRESH_INTERVALS`, and *current* if it
-//! also arrived on the present link. A *build* is the server binary that a node runs. A `Moment` is
-//! a time both in ticks and by the wall clock.
+//! A report is *fresh* for `FRESH_INTERVALS`, and *current* if it also arrived on the present link.
 
 mod peer;
 
@@ -56,7 +51,6 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn new(config: &Config, settings: Settings) -> Self {
         let others = ReplicaSet::all(config.replica_count).without(config.replica);
-        // `boot` identifies this process, and a report's `serial` orders the reports within it.
         let boot = biplane_wire::xxh3(&config.incarnation.to_le_bytes());
         Self {
             all: others.iter().map(Peer::new).collect(),
@@ -185,9 +179,8 @@ impl Peers {
         }
     }
 
-    /// Sets the history, whose status the report calls `lineage`. The origin, the id and the Paxos
-    /// ballot, by which the nodes choose the id, are reported at once. The figures that only
-    /// operators read wait for the next regular report.
+    /// Sets the history. The origin, the id and the Paxos ballot, by which the nodes choose the id,
+    /// are reported at once. The figures that only operators read wait for the next regular report.
     pub(super) fn set_history(&mut self, origin: &Option<Origin>, status: HistoryStatus) {
         let before = self.own.lineage.replace(status).unwrap_or_default();
         if self.own.origin != *origin
@@ -230,9 +223,8 @@ impl Peers {
         own: &mut Condition,
         other_node_count: ReplicaSet,
     ) -> StateChanges {
-        // `FolderAge::Old` says that a node's folder is an old copy. Such a node ignores all its
-        // peers. A silent node does not: without their heartbeats it would start a view change of
-        // its own when its disk recovers.
+        // A node on an old copy ignores all its peers. A silent node does not: without their
+        // heartbeats it would start a view change of its own when its disk recovers.
         let given_up = self
             .with_condition(|peer| peer.is_silent || peer.age == FolderAge::Old)
             .union(self.matching(|_| own.age == FolderAge::Old))
@@ -260,7 +252,7 @@ impl Peers {
         &mut self.own.settings
     }
 
-    /// Sets the state of this node's outgoing link queues, which the report calls `outlets`.
+    /// Sets the state of this node's outgoing link queues.
     pub(super) fn set_outbound_links(&mut self, outbound_links: OutboundLinks) {
         if self.own.outlets.as_ref() != Some(&outbound_links) {
             self.own.outlets = Some(outbound_links);
@@ -337,9 +329,7 @@ impl Peers {
                 if peer.unreported_since.is_some() || known.map(asked) != Some(asked(&report)) {
                     peer.due = 0;
                 }
-                // `heard` refers to this node's last report, and so gives a round-trip time.
                 peer.round_trips.on_report(report.serial, report.heard, now);
-                // `unlinked` has a bit for each node that the peer is not connected to.
                 let roster = ReplicaSet::all(config.replica_count).iter();
                 let is_unlinked = |node: &ReplicaId| report.condition.unlinked >> node.0 & 1 == 1;
                 let unlinked = roster.filter(is_unlinked).collect();

@@ -4,9 +4,6 @@
 //! reports, so field names never change, unknown fields are skipped, and a missing field has its
 //! default. Fields that are rarely set are omitted, because every link carries a report in each
 //! report interval.
-//!
-//! A *build* is the server binary that a node runs. A *key* is one for encryption at rest. A node's
-//! *folder* is its data folder.
 
 mod freeze_status;
 mod history_status;
@@ -20,8 +17,6 @@ use biplane_wire::marks::Mark;
 use biplane_wire::{Message, StateChunkHeader, Typed, xxh3};
 use serde::{Deserialize, Serialize};
 
-// `FreezeProgress` is how far a node has come in a freeze, and a `Ballot` is its part in the Paxos
-// round that chooses the history id. A `ConfirmedId` is the result.
 pub(super) use self::freeze_status::{FreezeProgress, FreezeStatus};
 pub(super) use self::history_status::{Ballot, ConfirmedId, HistoryStatus};
 pub(crate) use self::origin::Origin;

@@ -3,15 +3,6 @@
 //! The subjects own their state, but their decisions affect the planes, the clients and the node's
 //! shutdown. This file feeds them frames, link changes, disk completions and ticks, and carries out
 //! their results. `Core::update_agreement` fixes the order in which they run.
-//!
-//! `incarnations` is the subject that keeps the frames of a deleted partition from a new one with
-//! the same id, by barriers and the view floor. `network` measures the links, and `stop` tracks the
-//! node's shutdown, in which it is *offline* once it talks to no peer or client.
-//!
-//! `monitor` tracks the warnings for operators, and whether the node is *ready*: it has all its
-//! data and a quorum. A *key* is an encryption key for messages, and the *folder* is the node's
-//! data folder. A `Halt` is the reason for which a node cannot go on, and `work` queues the inputs
-//! for the planes.
 
 use biplane_journal::DiskCompletion;
 use biplane_metadata_plane::io as metadata;
@@ -47,8 +38,6 @@ impl Core {
             ReplicaFrame::StateChunk(_) | ReplicaFrame::StateTransferTarget(_) if is_metadata() => {
                 let config = self.metadata.replica().config();
                 let now = self.moment();
-                // A probe here is a measurement of a link's bandwidth. Its padding frames, and
-                // their answers, end here.
                 if self.network.on_probe_frame(from, frame, config, now, out) {
                     return false;
                 }
@@ -151,7 +140,6 @@ impl Core {
     /// Runs the agreement for one tick, and refreshes the warnings once per report interval.
     pub(in crate::core) fn tick_agreement(&mut self, out: &mut Vec<Output>) {
         let Agreement { peers, clock, .. } = &mut self.agreement;
-        // A link is occupied while it carries one long frame, which delays the peer's reports.
         peers.tick(self.network.occupied(self.tick), self.tick);
         // A suspension makes the clock jump ahead of the ticks. After all nodes were suspended
         // together, each would compare its clock with the peers' outdated reports, and take it for
@@ -174,7 +162,6 @@ impl Core {
             warnings.extend(history::warning(peers));
             warnings.extend(clock.warnings(peers, replica.last_timestamp(), self.tick));
             warnings.extend(features.warnings(peers));
-            // `eviction` tracks the evictions from a full client table.
             warnings.extend(self.clients.eviction.warning(self.tick));
             let tokens = self.expiring_tokens();
             warnings.extend(crate::core::clients::expiry_warning(
@@ -184,8 +171,6 @@ impl Core {
             warnings.extend(self.network.warnings());
             warnings.extend(volatile_folder::warning(&self.metadata, &self.policy));
             warnings.extend(self.disk_failures.warnings(self.tick));
-            // Spread topics have no effect if clients use one address in front of the cluster
-            // (`shared_address`), because it leads only to the metadata primary.
             warnings.extend(leadership::front_warning(
                 &self.metadata,
                 self.policy.shared_address.as_ref(),
@@ -235,7 +220,7 @@ impl Core {
     }
 
     /// Compares this node's settings with the peers'. An amnesic metadata replica may count only
-    /// the answers of peers whose settings match, so this tells it which those are (`trust`).
+    /// the answers of peers whose settings match, so this tells it which those are.
     fn update_settings(&mut self, out: &mut Vec<Output>) {
         let (metadata, it) = (&mut self.metadata, &mut self.agreement);
         let (peers, own) = (&it.peers, &mut it.condition);
@@ -243,7 +228,6 @@ impl Core {
             .settings
             .compare(peers, own, &it.history, metadata, self.tick, out)
         {
-            // `may_conclude`: the replica may act on those answers, by a first boot or a refill.
             metadata.trust(trust.peers, trust.may_conclude, &mut self.metadata_out);
         }
         let replica = metadata.replica();
@@ -305,7 +289,6 @@ impl Core {
         it.freezing
             .update(&mut it.peers, has_feature, config, self.tick, out);
         if it.freezing.admission().is_frozen() {
-            // `serve` runs a handler of client requests.
             self.serve(out, |clients, step| clients.end_all_waiting_reads(step));
         }
     }
@@ -319,17 +302,15 @@ impl Core {
 
     fn update_disk_health(&mut self, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
-        // The pace says whether the disk keeps up with the write backlog.
         let pace = self.backlog.pace();
         it.disk_health
             .update(&it.peers, &mut it.condition, pace, config, self.tick, out);
     }
 
     /// Decides which frames pass to and from each peer, and tells the planes which peers have
-    /// become connected or disconnected (`toggled`).
+    /// become connected or disconnected.
     fn update_peer_states(&mut self) {
         let it = &mut self.agreement;
-        // These are the peers whose roster has another number of nodes.
         let other_node_count = it.settings.other_node_count();
         let changes = it.peers.update_states(&mut it.condition, other_node_count);
         let connected = it.peers.matching(Peer::is_connected);
@@ -343,9 +324,9 @@ impl Core {
         }
     }
 
-    /// Decides which node should lead the groups (a `Lead`), and hands the metadata group over if
-    /// this node is leaving (`Lead::Leave`, with the successor if one is chosen). The partitions
-    /// learn the decision with their next tick, or at once when the node stops.
+    /// Decides which node should lead the groups, and hands the metadata group over if this node is
+    /// leaving. The partitions learn the decision with their next tick, or at once when the node
+    /// stops.
     fn update_leadership(&mut self) {
         let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
         let causes = LeaveCauses {
@@ -366,7 +347,6 @@ impl Core {
         if let Some(lead @ Lead::Leave(successor)) = leadership.final_choice_when_stopping()
             && self.stop.begin_handover()
         {
-            // To retire is to hand over for good, because the node stops.
             metadata.retire_to(successor, &mut self.metadata_out);
             self.queue_shard(shard::Input::BeginStop(lead));
         } else if let Lead::Leave(Some(successor)) = leadership.lead()
@@ -381,8 +361,7 @@ impl Core {
     /// Decides whose reports count as heartbeats of idle partitions.
     fn update_heartbeats(&mut self) {
         let it = &mut self.agreement;
-        // Readiness is unknown while its check waits for a lent shard. Only a node with more than
-        // `vouches_above` partitions coalesces its heartbeats.
+        // Readiness is unknown while its check waits for a lent shard.
         let is_ready = (!self.is_health_check_due).then(|| self.monitor.is_ready());
         let (metadata, threshold) = (&self.metadata, self.policy.vouches_above);
         it.condition.vouches = it
@@ -391,8 +370,7 @@ impl Core {
     }
 
     /// Exchanges with the peers which members of consumer groups are connected where. The metadata
-    /// log does not show that for a member that has logged in again and written nothing since
-    /// (`unlocated`).
+    /// log does not show that for a member that has logged in again and written nothing since.
     fn exchange_members(&mut self) {
         let unlocated = self.clients.groups.unlocated();
         let peers = &mut self.agreement.peers;
@@ -421,7 +399,6 @@ impl Core {
     /// Completes this node's report with the state of its links, and sends it where it is due.
     fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
         let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
-        // `waits` says how long frames wait in this node's link queues.
         it.condition.waits = self.network.waits(self.tick);
         it.peers
             .set_outbound_links(self.network.outbound_links(self.tick));
@@ -469,8 +446,6 @@ impl Core {
             && !self.stop.is_offline()
             && let Some(planes) = Planes::of(&self.metadata, &self.shards)
         {
-            // `pending` has the unanswered client requests. The result says whether the planes have
-            // new ops to sync.
             if freezing.measure_progress(planes, &self.pending, self.tick) {
                 self.queue_shard(shard::Input::SyncAll);
             }
@@ -485,9 +460,8 @@ impl Core {
         (self.agreement.freezing).report(&self.agreement.peers, config)
     }
 
-    /// Returns why an operator command (a `Steering`) would have no effect now, or `None` if it
-    /// would work. Fails if the operator's user (`Account`) lacks the permission, or if the
-    /// operator should retry.
+    /// Returns why an operator command would have no effect now, or `None` if it would work. Fails
+    /// if the operator lacks the permission, or if the operator should retry.
     pub(crate) fn check_command(
         &self,
         operator: Account,

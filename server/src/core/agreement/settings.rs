@@ -6,11 +6,6 @@
 //! finds such differences in the peers' reports. `keys` coordinates a change of the key,
 //! `root_user` compares root users and lets an empty node take over (*adopt*) its cluster's root
 //! user, and `root_reset` resets root's password.
-//!
-//! `OtherKeys` are the configured keys beside the one that encrypts. The *used keys* are the record
-//! of every key with which the cluster has encrypted. `Password` is root's configured password,
-//! `Features` says which features all nodes understand, `Audit` is the audit log, and a `Moment` is
-//! a time both in ticks and by the wall clock.
 
 mod comparison;
 mod keys;
@@ -87,8 +82,6 @@ impl SharedSettings {
 
     /// Whether this node must give up its primaries because of its encryption key.
     pub(super) fn has_key_mismatch(&self) -> bool {
-        // `must_leave`: the node may not encrypt with its key, because a peer lacks it or the
-        // feature level is too low, and that may last until an operator acts.
         self.cluster_uses_other_key() || self.keys.must_leave()
     }
 
@@ -106,8 +99,6 @@ impl SharedSettings {
         let root = metadata.state().users().by_id().get(&ROOT_USER_ID);
         let state = OwnState {
             is_empty: metadata.is_empty(),
-            // The *first root* is the root user from this node's configuration, before any password
-            // change.
             has_first_root: root.is_some_and(|it| metadata.is_first_root_hash(&it.password_hash)),
         };
         own.has_first_root = state.has_first_root;

@@ -1,9 +1,5 @@
 //! Finds out why a login was refused, for the audit log. The client gets a less specific error on
 //! purpose, so the exact reason is looked up in the metadata afterwards.
-//!
-//! A *token* here is always a credential: an access token, or a signed token that the HTTP API has
-//! issued, whose claims are an `Issued`. A *fingerprint* here is a `TokenMark`, which identifies an
-//! access token. An `Actor` is the sender of a request, as the audit log names it.
 
 use std::net::SocketAddr;
 
@@ -68,8 +64,7 @@ impl PresentedCredential {
         metadata: &'a MetadataPlane,
     ) -> (Option<&'a User>, Option<TokenMark>, Reason) {
         let users = metadata.state().users();
-        // A token is revoked once it is deleted. The last argument recognises the client id of the
-        // credential's session, and a refused login has no session.
+        // A refused login has no session, so no client id is exempt from the revocation.
         let is_deleted =
             |owner, fingerprint| metadata.is_token_revoked(owner, fingerprint, |_| false);
         match self {
@@ -78,7 +73,6 @@ impl PresentedCredential {
                 None => (None, None, Reason::UnknownUser),
             },
             Self::Token(hash) => {
-                // `trace_token` finds a token that exists, or whose removal is remembered.
                 let Some((owner, fingerprint)) = metadata.trace_token(hash.to_hex().as_str())
                 else {
                     return (None, None, Reason::InvalidToken);
@@ -95,7 +89,6 @@ impl PresentedCredential {
                 let is_same =
                     |user: &&User| user.id == 0 || token.created_at == Some(user.created_at);
                 let user = users.by_id().get(&token.user_id).filter(is_same);
-                // The source is the access token that was exchanged for this one.
                 let reason = match token.source {
                     _ if matches!(self, Self::Expired(_)) => Reason::ExpiredToken,
                     Some(fingerprint) if is_deleted(token.user_id, fingerprint) => {

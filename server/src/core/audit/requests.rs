@@ -1,13 +1,5 @@
 //! Describes a client's request for the audit log: its action, its object, and the permission that
 //! it needs. Numeric ids become names, because ids are reused after a deletion.
-//!
-//! A *right* is a permission, and a *token* is an access token. `command_of` returns `None` for a
-//! request that is not a 0.11 command, such as the 0.12 requests `FETCH` (a poll) and
-//! `GET_PARTITION_ROUTE` (which asks for a partition's primary). An event `is_unverified` if its
-//! object names no known user or token; it is then logged only if the request succeeds.
-//!
-//! `GetSnapshot` asks for a diagnostic archive. `GetPollRouting` and `GetConsumerOffsetRouting` ask
-//! which node to use for a poll with auto-commit, and for storing an offset.
 
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::users::UserStatus;
@@ -73,7 +65,6 @@ pub(in crate::core) fn describe(
     let names = Names(state);
     let (action, topic) = match (command_of(header), header.code()) {
         (Some(ClientCode::SendMessages), _) => {
-            // The "metadata" of a send is the part before its messages, which names the topic.
             let send = SendMessages::decode_metadata(body).ok();
             (
                 "send_messages",
@@ -94,8 +85,7 @@ pub(in crate::core) fn describe(
                 Err(_) => AuditEvent::new(&action, ""),
             };
         }
-        // Any other write gets a generic action. `NonReplicated` marks a request that becomes no
-        // op, such as a read.
+        // Any other write gets a generic action.
         _ if header.operation() != Operation::NonReplicated => ("update_resource", None),
         (None, code::GET_PARTITION_ROUTE) => (
             "get_partition_route",

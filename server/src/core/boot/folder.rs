@@ -17,8 +17,7 @@ const MARKER_BYTES_MAX: u64 = 64 << 20;
 
 /// A data folder in which each disk request blocks until it is done.
 pub trait Folder {
-    /// Returns read-only access to the folder. It is unrelated to a view of the replication
-    /// protocol.
+    /// Returns read-only access to the folder.
     fn view(&self) -> &dyn DiskView;
 
     /// Executes a request that changes the folder.

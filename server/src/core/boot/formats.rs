@@ -10,8 +10,6 @@
 //! first release.
 //!
 //! An empty runtime folder proves nothing, because a tmpfs is empty after each reboot.
-//!
-//! A `Folder` gives blocking access to the data folder, and a `DiskView` read-only access.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskView, WITNESS_SUFFIX};
 use biplane_partition_plane::CHECKPOINTS_FILE;

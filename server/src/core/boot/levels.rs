@@ -1,9 +1,6 @@
 //! Checks and initializes the stored feature level when a node starts. A build must not open files
 //! that use features it does not know, and must not trust a record that an older build has left
 //! stale.
-//!
-//! The *progress counters* are numbers that rise while a node runs. Peers remember them, to detect
-//! a node that starts from an old copy. A `DiskView` is read-only access to the data folder.
 
 use std::io;
 
@@ -40,9 +37,8 @@ pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
 /// The level is not lost, because level 1 is also stored in `roster.jumps`, the file that 0.2.0
 /// uses. A record of a higher level is kept, as the level never falls.
 pub(super) fn drop_stale_records(folder: &mut dyn Folder) -> Result<(), FileError> {
-    // The runtime folder has the files that describe the running process. At its start, a release
-    // removes those that it does not know. So this empty file is missing if a build without feature
-    // levels has run since this one.
+    // At its start, a release removes the files of the runtime folder that it does not know. So
+    // this empty file is missing if a build without feature levels has run since this one.
     let marker = format!("{RUNTIME}/{LEVELS_MARKER}");
     if folder::read(folder, &marker)?.is_some() {
         return Ok(());

@@ -2,7 +2,7 @@
 //! leave in the folder of a stopped node, for its next start. They let a group continue although
 //! acknowledged data may be lost, which only an operator may decide. A command is a text file with
 //! one line per group, or the line `all`. "Order", as in the type `Order` and the `.order` files,
-//! is a synonym for such a command. A `Folder` gives blocking access to the node's data folder.
+//! is a synonym for such a command.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -111,8 +111,7 @@ impl Order {
         Some(command)
     }
 
-    /// Returns the groups as an operator writes them. `group_number` formats one as `metadata` or
-    /// `STREAM/TOPIC/PARTITION`.
+    /// Returns the groups as an operator writes them.
     pub(crate) fn names(&self) -> Vec<String> {
         if self.all {
             vec![ALL.to_owned()]

@@ -5,9 +5,6 @@
 //! knows what it acknowledged. The node applies every write that is left, and recovers from its
 //! peers: `rejoin` marks the folder, so that the node neither votes nor leads until it has caught
 //! up. Only nodes with peers have redo files.
-//!
-//! A `Replay` has the writes that were read from the redo files. `Folder` gives blocking access to
-//! the data folder, and `name_suffix` makes the names of quarantined files unique.
 
 use biplane_journal::{DiskOp, DiskPath, Replay};
 use biplane_partition_plane::recovery::kept_writes;
@@ -31,7 +28,6 @@ pub(super) fn salvage_redo_files(
     for path in replay.shortened() {
         warn!(%path, "a redo file is cut off behind its last write; nothing is lost");
     }
-    // `kept_writes` plans the disk requests (`steps`) that save the writes for missing folders.
     let kept = kept_writes(&replay, folder.view())?;
     let mut lost = kept.damaged;
     for path in &lost {
@@ -58,7 +54,7 @@ pub(super) fn salvage_redo_files(
 /// Applies the intact writes of damaged redo files, and renames the files to `*.fenced`.
 fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Result<(), FileError> {
     // The node is marked first, so that a crash cannot remove the evidence of the damage and leave
-    // the node trusting its logs. The deliberate bug `SalvageMarksLast` reverses the order.
+    // the node trusting its logs.
     if !mutated!(SalvageMarksLast) {
         super::rejoin(folder)?;
     }
@@ -74,7 +70,7 @@ fn quarantine(replay: &Replay, folder: &mut dyn Folder, name_suffix: u64) -> Res
         }
         folder::execute(folder, DiskOp::Sync { path: path.clone() })?;
     }
-    // This `marker` is a file that says that both redo files exist, so it is removed first.
+    // The marker says that both redo files exist, so it is removed first.
     if let Some(marker) = replay.marker() {
         folder::remove(folder, &[marker.as_str()])?;
     }

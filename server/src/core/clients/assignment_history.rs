@@ -6,9 +6,7 @@
 //! A member *syncs* by asking for its assignment with `SyncConsumerGroup`. A poll with strategy
 //! `Next` starts after the group's stored offset.
 //!
-//! A `GroupAddress` is the ids of a stream, a topic and a consumer group. A `Delivery` records what
-//! one member was served from one partition. A *batch* here is the messages of one reply, and a
-//! `ServedRange` is their offsets. The assertions call a member's history its *share*.
+//! The assertions call a member's history its *share*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

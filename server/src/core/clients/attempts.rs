@@ -45,8 +45,6 @@ impl WriteOutcome {
             _ => return Self::Final,
         };
         let header = reply.header::<ReplyHeader>();
-        // A "result-framed" reply begins its body with a `ResultSection`, which then has the error
-        // code. Other replies have the code in the header.
         let is_framed = header.operation().is_result_framed(reply.body().len());
         let code = match is_framed.then(|| ResultSection::decode(reply.body())) {
             Some(Ok(ResultSection::Rejection(code))) => code,

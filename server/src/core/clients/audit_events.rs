@@ -1,10 +1,6 @@
 //! Decides which client requests get a line in the audit log, and collects who made the request and
 //! what it asked for. Administrative changes, refused logins and missing permissions are logged;
 //! routine traffic and transient errors are not.
-//!
-//! Here the *caller* is the user who makes a request, and a *right* is the name of a permission. An
-//! `Actor` is that user as the audit log names it, with address and access token; a *token* is
-//! always an access token. `RequestInfo` is what the node keeps of a request apart from its body.
 
 use biplane_metadata_plane::io::Outcome;
 use biplane_metadata_plane::{MetadataPlane, RecordedLogin};
@@ -23,7 +19,6 @@ fn actor(step: &Step<'_>, info: &RequestInfo) -> Actor {
     let Some((session, bound)) = session.zip(step.sessions.bound(info.connection)) else {
         return Actor::default();
     };
-    // This has the access tokens with which 0.12 sessions have logged in at this node.
     let v12_logins = &step.sessions.v12_logins;
     let recorded = step.metadata.recorded_login(bound.client, bound.epoch);
     let token = v12_logins.token_of(bound.client).or(session.token);
@@ -51,7 +46,6 @@ fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'sta
     let caller = step.sessions.user_of(info.connection).unwrap_or(u32::MAX);
     // An administrator's request may act on the password or tokens of another user.
     let Some(target_user) = on_behalf::target_user(info, body) else {
-        // `GetSnapshot` asks for an archive of diagnostics, not for a metadata snapshot.
         let is_snapshot = header.code() == ClientCode::GetSnapshot.as_u32();
         let right = if is_snapshot && info.protocol == Protocol::V12 {
             "manage_servers"
@@ -64,7 +58,6 @@ fn event(step: &Step<'_>, info: &RequestInfo, body: &[u8]) -> (AuditEvent, &'sta
         .users()
         .user(&target_user)
         .map_or(u32::MAX, |user| user.id);
-    // `on_user` builds the event for an action on that user, with the name from the metadata.
     let event = match header.operation() {
         Operation::ChangePassword => Names(state).on_user("reset_password", target_user),
         Operation::UpdateUser => Names(state).on_user("end_access", target_user),

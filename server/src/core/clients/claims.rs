@@ -53,7 +53,6 @@ impl Claims {
         if metadata.freshness(*round) == Some(Freshness::Current) {
             ClaimStatus::OtherHistory
         } else if now >= *ask_at {
-            // `FRESHNESS_TICKS` is the timeout of one round.
             *ask_at = now + FRESHNESS_TICKS;
             ClaimStatus::NeedsReadIndex
         } else {

@@ -1,10 +1,6 @@
 //! Adapts client protocol 0.12 to handlers that are written for 0.11 (spec chapter 12 section 9).
 //! It names the 0.12 requests that are refused before dispatch, and converts each reply to the 0.12
 //! format.
-//!
-//! The body of a reply to a write begins with a `ResultSection`: a success with its payload, or a
-//! rejection with its error code. A `ClientFrame` is one buffer, or a header with a body in
-//! `Parts`. `RequestInfo` is what the node keeps of a request apart from its body.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_wire::v12::{self, Context, code, status};
@@ -24,8 +20,7 @@ pub(super) fn command_code(header: &RequestHeader) -> Option<u32> {
     (header.operation() == Operation::NonReplicated).then(|| header.code())
 }
 
-/// Whether the request is a write other than a login or logout. `Reserved` is the invalid operation
-/// 0.
+/// Whether the request is a write other than a login or logout.
 pub(super) fn is_write(header: &RequestHeader) -> bool {
     use Operation::{Logout, NonReplicated, Register, Reserved};
     !matches!(
@@ -66,7 +61,6 @@ pub(super) fn unsupported_error(header: &RequestHeader, body: &[u8]) -> Option<E
     }
     let is_poll = known == Some(C::PollMessages)
         || matches!(
-            // These are the reads of 0.12. A deferred poll waits for messages.
             command_code(header),
             Some(code::POLL_DEFERRED | code::FETCH)
         );

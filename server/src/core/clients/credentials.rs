@@ -6,10 +6,6 @@
 //! Over HTTP an operator must still be able to ask such a node what is wrong. So the result says
 //! how fresh the metadata was, and carries a [proof](Identified::proof): a digest of the
 //! credential's stored hash, which a later check can compare with current metadata.
-//!
-//! An `Account` is a user's id and creation time, and `Identified` is the result of a successful
-//! check. An `Issued` token comes from this cluster's HTTP API, and a `Mapped` one from an external
-//! identity provider. `number` matches an answer to the driver's request.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -84,7 +80,6 @@ pub(super) fn has_all_changes(metadata: &MetadataPlane) -> bool {
     metadata.replica().is_caught_up_primary()
         // The next round of the read index has no result yet.
         && metadata.freshness(metadata.next_round()).is_none()
-        // `doubt` estimates the freshness from local knowledge, without asking a quorum.
         && metadata.doubt() != Freshness::Behind
 }
 
@@ -97,7 +92,6 @@ pub(super) fn check_credential(
     freshness: Freshness,
 ) {
     let verifier = Verifier::new(step.metadata, freshness);
-    // `require_metadata` fails while this node's metadata is being refilled.
     let owner = match (require_metadata(step.metadata), credential) {
         (_, Credential::Issued(token)) => verifier.bearer_of(&token),
         (Err(code), _) => Err(code),
@@ -105,7 +99,6 @@ pub(super) fn check_credential(
         (_, Credential::Mapped(token)) => verifier.mapped_user(&token),
         (_, Credential::Password { username, password }) => {
             let job = verifier.verification_job(&username, &password);
-            // `Wait` records what to continue with when the job is done.
             let wait = Wait::Identify(number, username, freshness);
             return step.out.push(Output::Job(step.pending.add(wait), job));
         }
@@ -222,7 +215,6 @@ impl<'a> Verifier<'a> {
     fn mapped_user(&self, token: &Mapped) -> Result<Identified, ErrorCode> {
         let is_meant = |user: &&User| {
             user.id != ROOT_USER_ID
-                // `created_by` is the latest time at which the user can have been created.
                 && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
                 && is_issued_since_end_of_access(user, token.issued_at)
                 && (token.username.as_ref()).is_none_or(|name| *name == user.username)
@@ -235,9 +227,7 @@ impl<'a> Verifier<'a> {
         Ok(self.identified(user, None))
     }
 
-    /// Returns the user that a token of the HTTP API was issued to. The token's `source` is the
-    /// access token that was exchanged for it, and its `session_tag` is the low half of its
-    /// sessions' ids.
+    /// Returns the user that a token of the HTTP API was issued to.
     fn bearer_of(&self, token: &Issued) -> Result<Identified, ErrorCode> {
         let users = self.metadata.state().users();
         let is_same = |user: &&User| match token.created_at {

@@ -8,8 +8,7 @@
 //!
 //! Here a *group* is a consumer group, a *member* is one of its consumers, and a *batch* is the
 //! messages of one reply. The *owner* is the member to which the partition is assigned, and a
-//! *move* changes the owner. `may_poll_elsewhere` says that another node may serve the member's
-//! polls too.
+//! *move* changes the owner.
 
 /// The topology revision that created a partition, and its purge generation. So in this file a
 /// purge also begins a new incarnation.

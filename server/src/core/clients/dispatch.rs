@@ -1,10 +1,6 @@
 //! Routes each client request to its handler, after the checks that all requests need: protocol
 //! version, checksum (`body_seal`), login and freeze (`Admission`). The `Wait` that is stored under
 //! a token then leads the reply of a plane or a job back to its request.
-//!
-//! A *link* is a connection of a 0.12 session, whose *lease* is its timeout. A *cancel* ends a long
-//! poll (`POLL_DEFERRED`, `FETCH`). A *route* names a partition's view and primary; `RouteViews`
-//! keeps that view from falling. `ReadAs`, `LogInAs` and `Caller` name an HTTP request's sender.
 
 use biplane_metadata_plane::io::{Output as Metadata, SessionChange};
 use biplane_metadata_plane::{Freshness, MetadataPlane};
@@ -165,7 +161,6 @@ impl Clients {
             Some((ReadIndexWait::Identify(number, credential), freshness)) => {
                 credentials::check_credential(step, number, credential, freshness);
             }
-            // A turn is a connection's next request, or its long poll that has woken.
             None => match step.sessions.next_turn(step.metadata.commit_min()) {
                 Some(Turn::Request(request)) => self.dispatch(step, request),
                 Some(Turn::Read(number)) => {
@@ -226,7 +221,7 @@ impl Clients {
             self.counts.bad_requests += 1;
             return step.refuse(&info, ErrorCode::InvalidFormat);
         }
-        // A deleted user's id may be reused, so the session ends, unless the mutation is on.
+        // A deleted user's id may be reused, so the session ends.
         let is_gone = |bound: &mut Bound| user_of(step.metadata, bound.user).is_err();
         if !mutated!(SessionOutlivesUser)
             && let Some(ended) = bound.take_if(is_gone)

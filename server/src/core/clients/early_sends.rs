@@ -3,9 +3,6 @@
 //!
 //! An early send stops counting against its connection's memory limit, or the node could not read
 //! the retry. Until it is answered, it counts against a separate memory share.
-//!
-//! `RequestInfo` is what is known of a request apart from its body. Its `early_send_bytes` is what
-//! it has taken of that share, or 0.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +52,6 @@ impl EarlySends {
             self.unanswered.insert(id, own + 1);
             self.free_bytes -= bytes;
             info.early_send_bytes = bytes;
-            // `Release` tells the driver that these bytes no longer count against the connection.
             out.push(Output::Release(id, std::mem::take(&mut info.size)));
         }
         self.sends.insert(key, request);

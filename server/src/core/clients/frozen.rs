@@ -4,9 +4,6 @@
 //!
 //! Logins, pings and metadata reads are still served: a 0.11 client whose login is refused for 30 s
 //! never logs in again by itself.
-//!
-//! `shared_address` is the address of a load balancer in front of all nodes. Here a node *drains*
-//! (`is_draining`) when it is about to disconnect its clients, and accepts no further request.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::code;
@@ -35,8 +32,6 @@ pub(super) struct FreezeRefusals {
 impl FreezeRefusals {
     /// Refuses a request with `TransientNotAccepted`, at once or after a delay.
     pub(super) fn refuse(&mut self, step: &mut Step<'_>, mut info: RequestInfo) {
-        // `repeats_frozen_request`: this is a retry of the last request that the freeze has refused
-        // on this connection.
         let session = step.sessions.get_mut(info.connection);
         let is_repeated =
             session.is_some_and(|session| session.repeats_frozen_request(&info.header));
@@ -65,7 +60,6 @@ impl FreezeRefusals {
     /// Sends the delayed refusals once the delay is over. The clients then try this node once more.
     pub(super) fn send_delayed(&mut self, step: &mut Step<'_>) {
         let closed_at = self.closed_at.unwrap_or(step.tick);
-        // `admission` says how far a freeze restricts client requests.
         self.closed_at = step.admission().is_frozen().then_some(closed_at);
         if !self.delays_refusals(step) {
             for info in std::mem::take(&mut self.delayed) {
@@ -100,7 +94,6 @@ impl FreezeRefusals {
 pub(super) fn reads_partition(info: &RequestInfo) -> bool {
     use ClientCode::{GetConsumerOffset, PollMessages, PollMessagesOnPrimary};
     match info.header.code() {
-        // These are the reads of 0.12. A deferred poll waits for messages.
         code::POLL_DEFERRED | code::FETCH => info.protocol != Protocol::V11,
         other => matches!(
             ClientCode::from_u32(other),

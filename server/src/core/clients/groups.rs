@@ -5,18 +5,8 @@
 //! The metadata primary also rebalances groups with uneven assignments, and the nodes log out
 //! members whose client is gone.
 //!
-//! In this file a `Group` is a consumer group, whose `GroupAddress` is its stream, topic and id. A
-//! `GroupId` still names a partition. A *store* is a request to store the group's offset, and a
-//! *batch* is the messages of one reply. A poll with strategy `Next` starts after the stored
-//! offset. Other names:
-//!
-//! - A *member* belongs to a consumer group. Its `Ownership` of a partition is `Full`, `None`, or
-//!   `Revoking`, in which it may store offsets and may not poll.
-//! - A `Target` is a partition, the consumer for which it is read, and that ownership.
-//! - A *delivery* records what a 0.11 member was served from one partition.
-//! - `AssignmentHistory` keeps the deliveries, and when members lost partitions.
-//! - To *resync* is to ask for one's assignment again, with `SyncConsumerGroup`.
-//! - A `Wait` says what to do with the answer to a token, and `Pending` is the table of them.
+//! In this file a `Group` is a consumer group, while a `GroupId` still names a partition. A *store*
+//! is a request to store the group's offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -190,7 +180,6 @@ impl ConsumerGroups {
             || self
                 .in_flight
                 .is_in_flight_elsewhere(cursor, member, strategy))
-        // `unpack` splits a `GroupId` into the ids of the stream, the topic and the partition.
         .then(|| target.group.unpack().map_or(0, |key| key.partition))
     }
 
@@ -218,9 +207,6 @@ impl ConsumerGroups {
     /// Decides what a store of `offset` may change, or returns `None` to refuse it here. A former
     /// owner must not undo another member's progress. But a client retries a refused store for
     /// ever, so a stale store is accepted without effect where possible.
-    ///
-    /// `Overwrite` sets any offset, `Raise` never lowers it, `Confirm` succeeds only if the group
-    /// has already reached it, and `Discard` always succeeds without effect.
     pub(super) fn store_mode(
         &mut self,
         step: &Step<'_>,
@@ -234,7 +220,6 @@ impl ConsumerGroups {
         let may_poll_elsewhere = step.sessions.connected(member) == Connected::Elsewhere;
         let may_finish = self.in_flight.reaches_offset(cursor, member, offset)
             || may_poll_elsewhere && self.has_just_lost(step, cursor, member);
-        // This is `None` for a non-member. Here the `incarnation` also changes with a purge.
         let found = membership_status(step.metadata.state(), cursor, member);
         let delivery = found.and_then(|_| self.assignments.delivery(cursor, member));
         let (Some((incarnation, _)), Some(delivery)) = (found, delivery) else {
@@ -369,7 +354,6 @@ impl ConsumerGroups {
         // Idle peers send only a few frames within the replica heartbeat timeout, so a shorter
         // timeout would take them for dead.
         let peer_timeout = u64::from(metadata.replica().config().timers.heartbeat);
-        // These are the peers to which a quorum has lost its links for more than a short time.
         let gone = metadata.gone_peers();
         let mut unlocated = UnlocatedMembers::default();
         for client in metadata.state().members() {
@@ -387,7 +371,6 @@ impl ConsumerGroups {
             }
             if let Some(id) = step.sessions.v11_connection_of(client) {
                 let bound = step.sessions.bound(id);
-                // `node_of` returns the client's node, if the metadata log shows it.
                 if bound.is_some_and(|bound| bound.epoch == epoch)
                     && node_of(metadata, client).is_none()
                 {
@@ -402,7 +385,6 @@ impl ConsumerGroups {
                 }
                 continue;
             }
-            // The mutation leaves members in their groups when their node is lost.
             if mutated!(LostMembersStay) {
                 continue;
             }

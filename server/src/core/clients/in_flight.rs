@@ -13,9 +13,7 @@
 //! In this file a *member* is a consumer in a consumer group, and the *owner* is the member to
 //! which a partition is assigned. A *move* (`HANDOVER` in the constants) is the reassignment of a
 //! partition, a *batch* is the messages of one reply, and an `Incarnation` also changes with a
-//! purge. `AssignmentHistory` records which partitions each member has gained and lost. Its
-//! `PollHistory` counts a member's polls, and says whether it has polled the same messages twice
-//! (*rereads* them).
+//! purge. A member *rereads* if it polls the same messages twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -179,7 +177,6 @@ impl InFlightMessages {
     ) {
         let cursor = (group, query.key);
         let found = membership_status(state, cursor, member);
-        // The deliberate bug `WorkIsForgotten` records no in-flight messages.
         let Some((incarnation, _)) = found.filter(|_| !biplane_vsr::mutated!(WorkIsForgotten))
         else {
             return;

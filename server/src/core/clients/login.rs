@@ -6,10 +6,6 @@
 //! apart, and the password layout is tried first. A 0.12 login also has a `Secret`, which the
 //! client presents again to bind further connections, called links, to its session. The node
 //! derives the session key from it.
-//!
-//! An `Account` is a user's id and creation time, and `Identified` adds what is known of the user's
-//! credential. `WaitingReads` has the long polls, which end when their connection loses its
-//! session. `reject` replies with an error code in the body.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -110,7 +106,6 @@ impl Logins {
             audit_events::login_refused(step, &info, &PresentedCredential::Malformed, "");
             return session_links::evict_client(step, reads, &info, EvictionReason::MalformedLogin);
         };
-        // The gate is `Undecided` until the node knows whether all peers support protocol 0.12.
         let must_retry = step.metadata.is_recovering()
             || secret.is_some()
                 && step.agreement.feature_gate(Feature::ClientProtocol12) == FeatureGate::Undecided
@@ -258,7 +253,7 @@ impl Logins {
         let (round, deadline, _) = self.read_index_waits.front()?;
         let is_late = step.tick >= *deadline;
         let known = step.metadata.freshness(*round);
-        // If no quorum has answered in time, `doubt` estimates the freshness locally.
+        // If no quorum has answered in time, the freshness is estimated locally.
         let freshness = known.or_else(|| is_late.then(|| step.metadata.doubt()))?;
         Some((self.read_index_waits.pop_front()?.2, freshness))
     }
@@ -349,7 +344,6 @@ pub(super) fn check_version(
 ) -> bool {
     let is_login = info.header.operation() == Operation::Register;
     let is_new = client.protocol >= FIRST_V12;
-    // `ProtocolVersion::CURRENT` is 0.11.
     let (mut older_peer, old) = (None, ProtocolVersion::CURRENT);
     let gate = step.agreement.feature_gate(Feature::ClientProtocol12);
     let served = match (step.sessions.bound(info.connection), gate) {
@@ -394,7 +388,6 @@ fn check_credentials(
     login: &Login<'_>,
     job: Option<&JobResult>,
 ) -> CredentialCheck {
-    // A `Verifier` checks passwords and access tokens against this node's metadata.
     let verifier = Verifier::new(metadata, Freshness::Current);
     let mut refusal = None;
     if let Ok(layout) = login.password() {
@@ -433,7 +426,6 @@ fn presented_credential(login: &Login<'_>, reason: EvictionReason) -> PresentedC
 }
 
 /// Remembers which access token a session depends on, so that deleting the token ends it.
-/// `v12_logins` has the access tokens of the 0.12 sessions that logged in at this node.
 fn record_token(
     step: &mut Step<'_>,
     info: &RequestInfo,
@@ -486,7 +478,6 @@ pub(super) fn on_registered(
                     }
                 }
                 (Some(session), false) => {
-                    // `Attempts` tracks the request numbers that arrive under this login.
                     session.attempts = Attempts::new(watermark);
                     step.sessions.bind(info, bound);
                 }
@@ -522,7 +513,6 @@ fn confirm_login(step: &mut Step<'_>, info: &RequestInfo, bound: Bound) {
         Operation::Register => result::success(&body.encode()),
         _ => body.encode(),
     };
-    // These are the `op` and `commit` fields of the reply's header.
     let position = ReplyPosition {
         op: bound.epoch,
         commit: step.metadata.commit_min().max(Op(bound.epoch)),

@@ -1,9 +1,6 @@
 //! Serves two operator commands: listing the members of consumer groups, and evicting a client. An
 //! eviction ends the client's session and with it its memberships, which frees the partitions of a
 //! stuck consumer.
-//!
-//! A *member* here is a client in a consumer group. `Sessions` has this node's client connections.
-//! An `Account` is a user, and an `Evictee` names a client by its id or by its connection.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::io::{DISCONNECT_REQUEST, Input, LogoutOutcome};
@@ -93,9 +90,7 @@ pub(super) fn evict_for(step: &mut Step<'_>, number: u64, operator: Account, evi
     // A client may have memberships but no session. Epoch 1 is then a placeholder.
     let session = step.metadata.session(client).map_or(1, |it| it.epoch);
     notify_evicted_client(step, client);
-    // `pending` maps each token to a `Wait`, which says what its answer is for.
     let token = step.pending.add(Wait::Eviction(number));
-    // This request number marks a logout that the server submits on a client's behalf.
     let request = DISCONNECT_REQUEST;
     step.send_to_metadata(Input::Logout {
         token,
@@ -121,8 +116,6 @@ fn find_evictee(
     let client = match evictee {
         Evictee::Client(client) => Some(client).filter(is_known),
         Evictee::Connection(shown) => {
-            // Users see the low 32 bits of a connection's number as its id. `with_sockets` leaves
-            // out HTTP clients.
             let mut sockets = step.sessions.with_sockets();
             let found = sockets.find(|(id, _)| shown_id(*id) == shown);
             found.and_then(|(_, session)| Some(session.bound?.client))
@@ -135,7 +128,6 @@ fn find_evictee(
 /// connection out. Returns the epoch of the session.
 pub(super) fn notify_evicted_client(step: &mut Step<'_>, client: ClientId) -> Option<u64> {
     let id = step.sessions.v11_connection_of(client)?;
-    // `StaleClient` is the protocol's reason for a member that has missed its heartbeats.
     Some(
         step.evict_connection(id, EvictionReason::StaleClient)?
             .epoch,

@@ -1,11 +1,6 @@
 //! Answers requests that read metadata or statistics, such as `GetTopic` (spec chapter 07 sections
 //! 7 and 8). Any node answers from the state that it has applied. It first catches up with what the
 //! connection has already seen, so that a client reads its own writes.
-//!
-//! Three calls put a request aside and dispatch it again: `queue_until_metadata` after the next
-//! metadata op, `run_job` with its `job_result`, and `ask_shard` with its `shard_answer` to a
-//! `Question` about partitions. A *token* here is an access token, and `read_group` and
-//! `sync_group` concern consumer groups.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +47,6 @@ pub(super) fn read(
     use ClientCode::{DescribeOptions, GetClusterMetadata, GetSnapshot, GetStats};
     let reads_state = !matches!(code, GetClusterMetadata | DescribeOptions | GetSnapshot);
     let is_v12 = request.info.protocol == Protocol::V12;
-    // `GetSnapshot` returns an archive of diagnostics, not a snapshot of the metadata.
     if is_v12 && code == GetSnapshot {
         system::may_manage_servers(step.metadata, bound.user)?;
     }
@@ -60,7 +54,6 @@ pub(super) fn read(
     {
         step.queue_until_metadata(request);
     } else if request.job_result.is_none() && matches!(code, GetStats | GetSnapshot) {
-        // The driver collects the information about the machine, which is the "host" here.
         let job = system::host_job(step.metadata, code, request.frame.body(), bound.user.id)?;
         step.run_job(request, job);
     } else if request.shard_answer.is_none()
@@ -124,11 +117,9 @@ fn read_body(
         ClientCode::GetClusterMetadata => Ok(system::cluster_metadata(step, &request.info)),
         ClientCode::GetStats => system::stats(step, request.job_result, stats.values().copied()),
         ClientCode::GetSnapshot => system::archive(request.job_result),
-        // `GetMe` describes the client's own connection.
         ClientCode::GetMe => Ok(system::client_details(step, request.info.connection)),
         ClientCode::GetClient => system::read_client(step, body, user),
         ClientCode::GetClients => system::read_clients(step, user),
-        // `DescribeOptions` lists the options that a stream, topic or user can have.
         ClientCode::DescribeOptions => state.describe_options(body),
         ClientCode::GetUser => {
             let target = UserRequest::decode(body).map_err(malformed)?;
@@ -167,7 +158,6 @@ fn read_body(
             state.read_groups(user, &target)
         }
         ClientCode::SyncConsumerGroup => {
-            // A member asks which partitions are assigned to it.
             let target = ConsumerGroupRequest::decode(body).map_err(malformed)?;
             Ok(groups.sync_group(step, bound.client, &target))
         }

@@ -5,9 +5,6 @@
 //!
 //! A request that needs a job, an answer of the shard, or a metadata op to be applied first
 //! (`queue_until_metadata`) is suspended, and later passes through here again from the start.
-//! `refuse` replies with an error in the header's status, and `reject` with one in the body. In
-//! this file, a *token* is an access token, except for the one from `pending.add`, and `Caller` is
-//! the user for whom the write is made.
 
 use std::sync::Arc;
 
@@ -97,8 +94,6 @@ fn check_and_submit(
         return Ok(());
     }
     let (state, body) = (step.metadata.state(), request.frame.body());
-    // `options` converts the body to its 0.11 form. For a creation, it drops the options that are
-    // only checked and not stored.
     let converted = match info.protocol {
         Protocol::V11 => Ok(None),
         _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
@@ -116,8 +111,6 @@ fn check_and_submit(
     };
     let converted = converted.map_err(Refusal::Status)?;
     let body = converted.as_deref().unwrap_or(body);
-    // The resize policy is the option that says whether a topic's partition count may change. The
-    // feature `FixedPartitions` enables it.
     if options::has_resize_policy(operation, body) {
         if info.protocol == Protocol::V11 {
             return Err(ErrorCode::UnsupportedOptionKey.into());
@@ -147,8 +140,6 @@ fn check_and_submit(
         client: bound.client,
         tokens_max: step.policy.tokens_max,
     };
-    // The preflight first says what it `needs`, such as a hash. `supplied` is that value, or the
-    // job that computes it.
     let needs = preflight::needs(state, &caller, operation, body)?;
     let (in_flight, token_hash): (Vec<u32>, _);
     let mut secret = None;
@@ -189,7 +180,7 @@ fn check_and_submit(
         },
     };
     // Retention markers let segments roll before they are full, so a topic's size limit may then be
-    // below its segment size. The gate is `Open` if the peers allow the feature.
+    // below its segment size.
     let rewrite = match step.agreement.feature_gate(Feature::RetentionMarkers) {
         FeatureGate::Open => preflight::rewrite_for_early_rolls,
         FeatureGate::Undecided | FeatureGate::ClosedBy(_) => preflight::rewrite,
@@ -227,7 +218,6 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) -> Serve
         return Ok(());
     };
     // If a purge in flight committed first, the offset would name messages that are yet to be sent.
-    // The mutation skips this wait.
     if step.metadata.are_offsets_changing() && !biplane_vsr::mutated!(DeletionPassesPurge) {
         step.queue_until_metadata(request);
         return Ok(());
@@ -246,7 +236,6 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) -> Serve
     let up_to_offset = match (group, &request.shard_answer) {
         // For an unknown partition the write commits as a rejection, so offset 0 does no harm.
         (None, _) => 0,
-        // `SealedEnd` is the shard's answer: the offset at which the sealed segments to delete end.
         (Some(group), Some(Answer::SealedEnd(of, end, oldest))) if group == *of => {
             // A repeat that comes before the segments are gone passes, but yields the same offset.
             let is_outdated = (first_offset.zip(oldest.as_ref()))
@@ -309,7 +298,6 @@ fn submit_metadata(
         }
         _ => FollowUp::Reply,
     };
-    // This header has the client id, epoch and user of the connection's login.
     let mut header = header_for_plane(&info, bound, GroupId::METADATA);
     header.set_operation(operation);
     // The client table recognises a retry by the checksum of its body (`body_seal`). A body with a
@@ -329,8 +317,6 @@ fn submit_metadata(
         let number = header.request().0;
         session.attempts.absent_through(number, info.attempt?)
     });
-    // `SubmitIf` adds the preconditions of an HTTP request. `SubmitOvertaken` passes
-    // `absent_through` along, so that the plane does not take the retry for a duplicate.
     step.work
         .push_back(match (preconditions(&info), absent_through) {
             (Some(preconditions), _) => Work::SubmitIf(preconditions.expected, token, request),

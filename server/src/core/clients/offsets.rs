@@ -1,12 +1,6 @@
 //! Handles requests that store, delete or read a consumer offset (spec chapter 06 section 10).
 //! Writes go through the partition's log. Reads come from the local replica, after a read barrier
 //! has made sure that it is up to date.
-//!
-//! An offset's `Meaning` is `LastRead` for the last message that was read, `NothingRead` for a
-//! consumer group that will read from the start, or `External` for an external offset. `resolve`
-//! checks the permission and turns the names in a request into a `Target`: the partition, the
-//! consumer's key, and its `Ownership`, which is `None` if the partition is not assigned to this
-//! member. `Cursor` is the byte reader of `wire`.
 
 use std::borrow::Cow;
 
@@ -79,7 +73,6 @@ pub(super) fn write_offset(
     request: &Request,
     bound: Bound,
 ) -> Served {
-    // The client whose membership in a consumer group applies to this connection.
     let member = polls::member_of(step, &request.info, bound)?;
     let (body, mut meaning) = plain_body(request);
     let (mut named, rest) = read_named(&body)?;
@@ -87,14 +80,12 @@ pub(super) fn write_offset(
     // Membership in an external group is checked by the system that manages it, and not here.
     let member = (meaning != Meaning::External).then_some(member);
     let target = resolve(step.metadata, &named, bound.user.id, member, None)?;
-    // Bring the records of who owned which partition up to the committed metadata.
     groups.refresh_assignments(step);
     let is_store = request.info.header.operation() == Operation::StoreConsumerOffset;
     let offset = rest.first_chunk().filter(|_| is_store);
     let offset = offset.copied().map(u64::from_le_bytes);
-    // The mode says what the store may change. A former owner of the partition must not undo its
-    // successor's progress, so its store may be kept from lowering the offset, or be discarded.
-    // `None` refuses the request.
+    // A former owner of the partition must not undo its successor's progress, so its store may be
+    // kept from lowering the offset, or be discarded. `None` refuses the request.
     let mode = match member.zip(offset) {
         Some((member, offset)) => groups.store_mode(step, target, member, offset),
         None => (target.ownership != Ownership::None).then_some(StoreMode::Overwrite),
@@ -127,7 +118,6 @@ pub(super) fn write_offset(
     };
     let frame = frame.into_unique();
     let token = sends::submit_partition(step, request.info, target.group, frame, |preconditions| {
-        // The number of ticks for which the write may wait if the partition's queue is full.
         preconditions.wait_ticks = request.info.wait_ticks();
         preconditions.store = mode.unwrap_or_default();
     });
@@ -165,10 +155,7 @@ pub(super) fn get_offset(step: &mut Step<'_>, request: &Request, bound: Bound) -
     };
     let group = target.group;
     let key = key_of(target, meaning)?;
-    // `Arrival` makes the read see every write that was acknowledged before it arrived.
     if step.pass_read_barrier(request, group, Recency::Arrival)? {
-        // The partition checks these before it answers, and may take `PARTITION_OPEN_TICKS` to
-        // open. `Wait::Partition` records which request the answer belongs to.
         let preconditions =
             resolve::preconditions(step, &info, group, info.context(), PARTITION_OPEN_TICKS)
                 .map_err(Refusal::Status)?;

@@ -18,8 +18,7 @@ use super::request::{Protocol, RequestInfo};
 /// The status by which the HTTP listener asks to end a user's access. No user has this status.
 pub(crate) const END_ACCESS: u8 = u8::MAX;
 
-/// Returns the user on whose behalf a request is made, if it names one. An `Identifier` is a
-/// numeric id or a name.
+/// Returns the user on whose behalf a request is made, if it names one.
 pub(super) fn target_user<'a>(info: &RequestInfo, body: &'a [u8]) -> Option<Identifier<'a>> {
     if info.protocol != Protocol::Http {
         return None;

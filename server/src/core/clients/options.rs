@@ -266,10 +266,8 @@ fn stored_options(patch: &UpdateResource<'_>) -> Result<Vec<u8>, u32> {
     let mut stored = TlvBuilder::new();
     for it in describe_topic_options() {
         if let Some(value) = patch.options.get(it.key) {
-            // A `Setting` is a topic option with its parsed value. Zero asks for the default.
             let setting = Setting::parse(it.key, &value).flatten().ok_or(BAD_VALUE)?;
             if !setting.asks_for_default() {
-                // The canonical form of a value is its TLV kind and its bytes.
                 stored.option(it.key, it.kind, &setting.canonical().1);
             }
         } else if patch.reset.iter().any(|key| key.as_str() == it.key) {

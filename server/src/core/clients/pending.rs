@@ -1,8 +1,6 @@
 //! The table of outstanding work that the node has passed to a plane or a job on behalf of clients.
 //! Each entry has a token, a number that the answer carries back, by which the node finds the
 //! request to reply to.
-//!
-//! `RequestInfo` is what the node keeps of a request apart from its body.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +47,7 @@ pub(super) struct AuditedChange {
 pub(super) enum Wait {
     /// A request that is dispatched again with the result of a job or the answer of the shard.
     Suspended(Request),
-    /// A login that waits for its `Register`. An `Account` is a user's id and creation time.
+    /// A login that waits for its `Register`.
     Register(RequestInfo, Account, ClientId),
     /// A `Register` that was submitted ahead of time, while this connection's login still waits for
     /// a read index.

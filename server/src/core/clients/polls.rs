@@ -3,15 +3,6 @@
 //! primary can store an offset, so a consumer connects there and *attaches* that connection to its
 //! session, the `parent`. The reply that names the primary is a *route*. A *member* here is a
 //! consumer in a consumer group.
-//!
-//! Names from other modules:
-//!
-//! - `resolve` finds a request's `target`: the partition, the key of the consumer offset, and the
-//!   `Ownership`, which is `None` if the partition is not assigned to this consumer group member.
-//! - `queue_until_metadata` dispatches a request again after the next metadata op, and `ask_shard`
-//!   does so with the partition's answer in `shard_answer`.
-//! - `RouteViews` adds a time to the view in a 0.12 route, and `Work::RenewTimestamp` commits a
-//!   metadata op only to advance that time.
 
 use biplane_metadata_plane::state::permissions::Action;
 use biplane_partition_plane::{PollQuery, PollReply, Recency, Strategy};
@@ -43,8 +34,7 @@ pub(super) const PARTITION_OPEN_TICKS: u64 = ticks_from_secs(1);
 /// response that another node relays, or the offset would pass messages that the client never gets.
 const RELAYED_BYTES_MAX: usize = 8 << 20;
 
-/// Converts the wire form of a strategy, which says where a poll starts. `Next` starts after the
-/// stored consumer offset.
+/// Converts the wire form of a strategy, which says where a poll starts.
 pub(super) fn strategy(strategy: PollingStrategy) -> Strategy {
     match strategy.kind {
         PollingKind::Offset => Strategy::Offset(strategy.value),
@@ -139,7 +129,6 @@ pub(super) fn poll(
     if !query.primary_only && !step.pass_read_barrier(request, group, recency)? {
         return Ok(());
     }
-    // The partition checks these when the poll reaches it, for example its incarnation.
     let mut preconditions =
         resolve::preconditions(step, &info, group, info.context(), PARTITION_OPEN_TICKS)
             .map_err(Refusal::Status)?;
@@ -165,11 +154,9 @@ pub(super) fn on_polled(
     if answer.status != 0 {
         step.refuse_with(info, answer.status);
     } else if answer.body_len == 0 {
-        // `head` encodes a reply without messages, and `unpack` gives the partition's id.
         let partition = group.unpack().map_or(0, |key| key.partition);
         step.succeed(info, &PolledMessages::head(partition, 0, 0));
     } else {
-        // This position is the `op` and `commit` fields of the reply's header.
         let position = step.reply_position(info);
         let frame = reply::parts(&info.header, position, answer.body, answer.body_len);
         step.reply(info, frame);
@@ -224,7 +211,6 @@ pub(super) fn route(
         // mistake its store for the completion of in-flight messages.
         return Err(ErrorCode::ConsumerGroupPartitionNotOwned.into());
     }
-    // This `member` is the primary's entry in the roster.
     let primary = primary.and_then(|primary| step.policy.identity.member(primary));
     let primary = primary.ok_or(ErrorCode::TransientNotAccepted)?;
     let routing = Routing {
@@ -247,7 +233,6 @@ pub(super) fn route_partition(
     bound: Bound,
 ) -> Served {
     let wanted = GetRoute::decode(request.frame.body())?;
-    // This fails until the node knows which partitions exist.
     require_topology(step.metadata)?;
     let state = step.metadata.state();
     let (stream, topic) = state.streams().topic(&wanted.stream, &wanted.topic)?;

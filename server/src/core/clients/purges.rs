@@ -4,9 +4,6 @@
 //! The metadata group commits the purge, and a partition's primary may learn of it later. A send
 //! that the primary admits before then precedes the marker and is purged. With an early reply, a
 //! client could lose messages that it sent after the purge had succeeded.
-//!
-//! `queue_until_metadata` keeps a request and dispatches it again later, and `ask_shard` does so
-//! with the shards' answer in `shard_answer`. `pass_on` sends the metadata plane's reply.
 
 use biplane_metadata_plane::state::streams::Streams;
 use biplane_wire::request::{StreamRequest, TopicRequest};
@@ -36,9 +33,8 @@ pub(super) fn on_purge_committed(
     reply: Message,
 ) {
     let markers = step.agreement.feature_gate(Feature::PurgeMarkers);
-    // A single node has applied the purge by now, and a primary of an older release (`ClosedBy`
-    // names such a peer) may write no marker. In both cases there is nothing to wait for. The
-    // deliberate bug `PurgeAnsweredEarly` never waits.
+    // A single node has applied the purge by now, and a primary of an older release may write no
+    // marker. In both cases there is nothing to wait for.
     if step.policy.identity.replica_count() == 1
         || biplane_vsr::mutated!(PurgeAnsweredEarly)
         || matches!(markers, FeatureGate::ClosedBy(_))

@@ -5,8 +5,8 @@
 //! A fetch reads several partitions, called its targets, and a poll is a fetch with one target. A
 //! watch on each partition reports how many messages are available there.
 //!
-//! `Context` is the request context, and `Strategy` says where a poll starts. A target is *hidden*
-//! while its partition moves between members of a consumer group, and then appears empty.
+//! A target is *hidden* while its partition moves between members of a consumer group, and then
+//! appears empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,8 +66,7 @@ pub(super) struct Target {
     pub(super) strategy: Strategy,
     pub(super) bytes_max: usize,
     pub(super) context: Option<Context>,
-    /// The `Prospect` that its watch last reported, which is the range of offsets that a poll would
-    /// find, or the status that says why it has no watch.
+    /// What its watch last reported, or the status that says why it has no watch.
     pub(super) found: Option<Result<Prospect, u32>>,
     /// The number of messages in that report. It is reset when the partition is polled.
     pub(super) ready: u32,
@@ -228,7 +227,6 @@ impl PartialReply {
 
     /// Returns the body and its length, or the status of a poll that failed.
     pub(super) fn into_body(mut self, is_fetch: bool) -> Result<(Vec<BodyPart>, usize), u32> {
-        // A poll's reply begins with a `PollHead`, and a fetch's with a count and then the entries.
         let head = match self.entries[..] {
             [only] if !is_fetch && only.status != 0 => return Err(only.status),
             [it] if !is_fetch => PollHead::new(

@@ -43,9 +43,8 @@ pub(super) struct RequestInfo {
     /// The number of messages, if the request is a send.
     pub(super) message_count: u32,
     pub(super) protocol: Protocol,
-    /// An *attempt* is one transmission of a write, which the client may retry. This is the current
-    /// one, and its `history` says whether an earlier one may have been accepted. It is `None` in
-    /// protocol 0.12, whose sessions have several connections.
+    /// The current attempt of a write. It is `None` in protocol 0.12, whose sessions have several
+    /// connections.
     pub(super) attempt: Option<Attempt>,
     /// The request is a send that its connection keeps in order with the others, across retries.
     pub(super) is_in_send_order: bool,

@@ -4,9 +4,7 @@
 //! chapter 06 section 4.1, chapter 07 sections 6.2 and 8.11).
 //!
 //! The incarnation in a request context is one number, made of the partition's created revision and
-//! its purge generation. The status `HISTORY_UNAVAILABLE` tells a client that its incarnation is
-//! gone. A *claim* is an op or incarnation that a client names and this node does not know.
-//! *Member* and `topic.group` refer to consumer groups here, while a `GroupId` names a partition.
+//! its purge generation.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -134,7 +132,6 @@ pub(super) fn polled_topic<'a>(
     named: &GetConsumerOffset<'_>,
     user_id: u32,
 ) -> Result<(u32, &'a Topic), ErrorCode> {
-    // This makes the client retry until the node knows which partitions exist.
     require_topology(metadata)?;
     let state = metadata.state();
     let (stream, topic) = state.streams().topic(&named.stream, &named.topic)?;
@@ -232,7 +229,6 @@ fn consumer_key(
         Some((_, member)) if member.owns(partition) => Ownership::Revoking,
         _ => Ownership::None,
     };
-    // The stored number is the last offset that the consumer group has read.
     let key = ConsumerKey::of_group(id, Meaning::LastRead);
     Ok((key.ok_or(ErrorCode::ConsumerGroupIdNotFound)?, ownership))
 }

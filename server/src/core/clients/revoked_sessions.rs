@@ -77,8 +77,7 @@ pub(in crate::core) fn count_unknown_logins(
     Ok(unknown.count())
 }
 
-/// Evicts the clients of all such sessions. `reads` has the long polls that wait for messages,
-/// which end with their connection.
+/// Evicts the clients of all such sessions.
 pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut WaitingReads) {
     let metadata = step.metadata;
     // Metadata that is being recovered lacks tokens that still exist. Skipping the check is safe,
@@ -110,7 +109,6 @@ pub(super) fn end_sessions(step: &mut Step<'_>, reads: &mut WaitingReads) {
         log_out_ended(step, v12::KEYS);
     }
     // Below feature level 4, only `v12_logins` knows the access token of a 0.12 session.
-    // `is_ending` means that its logout is already being retried.
     for (key, epoch) in step.sessions.v12_logins.find_revoked(metadata, step.tick) {
         if !metadata.is_ending(key, epoch) {
             step.end_session(key, epoch);

@@ -3,8 +3,8 @@
 //!
 //! For as long as it runs, such a client ignores a route with a lower view than it has seen. But a
 //! restore or a forced change of primary lowers the views of a partition. So a route adds the time
-//! of the last metadata op, in seconds, to its view. That time (`applied_micros`) is the same on
-//! all nodes, and soon grows by more than the view has dropped.
+//! of the last metadata op, in seconds, to its view. That time is the same on all nodes, and soon
+//! grows by more than the view has dropped.
 
 use biplane_wire::View;
 

@@ -1,10 +1,6 @@
 //! Handles `SendMessages`, the request by which producers write (spec chapter 06 section 4). The
 //! handler checks the permission, chooses the partition, keeps the connection's sends in order,
 //! reserves disk space, and forwards the frame without reading or copying its messages.
-//!
-//! A connection's `send_order` remembers the partition of each send, also across retries. A send's
-//! `Predecessor` is the previous send to the same partition: it is `Forwarded` once the partition
-//! has it, and `Missing` while its retry is awaited. Each transmission of a send is an *attempt*.
 
 use std::collections::BTreeMap;
 
@@ -99,7 +95,6 @@ impl Sends {
         }
         // No other reference to the frame exists, so it becomes mutable without a copy.
         let mut frame = request.frame.into_message().into_unique();
-        // This header has the connection's login in place of the ids that the client wrote.
         let mut header = header_for_plane(info, bound, group);
         if info.protocol == Protocol::V12
             && let Some(producer) = take_producer(frame.body_mut()).map_err(Refusal::Status)?
@@ -137,7 +132,6 @@ impl Sends {
                 ErrorCode::ResourceNotFound
             }
         };
-        // The *metadata* of a send is the part of its body that names the destination.
         let (wanted, _) = SendMessages::decode_metadata(request.frame.body())
             .map_err(|it| for_protocol(it.code()))?;
         request.info.message_count = wanted.messages_count;
@@ -246,7 +240,6 @@ pub(super) fn submit_partition(
         group,
         request,
     };
-    // The `Wait` records which request the partition's answer to the token belongs to.
     Some(step.send_to_partition(Wait::Partition(info, group), group, preconditions, input))
 }
 

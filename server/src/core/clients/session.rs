@@ -7,7 +7,7 @@
 //! request.
 //!
 //! To *dispatch* a request is to pass it to its handler. A connection's *turn* lasts from then
-//! until it may serve its next request. Each transmission of a write is an *attempt*.
+//! until it may serve its next request.
 
 mod invariants;
 
@@ -37,8 +37,7 @@ pub(super) const SESSION_CONNECTIONS_MAX: usize = 8;
 /// The most refused writes that a 0.12 connection remembers.
 const REFUSALS_MAX: usize = 256;
 
-/// The user and the session that a login gave a connection. An `Account` is a user's id with its
-/// creation time.
+/// The user and the session that a login gave a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bound {
     pub(super) user: Account,
@@ -110,7 +109,6 @@ impl Session {
     /// Whether the request is a ping that may skip the queue. A 0.11 client may drop a connection
     /// whose ping waits behind a slow request.
     fn may_skip_queue(&self, header: &RequestHeader) -> bool {
-        // `NonReplicated` marks a command that needs no op; its `code` says which.
         header.operation() == Operation::NonReplicated
             && header.code() == ClientCode::Ping.as_u32()
             && self.bound.is_some()

@@ -1,5 +1,5 @@
-//! Chooses which sessions to evict when the client table is full. A *slot* here is the room for one
-//! session in that table.
+//! Chooses which sessions to evict when the client table is full. A *slot* here is the capacity for
+//! one session in that table.
 //!
 //! The table itself would evict the session with the oldest last commit. That is typically an
 //! application that has run for months, since its sends and polls commit no metadata ops. So the
@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::ClientId;
 
-// `Connected` says whether a client has a connection to this node.
 use super::assignment_history::Connected;
 use super::members;
 use super::step::Step;

@@ -8,9 +8,7 @@
 //! So every node can verify a bind with the same client table that 0.11 uses. Operators see keys,
 //! but a key alone grants nothing.
 //!
-//! `WaitingReads` has the reads that wait for new messages. An `Account` is a user's id and
-//! creation time, and `v12::KEYS` is the range of client ids that are keys. Here a *member* belongs
-//! to a consumer group, and is *silent* if it sends no requests.
+//! A member of a consumer group is *silent* here if it sends no requests.
 
 use std::collections::BTreeMap;
 

@@ -3,8 +3,7 @@
 //! no part of the core calls another.
 //!
 //! The *dispatcher* chooses the handler for a request. A *suspended* request is kept until what it
-//! waits for has happened, and is then dispatched again. The operation `NonReplicated` marks a
-//! request that becomes no op, such as a read.
+//! waits for has happened, and is then dispatched again.
 
 use std::collections::VecDeque;
 
@@ -124,9 +123,8 @@ pub(super) fn require_metadata(metadata: &MetadataPlane) -> Result<(), ErrorCode
     }
 }
 
-/// Fails with `TransientNotAccepted` until it is known which partitions exist (the topology is
-/// *settled*). That is unknown while the log found at boot has a deletion that is not known to be
-/// committed.
+/// Fails with `TransientNotAccepted` until it is known which partitions exist. That is unknown
+/// while the log found at boot has a deletion that is not known to be committed.
 pub(super) fn require_topology(metadata: &MetadataPlane) -> Result<(), ErrorCode> {
     if metadata.is_topology_settled() {
         Ok(())
@@ -148,7 +146,6 @@ pub(super) fn header_for_plane(
     if info.protocol == Protocol::V12 && !group.is_metadata() {
         header.set_request_checksum(Checksum::ZERO);
     }
-    // Here `promote` only copies the header and adds the group to which the request goes.
     let mut header_for_plane = RoutedRequestHeader::promote(&header, group);
     header_for_plane.set_client(bound.client);
     header_for_plane.set_session(bound.epoch);
@@ -225,7 +222,6 @@ impl Step<'_> {
     /// new session unblocks it (spec chapter 12 section 12.3).
     fn record_refusal(&mut self, info: &RequestInfo, code: u32) {
         use ErrorCode as E;
-        // `HISTORY_UNAVAILABLE` means that the request names a deleted or purged incarnation.
         let blocks_nothing = code == status::HISTORY_UNAVAILABLE
             || matches!(
                 E::from_u32(code),
@@ -311,7 +307,6 @@ impl Step<'_> {
             token: 0,
             client,
             session: epoch,
-            // This request number marks a logout that the server submits for a client.
             request: DISCONNECT_REQUEST,
         });
     }
@@ -341,8 +336,7 @@ impl Step<'_> {
     }
 
     /// Returns whether this node may answer a read now. If not, the read is suspended, and
-    /// dispatched again once the replica has caught up or the read barrier has timed out. `recency`
-    /// says which acknowledged writes the read must see.
+    /// dispatched again once the replica has caught up or the read barrier has timed out.
     pub(super) fn pass_read_barrier(
         &mut self,
         request: &Request,
@@ -352,7 +346,6 @@ impl Step<'_> {
         if let Some(Answer::ReadBarrier(end)) = request.shard_answer
             && end.group == group
         {
-            // The barrier is open if the replica has caught up.
             let passed = end.is_open.then_some(true);
             return passed.ok_or(ErrorCode::TransientNotAccepted);
         }

@@ -1,11 +1,6 @@
 //! Builds the replies that describe the node and its cluster: the roster, the connected clients,
 //! statistics and the diagnostic archive (spec chapter 07 sections 8.2 to 8.4). These come from the
 //! node's own state and not from the replicated log.
-//!
-//! In this file, a `Member` is a node of the roster, *host* is the machine or its address, and a
-//! *snapshot* is the diagnostic archive. An `Account` is a user id with its creation time, because
-//! ids are reused. `with_sockets` lists all connections except those of HTTP. `Text32` and
-//! `Counted` encode a string and a list with a length in front.
 
 use std::net::Ipv4Addr;
 
@@ -65,8 +60,8 @@ pub(super) fn node_record<'a>(
 ) -> NodeRecord<'a> {
     let session = step.sessions.get(info.connection);
     let client = session.map_or(Ipv4Addr::LOCALHOST.into(), |session| session.address.ip());
-    // `shared_address` is a load balancer in front of all nodes. If it carries this client's
-    // transport, the client gets its address for every node.
+    // If a load balancer carries this client's transport, the client gets its address for every
+    // node.
     let (host, ports) = match (&step.policy.shared_address, session) {
         (Some(front), Some(session)) if front.carries(session.transport) => {
             (front.host.as_str(), front.ports)
@@ -154,8 +149,7 @@ pub(super) fn read_clients(step: &Step<'_>, user: u32) -> Result<Vec<u8>, ErrorC
     Ok(body)
 }
 
-/// Returns the job that the driver must run for `GetStats` or `GetSnapshot`. `HostFacts` measures
-/// the machine and the process.
+/// Returns the job that the driver must run for `GetStats` or `GetSnapshot`.
 pub(super) fn host_job(
     metadata: &MetadataPlane,
     code: ClientCode,
@@ -184,7 +178,6 @@ pub(super) fn stats(
         return Err(ErrorCode::TransientNotAccepted);
     };
     let connections = step.sessions.with_sockets().count() as u64;
-    // These are the counts of streams, topics, messages and so on, as this node sees them.
     let totals = Totals::of(step.metadata, partitions, connections);
     let stats = Stats {
         process_id: host.process_id,

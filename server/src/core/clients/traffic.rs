@@ -1,8 +1,5 @@
 //! Counts the sends and polls that a partition has answered, so that operators can see the
-//! throughput and latency of each topic in the metrics (`step.traffic`).
-//!
-//! `Partition` here is an output of the partition plane. A `Wait` is the request that a token
-//! stands for, and `Wait::Partition` is one that was passed to a partition.
+//! throughput and latency of each topic in the metrics.
 
 use biplane_partition_plane::Output as Partition;
 

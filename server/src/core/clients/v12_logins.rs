@@ -61,7 +61,6 @@ impl V12Logins {
         metadata: &MetadataPlane,
         now: u64,
     ) -> Vec<(ClientId, u64)> {
-        // `unready` gives a reason if this replica lacks its data or a quorum.
         let is_current = metadata.unready().is_none();
         let mut revoked = Vec::new();
         self.0.retain(|&key, login| {

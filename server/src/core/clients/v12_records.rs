@@ -2,10 +2,8 @@
 //! 0.11 to that of 0.12 (spec chapter 11 section 6.10). Cached replies keep the 0.11 layout, so the
 //! conversion is the last step before a reply is sent.
 //!
-//! A `ClientCode` is a request's command code. `Bytes32`, `Text32` and `Options32` are bytes, text
-//! and a TLV block after a `u32` length, and `Counted` is a list after a `u32` count. A 0.12 record
-//! has two blocks of options: the *explicit* ones, which the user has set, and the *derived* ones,
-//! which the server adds.
+//! A 0.12 record has two blocks of options: the *explicit* ones, which the user has set, and the
+//! *derived* ones, which the server adds.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Compression;
@@ -96,7 +94,6 @@ fn put_stream(policy: &Policy, stream: &StreamRecord<'_>, out: &mut Vec<u8>) {
         "none"
     };
     let mut derived = TlvBuilder::new();
-    // This option says where the encryption key comes from.
     derived.option(KEY_SOURCE, TlvKind::STRING, source.as_bytes());
     Bytes32(derived.bytes()).write(out);
 }
@@ -111,8 +108,6 @@ fn put_topic(policy: &Policy, topic: &TopicRecord<'_>, out: &mut Vec<u8>) {
     Bytes32(in_effect(topic, topic.explicit_options).bytes()).write(out);
     let nodes = u32::from(policy.identity.replica_count());
     let mut derived = in_effect(topic, topic.derived_options);
-    // `RESIZE` is the option that says whether the number of partitions may change, and `FACTOR` is
-    // the replication factor.
     if topic.explicit_options.0.get(RESIZE).is_none() {
         derived.option(RESIZE, TlvKind::STRING, b"mutable");
     }
@@ -169,8 +164,7 @@ fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBui
 }
 
 /// Builds the reply that lists the available options, with their defaults and descriptions, for the
-/// kind of resource in the request's `scope`. An option's flags say whether an update may change or
-/// reset it.
+/// kind of resource in the request's `scope`.
 fn describe(request: &[u8], nodes: u8) -> Result<Vec<u8>, DecodeError> {
     let catalog = options::catalog(DescribeOptions::decode(request)?.scope, nodes);
     let mut out = (catalog.len() as u32).encode();

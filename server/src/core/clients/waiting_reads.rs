@@ -12,10 +12,9 @@
 //! waits for a *turn* like any request, because a connection serves one at a time, and its
 //! permissions are checked again.
 //!
-//! A *fetch* is a read of several partitions. A read's `demand` says how many messages and bytes it
-//! wants. `groups` and *member* refer to consumer groups. While a partition moves between two
-//! members, its target is *hidden*: it looks empty, so that no message goes to both. The sessions
-//! are *draining* when the node is about to disconnect them.
+//! A *fetch* is a read of several partitions. `groups` and *member* refer to consumer groups. While
+//! a partition moves between two members, its target is *hidden*: it looks empty, so that no
+//! message goes to both.
 
 mod invariants;
 
@@ -312,7 +311,6 @@ impl WaitingReads {
                     // Unlike a fetch, a poll gets its status from the partition and not from the
                     // watch. It never gets `NOT_PRIMARY`, which sends a client to another node.
                     _ if !demand.is_fetch => Ok(it),
-                    // The deliberate bug makes the client retry at this backup forever.
                     Some(Err(status::NOT_PRIMARY)) if mutated!(FetchTargetKeepsRoute) => {
                         Err(TRY_AGAIN)
                     }
@@ -469,8 +467,8 @@ fn check_target(
         .map_err(ErrorCode::as_u32)?;
     groups.refresh_assignments(step);
     let in_flight = groups.in_flight();
-    // `Full` means a plain consumer, or a member that may poll. A member that has lost the
-    // partition but must not learn that yet passes too, and its target is then hidden.
+    // A member that has lost the partition but must not learn that yet passes too, and its target
+    // is then hidden.
     let is_assigned = target.ownership == Ownership::Full
         || in_flight.hides_reassignment(target.cursor(), bound.client, step.tick)
             && read.demand.is_fetch;

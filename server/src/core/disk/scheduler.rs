@@ -7,9 +7,7 @@
 //! uncached reads and state transfers run one at a time.
 //!
 //! Those two classes are *bulk* work, which `BulkThrottle` limits. A request is *late* after
-//! `LATE_TICKS`, and a queue is *ready* while its first request waits for a thread. `QueueClass`
-//! tells a queue's purpose from its number: it writes the shared files (`Shared`), or no client
-//! waits for it (`Background`).
+//! `LATE_TICKS`, and a queue is *ready* while its first request waits for a thread.
 
 mod bulk_throttle;
 #[cfg(test)]
@@ -80,8 +78,7 @@ impl Class {
     fn of(request: &DiskRequest) -> Self {
         let queue = request.queue;
         // `GroupCommit` writes the redo files on its urgent queue. On its other queue it copies
-        // their writes to the prepare logs, which no client waits for. A queue `is_of_plane` if a
-        // partition plane uses it.
+        // their writes to the prepare logs, which no client waits for.
         let is_redo_write_back = GroupCommit::owns(queue) && !GroupCommit::is_urgent(queue);
         let purpose = QueueClass::of(queue);
         if !is_redo_write_back && (purpose == QueueClass::Shared || !QueueClass::is_of_plane(queue))

@@ -7,7 +7,7 @@ use biplane_wire::ErrorCode;
 use super::Account;
 use crate::core::shard::export::{Query, Reply};
 
-/// A query of `biplane backup`, and the user who asks (`Account`: a user id and its creation time).
+/// A query of `biplane backup`, and the user who asks.
 #[derive(Debug)]
 pub struct Export {
     pub(crate) account: Account,

@@ -25,8 +25,7 @@ const GROUPS_PER_TICK: u64 = 20;
 const ADVICE: &str = "let it read on, or run that command if it is no longer needed";
 
 impl Planes<'_> {
-    /// Returns the stored offsets that pin segments, in all partitions. A `Hold` is one such
-    /// offset, with the bytes that it pins.
+    /// Returns the stored offsets that pin segments, in all partitions.
     pub(super) fn retention_pins(self) -> impl Iterator<Item = Hold> {
         self.partitions.planes().flat_map(PartitionPlane::holds)
     }
@@ -39,7 +38,6 @@ impl Planes<'_> {
     pub(super) fn retention_warnings(self) -> Vec<OperatorWarning> {
         let mut bytes: BTreeMap<_, u64> = BTreeMap::new();
         for pin in self.retention_pins() {
-            // `pin.group` is the partition's group id, which encodes its stream and topic.
             if let Some(at) = pin.group.unpack() {
                 *bytes.entry((at.stream, at.topic, pin.key)).or_default() += pin.bytes;
             }
@@ -49,7 +47,6 @@ impl Planes<'_> {
         let warning = |((stream, topic, key), bytes)| {
             let stream = self.metadata.state().streams().by_id().get(&stream)?;
             let topic = stream.topics().get(&topic)?;
-            // In a `ConsumerKey`, `Group` is a consumer group.
             let (who, flag, id) = match key {
                 ConsumerKey::Consumer(id) => (format!("consumer {id}"), "consumer", id),
                 ConsumerKey::Group(id) => match topic.groups().get(&id.into()) {

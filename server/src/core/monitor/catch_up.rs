@@ -39,11 +39,9 @@ pub(crate) struct CatchUp {
     pub(crate) applied: u64,
     /// The highest op that is known to be committed.
     pub(crate) committed: u64,
-    /// Its repair, if one runs. That fetches the ops `from..=to`, has reached the op `at`, and
-    /// counts the fetched ops in `stored`.
+    /// Its repair, if one runs.
     pub(crate) repair: Option<repair::Progress>,
-    /// Its state transfer, if one runs. Its `bytes_done` include local artifacts that it reuses,
-    /// and its `bytes_received` do not.
+    /// Its state transfer, if one runs.
     pub(crate) transfer: Option<transfer::Progress>,
     /// Why the group cannot progress, or why its last attempt failed.
     pub(crate) last_error: Option<String>,
@@ -235,8 +233,7 @@ fn blocking_error(disk_full_error: Option<&DiskError>, last: Option<&str>) -> Op
 }
 
 impl Planes<'_> {
-    /// Returns the catch-up status of the metadata group. A plane's `no_room` is the error of a
-    /// full disk, and its `trouble` is why the last repair or transfer failed.
+    /// Returns the catch-up status of the metadata group.
     pub(super) fn metadata_catch_up(&self) -> CatchUp {
         CatchUp {
             group: GroupId::METADATA,

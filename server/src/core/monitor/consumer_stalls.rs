@@ -4,10 +4,6 @@
 //! That time is the group's *stall*, which has nothing to do with a stalled disk. The node compares
 //! periodic samples of the offsets in its memory. A consumer that hangs stops only its own
 //! partitions, so a group's stall time is that of its worst partition.
-//!
-//! Here a *group* is a consumer group, identified by a `GroupKey`. A `ConsumerPosition` is how far
-//! it has read in a part of its topic. A `UsagePage` is one page of the operator's list of
-//! consumers.
 
 use std::collections::BTreeMap;
 

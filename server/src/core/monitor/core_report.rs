@@ -201,8 +201,7 @@ pub(crate) struct ClientCounts {
     pub(crate) bad_requests: u64,
     pub(crate) bad_messages: u64,
     pub(crate) bad_batches: u64,
-    /// The counts of refused logins and permissions, in the order of `REASONS`, the audit log's
-    /// list of reasons for a refusal.
+    /// The counts of refused logins and permissions, in the order of `REASONS`.
     pub(crate) refusals: [u64; REASONS.len()],
 }
 
@@ -245,7 +244,6 @@ pub(super) fn seconds_left(groups: &[GroupReport], lagging: u64) -> Option<u64> 
 pub(super) fn group_report(
     name: String,
     replica: &biplane_vsr::Replica,
-    // `CatchUp` says how far the group is behind, and which repair or transfer runs.
     catch_up: CatchUp,
 ) -> GroupReport {
     let status = replica.status();
@@ -314,7 +312,6 @@ impl Planes<'_> {
             }
             corrupt += replica.ignored().get(Ignored::Corrupt);
             let behind = lag(status.commit_min, status.commit_max);
-            // `no_room` is the error of a full disk.
             let abnormal = status.status != Status::Normal
                 || status.transfer_stage != TransferStage::Idle
                 || self.partitions.of(group).no_room(group).is_some();

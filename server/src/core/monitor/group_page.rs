@@ -1,8 +1,5 @@
 //! Lists the partition groups for operators, with their names, primaries and status. The list is
 //! filtered and paginated, because a node may have thousands of groups.
-//!
-//! A `StatusView` is a snapshot of a replica's status and counters; its name has nothing to do with
-//! the replica's view. A `GroupReport` describes one group on this node for operators.
 
 use std::fmt::Write as _;
 
@@ -160,7 +157,6 @@ impl Planes<'_> {
             page.matched += 1;
             if on_page {
                 let report = found.map(|(group, replica)| {
-                    // This says how the replica is catching up with its group, if it lags.
                     let catch_up = self.partition_catch_up(group);
                     let name = format!("{stream}/{}/{}", topic.name, partition.id);
                     group_report(name, replica, catch_up)
@@ -194,9 +190,7 @@ mod tests {
             commit_max: Op(9),
             primary: ReplicaId(primary),
             is_primary: false,
-            // The filters read none of the remaining fields but `transfer_stage`. `ceded` marks a
-            // replica that has not been Normal since its start, and `recovery_barrier` is the op
-            // that must commit before recovered state may answer clients.
+            // The filters read none of the remaining fields but `transfer_stage`.
             ceded: false,
             recovery_barrier: Op(0),
             transfer_stage: TransferStage::Idle,

@@ -1,12 +1,6 @@
 //! Recomputes the node's readiness every few ticks, logs its changes, and warns when the node stays
 //! unready. The HTTP endpoints under `/health` then serve the last result, and need not visit the
 //! groups.
-//!
-//! A `Readiness` lists the *reasons* for which the node is not ready, and is ready if there are
-//! none. Each reason has a stable `code`, a `scope` (the node, the metadata or the partitions), a
-//! count of the affected groups, and possibly *advice*: a text that says what an operator can do.
-//! `NodeConditions` has the causes that belong to no group, such as a full disk, and `Unready` is
-//! the cause for one group.
 
 use std::sync::Arc;
 
@@ -102,21 +96,17 @@ impl ReadinessTracker {
         node: NodeConditions<'_>,
         tick: u64,
     ) -> Option<Health> {
-        // `ReadinessLatched` is the deliberate bug that a node stays ready once it was ready.
         if mutated!(ReadinessLatched) && self.readiness.is_ready() {
             return None;
         }
-        // The topology (the set of partitions) is unsettled while the log found at boot has a
-        // deletion that is not known to be committed. The node may have deleted the files already,
-        // so no partition opens until that op is applied or truncated.
+        // While the topology is unsettled, the node may already have deleted a partition's files.
+        // So no partition opens until that deletion is applied or truncated.
         let unsettled = (!planes.metadata.is_topology_settled()).then_some(Unready::Opening);
         let metadata = planes.metadata.unready().or(unsettled);
-        // The path and the error of a partition whose files cannot be accessed.
         let cause = planes
             .partitions
             .planes()
             .find_map(|plane| plane.unavailable_cause());
-        // Partition folders that belong to another history or partition.
         let foreign = planes
             .partitions
             .planes()

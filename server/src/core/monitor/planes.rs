@@ -1,5 +1,5 @@
-//! A read-only view of both planes for the *monitor*, the part of the core that shows its state to
-//! operators in status reports and log lines. Also formats groups and statuses for those.
+//! A read-only view of both planes for status reports and log lines. Also formats groups and
+//! statuses for those.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_vsr::Status;
@@ -50,7 +50,6 @@ pub(crate) fn metadata_leader(metadata: &MetadataPlane) -> Option<ReplicaId> {
 
 /// Formats a group as `metadata`, or as `stream/topic/partition` by number.
 pub(crate) fn group_number(group: GroupId) -> String {
-    // `unpack` splits the id of a partition's group, and returns `None` for the metadata group.
     match group.unpack() {
         Some(key) => format!("{}/{}/{}", key.stream, key.topic, key.partition),
         None => group.to_string(),

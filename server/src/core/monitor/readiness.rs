@@ -115,8 +115,6 @@ impl Reason {
 }
 
 /// Returns what an operator can do about `count` groups that are not ready for this reason.
-/// `force-lead` is the command for a forced lead, and `accept-damage` gives up the damaged messages
-/// of which no replica has a good copy.
 fn advice(why: Unready, count: u64, groups: &[String]) -> Option<String> {
     let command = match groups {
         // If the metadata group has lost its quorum, partitions may have lost theirs too without

@@ -51,7 +51,6 @@ impl Traffic {
         streams: &Streams,
         group: GroupId,
     ) -> Option<&mut TopicTraffic> {
-        // A partition's group id packs the ids of its stream, its topic and itself.
         let key = group.unpack()?;
         let topic = streams.topic_by_id(key.stream, key.topic)?;
         (!topic.partitions.is_empty()).then(|| self.0.entry((key.stream, key.topic)).or_default())

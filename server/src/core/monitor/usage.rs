@@ -4,10 +4,7 @@
 //! Building a page blocks the node's event loop. So it visits each partition and each stored offset
 //! once, and not each pair of a partition and a consumer.
 //!
-//! "Group" means a consumer group here, except in a `GroupId`, which names a partition. A stored
-//! offset *pins* the segments that its consumer has not read, so that retention keeps them;
-//! `held_bytes` is their size. A partition's `current_offset` is that of its last committed
-//! message. `Traffic` has the request counters of each topic.
+//! "Group" means a consumer group here, except in a `GroupId`, which names a partition.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,8 +172,7 @@ struct LaggingTopics(BTreeSet<(u32, u32)>);
 
 impl LaggingTopics {
     fn of(planes: Planes<'_>) -> Self {
-        // `unready` lists the partitions that are not fully in service, each with the reason. A
-        // full disk or damaged files do not make the figures outdated.
+        // A full disk or damaged files do not make the figures outdated.
         let unready = planes.partitions.unready().filter(|(group, why)| {
             let is_about_files = matches!(
                 why,
@@ -477,11 +473,8 @@ impl<'a> Planes<'a> {
             // The keys ascend, so a group's own offset comes before its external offset, and
             // determines the lag.
             for (key, offset) in self.partitions.of(group).stored_offsets(group) {
-                // `holds_from` gives the first unread offset. It gives none for an external offset,
-                // which itself names the next message, as those of Kafka do.
+                // An external offset itself names the next message, as in Kafka.
                 let next = key.holds_from(offset).unwrap_or(offset);
-                // A key's owner is its consumer or group. A group has a key for each kind of offset
-                // that it stores, and `Meaning` is that kind.
                 let row = rows.entry(key.owner()).or_insert_with(|| PartitionLag {
                     lag: messages_between(next, stats.current_offset, &gaps).min(whole.lag),
                     held_bytes: pinned_bytes
@@ -490,7 +483,6 @@ impl<'a> Planes<'a> {
                         .unwrap_or(0),
                     ..whole
                 });
-                // `LastRead` is an ordinary consumer offset, which names the last message read.
                 match key.meaning() {
                     Meaning::LastRead => row.stored_offset = Some(offset),
                     Meaning::External => row.external_offset = Some(offset),

@@ -4,11 +4,6 @@
 //!
 //! Padding and receipts reuse the header of a state transfer chunk. Its `offset` field has the tick
 //! at which the run began, and its `artifact` field the number of frames that follow.
-//!
-//! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
-//! carries. Padding frames have a body of zeros, and each is one *piece* of a run. A `Moment` is a
-//! time both in ticks and by the wall clock. This probe and its receipt are unrelated to a
-//! replica's probe for the view and to a session's receipt.
 
 use biplane_vsr::Config;
 use biplane_vsr::constants::ticks_from_secs;

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use biplane_wire::{GroupId, Message};
 
-// `Ended` is a set of deleted partitions.
 use super::Ended;
 
 /// A frame, and the tick at which it was queued.

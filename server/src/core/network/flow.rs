@@ -2,7 +2,6 @@
 //! frame blocks all others. Heartbeats wait behind such a frame, so their absence must not start an
 //! election.
 
-// `Moved` counts the bytes and the whole frames that one direction has carried so far.
 use super::{Moved, TICKS_PER_SECOND};
 
 /// The period over which the throughput is measured.

@@ -4,19 +4,6 @@
 //! Prepares normally travel from backup to backup along a ring. On a *shortcut* a primary also
 //! sends them directly to a backup that the ring serves much worse. That costs a second copy, so
 //! the link must first prove to be faster.
-//!
-//! A link is *saturated* while prepares queue up for it, and its *limit* is the rate that it then
-//! carries. An idle link is measured by a *probe*, which here is a burst of padding frames. A
-//! *wait* is the time that a frame spends in the link's send queue. "Backlog" means the queued
-//! prepares.
-//!
-//! - `LinkLoad` has the link's counters and waits in one tick. `Moved` counts the bytes and frames
-//!   of one direction.
-//! - A `Flow` measures one direction: its throughput, and whether one long frame *occupies* it, so
-//!   that heartbeats are stuck behind that frame.
-//! - A `Peak` is the longest wait, kept for a few times its own length before it decays.
-//! - In `Waits`, `live` is the wait of prepares, and `catch_up` that of repair and state transfer
-//!   frames.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
@@ -103,8 +90,7 @@ impl Link {
         }
     }
 
-    /// Returns the link's entry in this node's report. `live`, `catch_up` and `crowded` (for
-    /// control frames) are the three peaks, and `limit` is the link's rate if it is saturated.
+    /// Returns the link's entry in this node's report.
     pub(super) fn outbound(&self, now: u64) -> OutboundLink {
         OutboundLink {
             waits: Waits {

@@ -3,13 +3,6 @@
 //! reports the waits of its links.
 //!
 //! A timer is extended only for the links that its own frames cross.
-//!
-//! An `OutboundLink` is a node's report on its link to one peer. It has the ticks that prepares
-//! wait (`waits.live`), that repair and state transfer wait (`waits.catch_up`), and that control
-//! frames, such as heartbeats and acknowledgements, wait for each other (`crowded`). A
-//! `PeerLinkReport` has all such reports of one node, and the round trip to it. The result,
-//! `Delays`, has a `Route` with the delays for each peer. Here a peer is *silent* if nothing has
-//! arrived from it for several report intervals.
 
 use biplane_vsr::{Config, Delays, Quorums, Route};
 use biplane_wire::ReplicaId;
@@ -93,13 +86,6 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
     for replica in (0..config.replica_count).map(ReplicaId) {
         delays.set_route(replica, without_primary);
     }
-    // The route of a peer has these delays:
-    //
-    // - `straight`: the round trip of a prepare that is sent to it directly;
-    // - `relayed`: the extra delay if it gets the prepare from its predecessor in the ring;
-    // - `inbound`: the time that its prepares take to arrive here, while it is the primary;
-    // - `answer`: the round trip of a repair or state transfer request to it;
-    // - `crowded`: the round trip of a control frame, while such frames fill the link.
     for (position, peer) in ring.iter().enumerate().skip(1) {
         let before = &ring[position - 1];
         let crowded = own.control_wait(peer);
@@ -121,7 +107,6 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
             route.crowded = ticks(crowded + peer.round_trip());
         }
         delays.set_route(peer.id, route);
-        // `live` is the longest delay of a prepare, and `catch_up` that of a repair request.
         delays.live = delays.live.max(route.inbound.into());
         delays.catch_up = delays
             .catch_up
@@ -139,7 +124,6 @@ pub(super) fn delays(ring: &[Node<'_>], config: &Config) -> Delays {
         .iter()
         .filter_map(|peer| peer.reported?.least_round_trip_micros);
     let distance = distances.max().unwrap_or(0);
-    // This is the time that one chunk of a state transfer should take.
     delays.chunk = ticks(distance + (CHUNK_ROUND_TRIPS * distance).min(CHUNK_MICROS_MAX)).into();
     delays
 }

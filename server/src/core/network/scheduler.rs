@@ -11,10 +11,8 @@
 //! The control frames of many groups can fill a narrow link by themselves. On such a *crowded* link
 //! they leave half of the bytes to the frames of priority 3 that were queued before them.
 //!
-//! Each priority has a queue. A `FairQueue` alternates between groups, and the `ControlQueue` lets
-//! a newer heartbeat or view change frame replace a queued one. The frames of priority 3 are the
-//! *bulk*. Here a `batch` is the frames of one write, and a link is *stalled* while the connection
-//! takes no bytes.
+//! The frames of priority 3 are the *bulk*. Here a `batch` is the frames of one write, and a link
+//! is *stalled* while the connection takes no bytes.
 
 #[cfg(test)]
 mod tests;
@@ -106,8 +104,6 @@ impl Class {
     fn of(message: &Message) -> Self {
         match message.command() {
             Command::Prepare => Self::Live(message.header::<PrepareHeader>().group()),
-            // A repair response has `RepairPrepare` frames and ends with `RepairDone`.
-            // `RangeEvicted` says that the sender no longer has some requested ops.
             Command::RepairPrepare => Self::CatchUp(message.header::<PrepareHeader>().group()),
             Command::RangeEvicted | Command::RepairDone => {
                 Self::CatchUp(message.header::<RepairRangeReplyHeader>().group())

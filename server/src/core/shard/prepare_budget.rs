@@ -45,8 +45,7 @@ const RELEASE_TICKS: u64 = ticks_from_millis(200);
 
 /// A part of the cache that eviction does not free.
 struct CachePart {
-    /// The kind of memory: `Logged` for prepares that only a prepare log keeps, `Last` for the last
-    /// batch of a partition, or `ForPolls` for indexes and data that polls have read ahead.
+    /// The kind of memory.
     kept: Kept,
     bytes: fn(&MemoryUse) -> usize,
     /// The part's limit, in eighths of the cache's share.
@@ -81,7 +80,6 @@ impl CachePart {
         let above_floor = Some((self.bytes)(memory_use)).filter(|bytes| *bytes > self.floor);
         // Thousands of groups may each defer a small flush, so no floor applies to deferred ops.
         let deferred = if self.kept == Kept::Logged {
-            // `held` is the size of the deferred ops.
             memory_use.held
         } else {
             0
@@ -427,7 +425,6 @@ impl PrepareBudget {
     /// Adds up the memory of the groups, and evicts what is cached beyond `cache_max`.
     fn measure(&mut self, cache_max: usize, plane: &mut PartitionPlane) {
         (self.uncommitted, self.cached, self.unmeasured) = (0, 0, 0);
-        // The deliberate bug `BudgetStaysFull` keeps counting flushed bytes as unflushed.
         if !mutated!(BudgetStaysFull) {
             self.unflushed = 0;
         }
@@ -479,7 +476,6 @@ impl PrepareBudget {
             .iter()
             .filter_map(|it| plane.memory_use(*it))
         {
-            // `waiting` is the size of the writes that are not admitted yet.
             report.waiting += memory_use.waiting;
             report.pending += memory_use.uncommitted + memory_use.unflushed;
             report.cached += memory_use.cached

@@ -3,12 +3,7 @@
 //! *weight*, an estimate of its work, and a shard is lent once its queue is heavy enough.
 //!
 //! *Inline* means on the node's loop. A *batch* here is the inputs that the driver passes to the
-//! core in one turn of that loop. A *slot* has a shard's queue, and the shard itself unless it is
-//! lent. To *drain* a queue is to run or lend its inputs.
-//!
-//! A `ShardJob` carries a lent shard and its inputs to the other thread, and `ShardDone` brings the
-//! shard back with its outputs. `Input::Plane` and `Input::Request` (from a client) both wrap an
-//! input for the shard's partition plane.
+//! core in one turn of that loop. To *drain* a queue is to run or lend its inputs.
 
 use std::collections::VecDeque;
 
@@ -122,7 +117,6 @@ impl Lending {
         Self {
             threads: 1,
             weight_min: weight_min.max(1),
-            // `from_peers` is the share for received frames that wait for the core.
             frame_bytes_max: memory.map_or(usize::MAX, |shares| shares.from_peers / 2),
             is_batching: true,
             is_paused: false,
@@ -257,7 +251,6 @@ impl Shards {
     }
 
     fn lend(&mut self, index: usize, count: usize, out: &mut Vec<Output>) {
-        // Give the shard the time and the other shards' memory use.
         self.update_time_and_memory(index);
         let slot = &mut self.slots[index];
         if let Some(shard) = slot.lend() {

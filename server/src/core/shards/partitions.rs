@@ -1,11 +1,6 @@
 //! Read access to the groups of all shards as if they were in one plane, for readiness, metrics and
 //! the graceful stop. It is available only while no shard is lent to another thread. This file also
 //! combines the shards' scrub passes into passes of the node.
-//!
-//! A *pass* is one read of all segments by the scrub. A *slot* here is the entry of one shard,
-//! which has the shard unless it is lent. A group is *unready* while it lacks data or a primary,
-//! and `Unready` says why. `Damage` describes a damaged file, and `index_of` gives the shard of a
-//! group.
 
 use biplane_partition_plane::{Damage, PartitionPlane, ScrubTotals, WorkCounts};
 use biplane_vsr::Unready;

@@ -3,8 +3,7 @@
 //! while that does not fit beside the replies that clients have not read.
 //!
 //! To *admit* a poll here is to let it run, and a *reservation* is the memory that is counted for
-//! it until it is answered. `Input` and `Output` are those of a shard. `PollSource` says where a
-//! poll would find its messages now.
+//! it until it is answered.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -75,7 +74,6 @@ impl PollAdmission {
     pub(in crate::core) fn must_see(input: &Input) -> bool {
         match input {
             Input::Request { input, .. } => matches!(input, plane::Input::Poll { .. }),
-            // `Close` deletes one group, and `Replace` replaces the list of all groups.
             other => matches!(other, Input::Close(_) | Input::Replace(..)),
         }
     }

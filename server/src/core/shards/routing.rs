@@ -1,31 +1,6 @@
 //! Routes each input to the shards that it concerns. Most inputs name one group and go to its
 //! shard, and node-wide events go to all. A *question* is a read-only query of the core. One about
 //! many groups is split, and the shards' answers are joined.
-//!
-//! `slots` has one entry for each shard, `polls` limits the memory of polls, and `commit` gathers
-//! the synced writes of all groups into the redo files. A `log` is the description of one
-//! partition, and `index_of` gives the shard of a group. These inputs and questions are not obvious
-//! from their names:
-//!
-//! - `TopologyConfirmed`: the node's metadata is known to be current.
-//! - `SharedRevision`: only groups created up to this topology revision may exchange frames with
-//!   the peer.
-//! - `History`: the history that the node's partition folders belong to.
-//! - `PeerGone`: a quorum has lost its links to the peer.
-//! - `BeginStop`: a graceful stop begins, and `lead` says which node should take over.
-//! - `Replace`: these are all groups that exist.
-//! - `RemoveUnknownFolders`: remove or quarantine the folders of partitions that do not exist at
-//!   this topology revision.
-//! - `FlushAll`, `SyncAll`: write and sync all committed data now, for a stop and on a node that
-//!   keeps running.
-//! - `ForgetOffset`, `ForgetConsumerGroup`: delete the stored offsets of a consumer or consumer
-//!   group that is gone.
-//! - `CancelWrites`: the client of these writes is gone.
-//! - `Recovered`: what a job has read in a shard's partition folders.
-//! - `Export`: a survey or a read of `biplane backup`.
-//! - `PurgeCommitted`: whether each partition has committed the op of its last purge.
-//! - `Route`: a partition's view and primary.
-//! - `SealedEnd`: the offset at which a given number of sealed segments end.
 
 use biplane_partition_plane as plane;
 use biplane_wire::GroupId;

@@ -2,9 +2,7 @@
 //! requirement that the cluster must meet before a node uses it. That lets a cluster be upgraded
 //! node by node.
 //!
-//! docs/protocol/features.md has the same table, and says what happens without each feature. Here a
-//! *level* is a feature level, and a *report* is a node report. A *build* is the binary that a node
-//! runs, and its level is the highest that it knows.
+//! docs/protocol/features.md has the same table, and says what happens without each feature.
 
 use crate::core::agreement::report::Report;
 use crate::core::level::Level;

@@ -3,10 +3,6 @@
 //! A freeze is complete when a majority has applied and synced the same ops in every group. A node
 //! report has no space for the last op of each group, so the nodes compare one hash of them all,
 //! which is the *digest* here.
-//!
-//! A node is `Answering` while requests are in flight, as when a group that it leads has unapplied
-//! ops. It is `Applying` while another replica has some or is not *ready*: it lacks data or a
-//! primary. Then the node is `Syncing` its files, and finally `Synced`.
 
 use biplane_vsr::Replica;
 use biplane_wire::{GroupId, xxh3};
@@ -25,13 +21,11 @@ fn has_applied_log(replica: &Replica) -> bool {
 /// `Synced` therefore needs the same digest in two measurements in a row.
 pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezeProgress {
     let metadata = planes.metadata;
-    // The topology lists the spec of every partition.
     let groups = metadata.state().topology().map(|spec| spec.group);
     let partitions = groups.map(|group| (group, planes.partitions.of(group).replica(group)));
     // Damage does not delay a freeze. It changes no op, and the data that `biplane backup` has
     // saved may include a good copy of messages that this node can never repair.
     let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
-    // The topology is settled once no deletion of partitions from before the boot is undecided.
     let mut is_applied = metadata.unready().is_none()
         && metadata.is_topology_settled()
         && (planes.partitions.unready()).all(|(group, _)| is_only_damaged(group));
@@ -48,7 +42,6 @@ pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezePro
             _ => is_applied = false,
         }
     }
-    // `arrears` is the write backlog.
     let is_synced = || {
         let mut all = planes.partitions.planes();
         all.all(|plane| plane.is_flushed() && plane.arrears().unsynced_ticks == 0)

@@ -3,14 +3,6 @@
 //! Two confirmed ids are simply compared. But a folder has none during a first boot, after an
 //! upgrade from an older release, or after damage. The decision then rests on weaker evidence: the
 //! origin, the identity in the level record, and which builds have taken part.
-//!
-//! Two facts of the level record matter. It *is complete* if every build that has run in the
-//! cluster maintains a level record. `is_founding` means that its identity may still be replaced,
-//! as at a first boot. To *adopt* a history is to store it as the node's own.
-//!
-//! A `History` is a history id and an origin, either of which may be unknown. `Relation::Same` says
-//! that a peer counts as part of this node's history. `any_report` is a peer's last node report,
-//! even if that is old or the peer is foreign, and `Report::confirmed` is the history id in it.
 
 use biplane_partition_plane::{History, Kinship};
 
@@ -55,8 +47,6 @@ impl HistoryClaim {
 
     /// Whether two nodes with data may work together. The test is symmetric, so both decide alike.
     pub(super) fn is_compatible(self, other: Self) -> bool {
-        // `Kinship` says whether two histories are the same, differ (`Other`), or cannot be told
-        // apart.
         match self.history.compare(other.history) {
             Kinship::Unknown => self.accepts(other) && other.accepts(self),
             comparison => comparison == Kinship::Same,

@@ -3,7 +3,7 @@
 //!
 //! Each partition folder names the history that owns it, so the shards need this node's history id.
 //! Once after each start they also *sweep*: they remove or quarantine the folders for which the
-//! metadata has no partition. An `Input` is a message from the core to the shards.
+//! metadata has no partition.
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::History;
@@ -28,9 +28,6 @@ impl PartitionFolders {
     /// revision. The sweep waits until a quorum has brought the metadata past everything that this
     /// node applied before its start. Until then, a folder may only seem to have no partition.
     pub(super) fn sweep(&mut self, metadata: &MetadataPlane) -> Option<Input> {
-        // `past_revision` is known once the metadata has every partition created before this start.
-        // `is_topology_settled` means that every deletion which the log had at the start is applied
-        // or truncated. `unready` is `None` once the replica has its data and a quorum.
         let is_due = !self.is_swept
             && metadata.past_revision().is_some()
             && metadata.is_topology_settled()

@@ -5,9 +5,6 @@
 //! A primary that hears a majority in its view proposes the latest cluster identity (here:
 //! *identity*) among them, or a random one if there is none. Once a majority has stored that
 //! proposal in the same view, every later primary finds it, so it is confirmed as the id.
-//!
-//! `Features` keeps this node's level record, which contains the identity. `HISTORY_LEVEL` is the
-//! first feature level whose *builds* (server binaries) store an identity.
 
 use biplane_vsr::{Quorums, Replica};
 
@@ -38,7 +35,6 @@ pub(super) fn advance(peers: &Peers, features: &mut Features, replica: &Replica)
         let agreeing = reports.filter(|report| report.settings.nodes == nodes && predicate(report));
         agreeing.count() + 1 >= Quorums::new(nodes).view_change.into()
     };
-    // `lineage` is the part of a report that describes the sender's history.
     let ballot = |report: &Report| report.lineage?.ballot;
     // Older builds send no ballots. They count for proposing, because the operator's commands need
     // an identity beside such builds too. They do not count for confirming.

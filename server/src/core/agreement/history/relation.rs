@@ -1,16 +1,9 @@
 //! Classifies a peer by how its data relates to this node's history.
 //!
-//! The resulting [`Relation`] decides whether the two nodes may replicate with each other. It is
-//! `Same`, `Foreign`, `Empty` (the peer has yet to adopt this node's history) or `Joinable` (this
-//! empty node has yet to adopt the peer's). To *adopt* a history is to take over its id and origin.
-//! A node's *claim* is what it knows about its own history. The decision is a pure function, so
-//! that the tests below can list its cases.
+//! The resulting [`Relation`] decides whether the two nodes may replicate with each other. The
+//! decision is a pure function, so that the tests below can list its cases.
 //!
-//! `HISTORY_LEVEL` (2) is the first feature level whose *builds* (server binaries) store an origin
-//! and a cluster identity, and an *older build* is one below it. A claim `accepts_older` if such a
-//! build can have data of its history. Two claims are *compatible* if nodes with data may work
-//! together under them. A claim `supersedes` that of an empty node if the node would have to adopt
-//! its history first.
+//! An *older build* here is one below `HISTORY_LEVEL`.
 
 use biplane_wire::ReplicaId;
 
@@ -46,8 +39,8 @@ pub(super) struct LocalContext<'a> {
 /// The facts about a peer that the decision uses.
 #[derive(Clone, Copy)]
 pub(super) enum PeerData {
-    /// "Blank" here means that the peer shows neither data nor a claim: it runs an older build and
-    /// is empty, or it was never heard.
+    /// The peer shows neither data nor a claim: it runs an older build and is empty, or it was
+    /// never heard.
     Blank,
     /// The peer has no data.
     Empty(HistoryClaim),
@@ -105,8 +98,7 @@ impl LocalContext<'_> {
     fn may_share_origin(&self, peer: ReplicaId) -> bool {
         let record = self.record;
         let is_capped = self.level_max.is_some_and(|level| level < HISTORY_LEVEL);
-        // A *mixed* cluster may still have nodes on older builds. The level record is not
-        // `complete` once a build that does not keep it has taken part.
+        // A *mixed* cluster may still have nodes on older builds.
         let is_mixed = self.folder != FolderState::Unused
             && record.level < HISTORY_LEVEL
             && (is_capped || !record.is_complete());
@@ -205,8 +197,6 @@ mod tests {
 
     #[test]
     fn without_a_restore_older_data_fits_until_an_id_and_the_level_exclude_it() {
-        // `of_older_build(true)` stands in for the record of release 0.2.0, which keeps none. That
-        // release has the feature level `Level::FIRST`, 1.
         let mut upgraded = LevelRecord::of_older_build(true);
         upgraded.level = HISTORY_LEVEL;
         let records = [

@@ -3,9 +3,7 @@
 //! Such a node has forgotten ops that it acknowledged, and could help to elect a primary that lacks
 //! them. To detect that, a working node raises a counter at most once per report interval, and
 //! syncs it before it reports it. No crash can take the counter below the value that a peer
-//! remembers, so a lower value proves an old copy. `ProgressCounters` has those counters. The
-//! diagram shows the states of [`FolderAge`]: `Unjudged` is not checked yet, `Excused` is an old
-//! copy that takes part because no quorum exists without it, and `Cleared` has ended the check.
+//! remembers, so a lower value proves an old copy. The diagram shows the states of [`FolderAge`].
 //!
 //! ```text
 //!   Unjudged ───────────────── works with a majority ──────────────────► Cleared
@@ -13,12 +11,7 @@
 //!            └───► a quorum is up to date ─► the node restarts, amnesic
 //! ```
 //!
-//! A `SmallFile` keeps one value on disk, as JSON with a checksum (`checked_json`), and `stored`
-//! returns the durable one. A peer's `current_report` is recent and arrived on the current link;
-//! `same_history_report` also requires that the peer has this node's history. A `Moment` is a time
-//! both in ticks and by the wall clock. `Level::FIRST` is the last feature level whose *builds*
-//! (server binaries) have no counters. A node *works* while it is a member in status Normal, and
-//! hears a majority.
+//! A node *works* while it is a member in status Normal, and hears a majority.
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskView};
 use biplane_vsr::{Quorums, Replica, ReplicaSet};
@@ -229,7 +222,6 @@ impl OldCopyCheck {
         }
         (present == config.replica_count).then(|| {
             self.newer = up_to_date;
-            // `view_change_status` is the view change timeout.
             self.awaits_until = now + AWAIT_TIMEOUTS * u64::from(config.timers.view_change_status);
             self.age = FolderAge::Excused;
             OldCopyAction::ReportLoss

@@ -2,9 +2,6 @@
 //!
 //! Only the operator can tell which side has the right data folders. So the text describes each
 //! side by its origin, its age and its number of streams.
-//!
-//! A *generation* is the copy of a cluster that one run of `biplane backup` has saved. An `Origin`
-//! describes the restored copy (`source`), and has a hash of its content (`digest`).
 
 use super::claim::HISTORY_LEVEL;
 use crate::core::agreement::peers::{Peer, Peers};
@@ -19,10 +16,7 @@ const ADVICE: &str = "check each node's --data and volume, and put the right fol
 /// Returns the warning, if any peer has shown on its current link that it is foreign.
 pub(super) fn foreign_peers(peers: &Peers) -> Option<OperatorWarning> {
     let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_history_unknown());
-    // `any_report` is the peer's last report, even if it is old or the peer is foreign.
     let of_peer = |peer: &Peer| match peer.any_report() {
-        // The builds from `HISTORY_LEVEL` on store an origin and a cluster identity. `build_level`
-        // is the highest feature level that the sender's build knows.
         Some(report) if report.build_level() >= HISTORY_LEVEL => {
             format!("replica {} {}", peer.id, describe(report))
         }
@@ -51,8 +45,8 @@ fn describe(report: &Report) -> String {
         Some(Origin { digest, source }) => format!("was restored from {source:?} ({digest:016x})"),
         None => "was not restored".to_owned(),
     };
-    // `lineage` has the id and the age of the sender's history. Until a majority has `confirmed`
-    // the id, only the creation time of the oldest stream bounds the age.
+    // Until a majority has `confirmed` the id, only the creation time of the oldest stream bounds
+    // the age.
     let Some(status) = report.lineage else {
         return format!("{origin}, and runs an older build");
     };

@@ -26,8 +26,7 @@ pub(super) struct Barriers {
     /// The revision for this node's barriers. All shards have closed the partitions deleted up to
     /// it.
     own: u64,
-    /// The partitions that were deleted (have `Ended`) after the revision `own`: a set of groups,
-    /// or `Any` if it is not known which.
+    /// The partitions that were deleted after the revision `own`.
     deleted: Option<Ended>,
     /// The *shared revision* of each peer, the one that both ends of its link have reached, as the
     /// shards last got it. `None` if the peer sends no barriers.
@@ -35,8 +34,7 @@ pub(super) struct Barriers {
 }
 
 impl Barriers {
-    /// Records a deleted partition. If the whole *topology*, the set of partitions, was replaced,
-    /// any partition may be gone.
+    /// Records a deleted partition. If the whole topology was replaced, any partition may be gone.
     pub(super) fn on_topology_change(&mut self, change: &TopologyChange) {
         match change {
             TopologyChange::Replaced => self.deleted = Some(Ended::Any),
@@ -59,8 +57,8 @@ impl Barriers {
         std::mem::replace(&mut self.own, revision) != revision
     }
 
-    /// Sends the barriers that are due, and returns the messages (`Input`) that tell the shards of
-    /// changed shared revisions.
+    /// Sends the barriers that are due, and returns the messages that tell the shards of changed
+    /// shared revisions.
     pub(super) fn advance(
         &mut self,
         peers: &mut Peers,
@@ -71,10 +69,7 @@ impl Barriers {
         let mut changes = Vec::new();
         let interval = config.timers.beat();
         for peer in peers.iter_mut() {
-            // `Support` says whether the peer sends barriers, and is `Unknown` until it has
-            // reported on this link. `clock_and_links` also records the barriers exchanged with it.
-            // The mutation treats every peer as one without barriers, which leaves only views to
-            // tell incarnations apart.
+            // Without barriers, only views tell the incarnations apart.
             let support = match peer.clock_and_links.shared_revision() {
                 _ if mutated!(IncarnationByView) => Support::Lacking,
                 None => Features::of_peer(peer, Feature::Barriers),

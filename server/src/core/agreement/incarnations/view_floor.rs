@@ -18,8 +18,7 @@ const SLACK: u32 = 8;
 
 #[derive(Debug)]
 pub(in crate::core) struct ViewFloor {
-    /// Keeps the file equal to a value without blocking, on a disk queue of its own, and retries a
-    /// failed write. `stored` returns the value that is durable.
+    /// The view on disk.
     file: SmallFile<View>,
 }
 
@@ -53,7 +52,6 @@ impl ViewFloor {
 
     /// Returns the write that is due, if any, now that some partition has reached this view.
     pub(super) fn raise(&mut self, reached: View, now: u64) -> Option<DiskRequest> {
-        // Under the mutation, a restart forgets the highest view.
         if biplane_vsr::mutated!(IncarnationByView)
             || reached.0.saturating_sub(self.stored().0) <= SLACK
         {

@@ -33,12 +33,8 @@ impl SpreadCandidates {
 
     /// Finds the peers that have been fit, and linked to all running nodes, for long enough.
     pub(super) fn update(&mut self, peers: &Peers, interval: u64, now: u64) {
-        // A node that some running peer cannot reach would lose its partitions again and again. The
-        // *running* nodes are those with a recent node report, which is when a peer has a
-        // `condition`.
+        // A node that some running peer cannot reach would lose its partitions again and again.
         let running = peers.with_condition(|_| true);
-        // A `PeerRecord` has the clock and the links that a peer has reported. `reached` returns
-        // those of the running nodes to which the peer may have a link.
         let is_heard =
             |peer: &Peer| PeerRecord::reached(running, [peer.known_clock_and_links()]) == running;
         let is_fit = |peer: &Peer| peer.condition().is_some_and(|condition| condition.is_fit);

@@ -4,8 +4,6 @@
 //! A report stays useful for different times. The settings in it outlive the link, while the
 //! condition expires after a few report intervals. The accessors here differ in which reports they
 //! accept, so that each subject of the agreement can choose how current its facts must be.
-//!
-//! A report is a node report. An empty node *adopts* a history by taking over its id and origin.
 
 use biplane_partition_plane::PeerRecord;
 use biplane_vsr::constants::ticks_from_secs;
@@ -133,8 +131,7 @@ impl Peer {
     }
 
     /// Returns what the peer has measured on its links, and the round-trip times to it, once it has
-    /// reported on this link. `waits` says how long frames wait in its outgoing queues, and
-    /// `outlets` describes each queue.
+    /// reported on this link.
     pub(in crate::core::agreement) fn link_report(&self) -> Option<PeerLinkReport<'_>> {
         let report = self
             .report

@@ -1,9 +1,6 @@
 //! The part of a node report that describes a freeze.
 //!
-//! A `FreezeRecord` is the operator's last command to freeze the cluster or to *thaw* it (end the
-//! freeze). A freeze has phases: the nodes first refuse new writes, and later report no success
-//! even for those that they had admitted. Nodes merge each other's records, and compare their
-//! progress to find when a phase is over.
+//! Nodes merge each other's records, and compare their progress to find when a phase is over.
 
 use serde::{Deserialize, Serialize};
 

@@ -13,8 +13,7 @@
 //!
 //! The *key* is the one that encrypts messages, and a node is *outvoted* if a majority shares
 //! another key. Root's *first* password is the one from a node's configuration, which is not
-//! replicated. To *adopt* a root user is to store a peer's as this node's own. The option `--fresh`
-//! empties the data folder first.
+//! replicated.
 
 use biplane_vsr::{Quorums, ReplicaSet};
 
@@ -127,8 +126,6 @@ impl SettingsComparison {
             };
             let majority = Quorums::new(settings.nodes).view_change;
             let is_majority = |report: &Report| shares_key(report) >= majority.into();
-            // `has_missed_change`: the peer shows that this cluster has used a key that this node
-            // lacks.
             comparison.cluster_uses_other_key = reports(other_key)
                 .any(|(_, report)| is_majority(report) || keys.has_missed_change(settings, report));
             comparison.is_misconfigured =

@@ -9,9 +9,7 @@
 //! *required* until the operator has retired it.
 //!
 //! To *retire* a key is to give up the messages under it, so that a node may start without it. A
-//! key is *unneeded* once those messages are gone. A node's `Settings` have the `key` that it is
-//! configured to encrypt with, and the `previous_keys` with which it only decrypts. A `SmallFile`
-//! keeps one value on disk, and `stored()` is the value that is durable.
+//! key is *unneeded* once those messages are gone.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -69,7 +67,6 @@ impl Keys {
     /// Reads the record at a start. `others` has the keys besides the one that encrypts.
     pub(super) fn read(disk: &dyn DiskView, own: &Settings, others: OtherKeys) -> Self {
         let stored = UsedKeys::read(disk);
-        // `found` has the keys that the data folder shows to have been used.
         let mut used = stored.clone().with(&others.found);
         if used.is_empty() && own.previous_keys.is_empty() {
             used = used.with(&own.key);
@@ -223,8 +220,7 @@ impl Keys {
 
     /// Ends the period of each key that is no node's `encryption.key` any more, and marks an ended
     /// key as unneeded once all its messages are gone. The caller must be the metadata primary and
-    /// pass its readiness check, since only then does it know enough about all partitions. `now`
-    /// has both the tick and the wall clock.
+    /// pass its readiness check, since only then does it know enough about all partitions.
     pub(super) fn scan_for_unneeded_keys(
         &mut self,
         peers: &Peers,

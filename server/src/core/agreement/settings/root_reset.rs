@@ -19,8 +19,7 @@ use crate::core::root_password_reset::RootPasswordReset;
 pub(super) struct RootReset {
     /// The pending reset, with the hash that it replaces and the new one.
     command: Option<RootPasswordReset>,
-    /// Whether the command's file exists. `SmallFile` tracks the durable value, and builds the disk
-    /// request that changes it. `FileQueue` names the disk queue for that request.
+    /// Whether the command's file exists.
     file: SmallFile<bool>,
     /// Whether the folder's feature level at the start showed that every node records a change of
     /// root's password.
@@ -77,13 +76,12 @@ impl RootReset {
         out: &mut Vec<io::Output>,
     ) -> Option<DiskRequest> {
         let Some(command) = &self.command else {
-            // Encoding the value as `None` removes the file.
             return self.file.store(&false, |_| None, now);
         };
-        // Wait until the replica has its data and a quorum (`unready` is `None`), and has applied
-        // its whole log. The command took its old hash from the whole log, so perhaps from an op
-        // that is not applied yet. An earlier comparison would find another hash, and conclude that
-        // the password has changed since the command.
+        // Wait until the replica has its data and a quorum, and has applied its whole log. The
+        // command took its old hash from the whole log, so perhaps from an op that is not applied
+        // yet. An earlier comparison would find another hash, and conclude that the password has
+        // changed since the command.
         if metadata.unready().is_some() || metadata.commit_min() < metadata.replica().op_head() {
             return None;
         }

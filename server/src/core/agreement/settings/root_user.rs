@@ -6,8 +6,7 @@
 //! started with. An empty node stores the root user of a peer with data before it applies any op,
 //! so that its state equals its peers'.
 //!
-//! To *adopt* a root user here is to store it as this node's own. `Settings` is the part of a node
-//! report that has the node's first root user.
+//! To *adopt* a root user here is to store it as this node's own.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,8 +52,7 @@ pub(super) struct RootCredentials {
     /// The running and finished checks, by hash.
     checks: BTreeMap<String, Check>,
     last_token: u64,
-    /// The root user that this process has written to [`ROOT_FILE`]. A `SmallFile` writes a value
-    /// without blocking, and repeats a failed write.
+    /// The root user that this process has written to [`ROOT_FILE`].
     file: SmallFile<Option<RootUser>>,
 }
 
@@ -136,8 +134,6 @@ impl RootCredentials {
     ) -> bool {
         let is_own = |it: &Settings| it.root_name == own.root_name && it.root_hash == own.root_hash;
         let donors: Vec<&Settings> = donors.collect();
-        // The file is idle if no write of it is in flight. The mutation keeps the root user that
-        // the node was started with.
         let is_idle = self.file.is_idle(now);
         if !is_idle || mutated!(RootNotAdopted) || donors.iter().all(|it| is_own(it)) {
             return is_idle;

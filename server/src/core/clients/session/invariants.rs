@@ -3,10 +3,7 @@
 //! that none is lost or answered twice.
 //!
 //! A request waits in its connection's `queue`, in `Sessions::queued` for the metadata to catch up
-//! (a *held* request), or in `Pending` for a plane or a job. An *ordered* request
-//! (`blocks_connection`) keeps its connection busy until it has its reply. A connection also pauses
-//! at `PAUSE_BYTES` of unread replies. `ready` and `due` are the connections and the requests to
-//! serve next. The *send order* keeps a connection's sends in order across retries.
+//! (the assertions call it *held*), or in `Pending` for a plane or a job.
 
 use biplane_wire::{Operation, v12};
 
@@ -86,7 +83,6 @@ impl Sessions {
         }
         assert_eq!(self.by_client.len(), logins, "each login is indexed");
         self.check_index();
-        // These are the access tokens with which 0.12 sessions have logged in here.
         self.v12_logins.check_invariants();
     }
 
@@ -105,7 +101,6 @@ impl Sessions {
                 |info: &&RequestInfo| info.blocks_connection && info.header.request().0 == number;
             self.early_sends.contains(id, number) || served.iter().any(has_turn)
         };
-        // A `Wait` is the request behind a token, here one that a partition has yet to answer.
         let number_of = |token| match pending.get(token) {
             Some(Wait::Partition(info, _)) if info.connection == id => {
                 Some(info.header.request().0)

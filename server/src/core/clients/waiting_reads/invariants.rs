@@ -1,14 +1,6 @@
 //! Checks the invariants of the reads that wait for messages (long polls), which the simulator does
 //! between two steps of the core: every read can still make progress or time out, and the memory
 //! accounting matches the reads.
-//!
-//! A read waits until its partitions have messages or until the tick `wake_at`, and is then
-//! *woken*. It gets a *turn*, a place among the requests that its connection serves next, and then
-//! polls. At `deadline` its client gives up. Its *slot* is the memory that it has reserved for the
-//! wait: `Unneeded` if it does not want to wait, and `Lacking` if the memory budget had no room.
-//!
-//! `Sessions` has the node's client connections. `Pending` maps each token to a `Wait`, which says
-//! what its answer is for.
 
 use super::{READS_MAX, WAIT_TICKS_MAX, WaitingReads};
 use crate::core::clients::pending::{Pending, Wait};
@@ -85,9 +77,7 @@ impl WaitingReads {
         );
     }
 
-    /// Names what is still kept for clients, which is a leak once all clients are gone. A read's
-    /// *targets* are its partitions. One is *hidden*, and appears empty to the read, while it moves
-    /// between the members of a consumer group.
+    /// Names what is still kept for clients, which is a leak once all clients are gone.
     pub(in crate::core::clients) fn find_leak(&self) -> Leak {
         first_leak([("a read", self.all.len() + self.with_hidden_targets.len())])
     }

@@ -1,8 +1,7 @@
 //! Tests the order in which the disk scheduler starts requests, each identified by its token.
 //! Metadata goes first, then unsynced writes, then the syncs that acknowledgements wait for, and
-//! then other syncs. Many waiting syncs are *shared*: one sync of the file system serves them all.
-//! Uncached reads and state transfers are throttled while another request is *late*, which it is
-//! after `LATE_TICKS`.
+//! then other syncs. Many waiting syncs share one sync of the file system. Uncached reads and state
+//! transfers are throttled while another request is late.
 
 use biplane_journal::DiskPath;
 

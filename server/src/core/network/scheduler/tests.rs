@@ -1,11 +1,6 @@
 //! Tests the order in which the link scheduler writes the frames of one connection, and the limits
 //! of its queues. Metadata frames go first, then control frames such as heartbeats, and then
-//! prepares (called live) and repair frames. `withdraw` drops the frames of deleted (`Ended`)
-//! partitions, and `Moved` counts the bytes that a connection has carried.
-//!
-//! `BURST_TICKS` is how long control frames may have the link to themselves. After `STALL_TICKS`
-//! without a written byte, further time does not count as a wait. A `batch` is the frames of one
-//! write.
+//! prepares (called live) and repair frames.
 
 use biplane_wire::{CommitHeader, View};
 
