@@ -1,8 +1,8 @@
-//! A client's connection: bytes to requests on one side, replies to bytes on the other, over TCP or
-//! WebSocket, with TLS or without.
+//! Serves a client's connection over TCP or WebSocket, with or without TLS: it reads requests and
+//! writes replies.
 //!
-//! Nothing of the protocol is decided here beyond what chapter 07 section 3.1 says of frames that
-//! are not requests: they are dropped, or the connection is closed.
+//! The only protocol rule here concerns frames that are not requests: they are dropped, or the
+//! connection is closed (chapter 07 section 3.1).
 
 pub(crate) mod quic_listener;
 mod quic_reset;
@@ -50,16 +50,17 @@ pub(crate) enum ClientEvent {
         id: ConnectionId,
         /// The other end.
         address: SocketAddr,
-        /// How it came.
+        /// The client's transport.
         transport: TransportKind,
         /// The node's end.
         handle: Handle,
-        /// What it was opened for, in one event so that a cancelled caller leaves nothing behind.
+        /// The connection's first input. It is part of this event, so that a cancelled caller
+        /// leaves no open connection behind.
         first: Vec<ClientInput>,
     },
-    /// A request from a socket, and what it holds of the limits.
+    /// A request from a socket, with its share of the limits.
     Request(ConnectionId, ClientInput, Ticket),
-    /// Anything else of an open connection.
+    /// Any other event of an open connection.
     Input(ConnectionId, ClientInput),
     /// A question of the HTTP listener.
     Question(Question),
@@ -90,7 +91,7 @@ pub(crate) struct ListenerState {
     pub(crate) message_size_max: u32,
     /// Replies queued per connection (chapter 07 section 3.3).
     pub(crate) outbox_capacity: usize,
-    /// Towards the node.
+    /// The channel to the node's loop.
     pub(crate) events: Post<ClientEvent>,
     /// Budget of the TLS and WebSocket handshakes together.
     pub(crate) handshake_grace: Duration,
@@ -102,7 +103,7 @@ pub(crate) struct ListenerState {
     pub(crate) refused: RefusalCounts,
     /// Memory of received frames.
     pub(crate) frames: Arc<FramePool>,
-    /// What clients may take.
+    /// The limits on the clients' connections and memory.
     pub(crate) limits: Arc<Limits>,
     /// Where connections run.
     pub(crate) threads: Arc<Threads>,
@@ -110,7 +111,7 @@ pub(crate) struct ListenerState {
     pub(crate) accepted: AtomicU64,
 }
 
-/// How a listener speaks with its clients.
+/// The transport settings of a client listener.
 #[derive(Clone)]
 pub(crate) struct DoorKind {
     tls: Option<ClientTls>,
@@ -170,7 +171,7 @@ impl DoorKind {
     }
 }
 
-/// Why a connection never came to its first frame.
+/// Why a connection failed before its first frame.
 #[derive(Debug, thiserror::Error)]
 enum HandshakeError {
     #[error("no TLS session ({label}): {0}", label = .0.label())]
@@ -199,8 +200,8 @@ impl Incoming {
         }
     }
 
-    /// Reads some bytes; `None` at the end of the stream, and when what arrived is no way to send a
-    /// frame.
+    /// Reads some bytes; `None` at the end of the stream, or if the client breaks the transport's
+    /// framing.
     async fn read(&mut self, out: &mut [u8], counts: &Counts) -> Option<usize> {
         match self {
             Self::Bytes(reader) => reader.read(out).await.ok().filter(|count| *count > 0),
@@ -238,7 +239,8 @@ pub(crate) struct Accepted {
 /// Waits for the next connection that has a place in `table`.
 pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) -> Accepted {
     loop {
-        // However many are waiting: those already accepted, and the node, share this thread.
+        // Yield even if more connections wait, because the accepted ones and the node's loop share
+        // this thread.
         runtime::yield_now().await;
         while descriptors::is_short() {
             runtime::sleep(ACCEPT_PAUSE).await;
@@ -267,7 +269,7 @@ pub(crate) async fn next_admitted(listener: &TcpListener, table: &Arc<Table>) ->
     }
 }
 
-/// A hold on a listener. The channels never hold anything; their ends are signals.
+/// A handle on a listener. Its channels carry no values; closing one is the signal.
 #[derive(Clone)]
 pub(crate) struct Listening {
     wanted: Sender<Infallible>,

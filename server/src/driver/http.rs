@@ -87,7 +87,7 @@ pub(crate) struct Web {
     requests: AtomicU64,
     /// Partition writes in flight.
     partition_writes: Arc<Share>,
-    /// Requests being handed to other nodes.
+    /// Requests being forwarded to other nodes.
     forwards_in_flight: places::Places,
     /// Requests of known callers in progress.
     in_progress: places::Places,
@@ -101,7 +101,7 @@ impl Web {
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Followers may hand requests on: the nodes accept each other's tokens.
+    /// Whether backups may forward requests, which needs the nodes to accept each other's tokens.
     fn forwards(&self) -> bool {
         self.identity.clustered && self.tokens.cluster_wide
     }
@@ -119,11 +119,11 @@ pub(crate) struct WebSetup {
     pub(crate) roster: Vec<crate::driver::net::hosts::Peer>,
     /// Tokens.
     pub(crate) tokens: Tokens,
-    /// What may be known of the node.
+    /// The node's status, which the listener reads without asking the loop.
     pub(crate) status: Arc<Status>,
-    /// Towards the node.
+    /// The channel to the node's loop.
     pub(crate) events: Post<ClientEvent>,
-    /// What clients may take.
+    /// The limits on the clients' connections and memory.
     pub(crate) limits: Arc<crate::driver::limits::Limits>,
     /// Largest frame.
     pub(crate) message_size_max: u32,
@@ -133,7 +133,7 @@ pub(crate) struct WebSetup {
     pub(crate) client_table_max: usize,
     /// TLS, when it is on.
     pub(crate) tls: Option<HttpTlsFiles>,
-    /// Where large requests go on.
+    /// The executor for large requests.
     pub(crate) bulk: BulkThread,
 }
 

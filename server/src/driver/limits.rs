@@ -1,4 +1,4 @@
-//! What clients may take of a node: descriptors, connections and memory (docs/limits.md).
+//! Limits the clients' use of a node's descriptors, connections and memory (docs/limits.md).
 //!
 //! Nothing here knows a transport, and all of it may be used from any thread. A listener registers
 //! each connection in a [`Table`], calls [`Limits::admit_request`] before it allocates a request,
@@ -209,7 +209,7 @@ impl Limits {
         })
     }
 
-    /// Follows the core after each turn of the loop.
+    /// Applies the core's backpressure after each turn of the loop.
     pub(crate) fn apply(&self, pressure: Pressure) {
         self.requests.set_paused(pressure.is_disk_behind);
         self.polls_wait

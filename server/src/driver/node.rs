@@ -71,7 +71,7 @@ struct Inbox {
 /// How a node's loop ended.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeEnd {
-    /// It was asked to.
+    /// The node was asked to stop.
     #[error("stopped")]
     Stopped,
     /// A plane cannot go on safely.
@@ -95,7 +95,8 @@ pub struct Node {
     /// Read once for each turn of the loop.
     wall_micros: u64,
     ticks: TickCounter,
-    /// Rings at the next tick. It outlives turns of the loop: every new timer wakes the reactor.
+    /// The timer for the next tick. It is reused across turns of the loop, because every new timer
+    /// wakes the reactor.
     alarm: Fuse<BoxFuture<'static, ()>>,
     /// Outputs that the loop acts on after its turn, since that takes time or ends it.
     deferred: Vec<Output>,

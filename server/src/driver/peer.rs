@@ -54,7 +54,7 @@ pub(crate) use socket::{ListenError, bind};
 /// Frames waiting between all readers and the node's loop.
 pub(crate) const INBOUND_CAPACITY: usize = 1024;
 
-/// And frames of the metadata group, which wait apart from all others and are served first.
+/// The capacity for frames of the metadata group, which have their own queue and are served first.
 pub(crate) const INBOUND_FIRST_CAPACITY: usize = 256;
 
 /// What a frame takes of [`MeshConfig::inbound_bytes`]. Small ones are bounded by their number.
@@ -62,7 +62,7 @@ pub(crate) fn inbound_cost(frame: &ReplicaFrame) -> Option<usize> {
     Some(frame.message().size()).filter(|size| *size > SMALL_REQUEST_MAX)
 }
 
-/// Where the mesh leaves what it has to tell.
+/// The mailboxes in which the mesh passes its events to the node.
 #[derive(Debug, Clone)]
 pub(crate) struct Inbound {
     /// Frames of the metadata group.
@@ -125,7 +125,7 @@ pub(crate) struct MeshConfig {
     pub(crate) reconnect_period: Duration,
     /// Drain time of a closing link.
     pub(crate) close_timeout: Duration,
-    /// Time to say goodbye on a link that has nothing more to write.
+    /// The time for an orderly close of a link that has nothing more to write.
     pub(crate) close_grace: Duration,
     /// Memory of received frames.
     pub(crate) frames: Arc<FramePool>,
@@ -152,7 +152,7 @@ struct Shared {
     /// For lines about links, which any host can cause where authentication is off.
     link_log_budget: LogBudget,
     events: Inbound,
-    /// Never holds anything; its end is the end of the mesh.
+    /// Carries no values. Closing it shuts the mesh down.
     closing: Receiver<Infallible>,
     /// The listener is open.
     listening: AtomicBool,
@@ -284,7 +284,7 @@ impl Mesh {
         self.shared.counters.totals(&self.shared.links)
     }
 
-    /// What is not counted of a single peer.
+    /// Returns the counters that belong to no single peer.
     #[cfg(test)]
     fn counters(&self) -> &MeshCounters {
         &self.shared.counters

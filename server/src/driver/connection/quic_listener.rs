@@ -1,7 +1,7 @@
-//! The QUIC listener: its socket, who gets a connection, and its end (chapter 02 section 10.6).
-//! Each connection is served by [`quic_streams`].
+//! The QUIC listener, which binds the socket, admits connections and shuts down (chapter 02 section
+//! 10.6). Each connection is served by [`quic_streams`].
 //!
-//! QUIC is on where a file says nothing, so a node that cannot serve it warns and goes on.
+//! QUIC is on by default, so a node that cannot serve it only warns.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -21,8 +21,8 @@ use crate::config::{Config, ConfigError, Identity};
 use crate::driver::net::tls::TlsError;
 use crate::driver::os::runtime;
 
-/// Asked of the kernel for each direction, since all connections share the one socket. The kernel
-/// lowers it to its own limit.
+/// The socket buffer size that is requested for each direction, since all connections share the one
+/// socket. The kernel lowers it to its own limit.
 const SOCKET_BUFFER: usize = 4 << 20;
 /// Time for the last packets of a listener that stops.
 const FAREWELL: Duration = Duration::from_millis(100);
@@ -111,7 +111,8 @@ fn bind(address: SocketAddr, settings: Settings) -> io::Result<(Endpoint, Socket
 
 async fn accept(endpoint: Endpoint, windows: Windows, state: Arc<ListenerState>) {
     while let Some(incoming) = endpoint.accept().await {
-        // However many are waiting: those already accepted, and the node, share this thread.
+        // Yield even if more connections wait, because the accepted ones and the node's loop share
+        // this thread.
         runtime::yield_now().await;
         if state.closing.load(Ordering::Relaxed) {
             incoming.refuse();

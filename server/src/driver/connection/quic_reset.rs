@@ -2,8 +2,8 @@
 //! that their connections are gone. No kernel does that after a kill, and without it a client waits
 //! for its idle timeout.
 //!
-//! A client believes a reset only if it is made with the key of the process that it connected to,
-//! so the key lasts in the data folder. Nodes do not share it: an observer of a connection's
+//! A client accepts a reset only if it is made with the key of the process that it connected to, so
+//! the key is stored in the data folder. Nodes do not share it: an observer of a connection's
 //! packets could otherwise get its reset from another node.
 
 use std::fs::{self, File};
@@ -43,14 +43,15 @@ pub(super) fn endpoint(folder: &Path) -> EndpointConfig {
     endpoint
 }
 
-/// `None` also for what a power cut leaves of an unsynced file: too few bytes, or zeros.
+/// Reads the key. Returns `None` also if a power cut has left the unsynced file short or zeroed.
 fn read(path: &Path) -> Option<Secret> {
     let mut secret = Secret::default();
     File::open(path).ok()?.read_exact(&mut *secret).ok()?;
     secret.iter().any(|byte| *byte != 0).then_some(secret)
 }
 
-/// Not synced: a lost key costs clients one timeout, which is not worth a slower boot.
+/// Creates the key without a sync: a lost key costs clients one timeout, which is not worth a
+/// slower boot.
 fn create(path: &Path) -> io::Result<Secret> {
     let mut secret = Secret::default();
     getrandom::fill(&mut *secret).map_err(io::Error::other)?;
@@ -66,7 +67,7 @@ fn create(path: &Path) -> io::Result<Secret> {
     Ok(secret)
 }
 
-/// Connection ids that any process takes for its own. Those of quinn are signed with a key of the
+/// Connection ids that stay valid across restarts. Those of quinn are signed with a key of the
 /// process, and a packet with a wrong signature gets no reset.
 struct RandomIds;
 

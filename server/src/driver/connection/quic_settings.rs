@@ -1,7 +1,8 @@
 //! Translates the `quic.*` keys into quinn's settings.
 //!
-//! What a window lets a client send lies in this process until it is read. So the configured
-//! windows are upper bounds: a connection starts small, and gets more as the budget pays for it.
+//! Received data stays in this process's memory until it is read, up to the size of the window. So
+//! the configured windows are upper bounds: a connection starts small, and gets more as the memory
+//! budget allows.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -132,7 +132,7 @@ enum Event {
 struct Streams<'a> {
     link: Link<'a>,
     windows: Windows,
-    /// Pays for [`Windows::leased`].
+    /// The memory lease for [`Windows::leased`].
     lease: Option<Lease>,
     /// What the requests of all streams may have in flight.
     share: Arc<Share>,
@@ -145,7 +145,8 @@ struct Streams<'a> {
     in_flight: FuturesUnordered<BoxFuture<'a, ()>>,
     /// An eviction that came while no stream was open.
     eviction: Option<Message>,
-    /// For [`REPLY_LIMIT`]. It outlives requests: every new timer wakes the reactor.
+    /// The timer for [`REPLY_LIMIT`]. It is reused across requests, because every new timer wakes
+    /// the reactor.
     alarm: BoxFuture<'static, ()>,
 }
 
@@ -447,7 +448,8 @@ impl Source {
 
 impl Drop for Source {
     fn drop(&mut self) {
-        // The request was cut short, and its client would keep a window that nothing pays for.
+        // The request was cut short, and its client would keep a window that no memory lease
+        // covers.
         if self.lent > 0 {
             self.connection.close(CLOSE_CODE, CLOSE_REASON);
         }

@@ -115,7 +115,7 @@ impl Backlog {
         self.client.unwritten() >= self.bytes_max
     }
 
-    /// Counts what was written; true when the node is to be told.
+    /// Counts what was written; returns whether the node must be notified.
     fn written(&self, bytes: usize) -> bool {
         self.client.record_written(bytes);
         !self.is_full() && self.wanted.swap(false, Ordering::SeqCst)

@@ -27,7 +27,7 @@ const UNREAD_PAUSE: Duration = Duration::from_millis(50);
 const DISCARDED_MAX: usize = 512 << 20;
 const DISCARD_LIMIT: Duration = Duration::from_secs(30);
 
-/// What a request holds until the core has finished with it.
+/// The share of the limits that a request occupies until the core has finished with it.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     pub(super) size: usize,
@@ -41,13 +41,14 @@ pub(super) struct Requests<'a> {
     client: &'a Arc<Client>,
     state: &'a ListenerState,
     incoming: Incoming,
-    /// QUIC has none, and tells of the end of a connection by itself.
+    /// The socket, for detecting a hang-up. QUIC has none, and reports the end of a connection
+    /// itself.
     socket: Option<&'a TcpStream>,
     deframer: Deframer,
     /// What this connection may have in flight, and the least that a request takes of it.
     own: Arc<Share>,
     cost_min: usize,
-    /// Pays for a read buffer of full size.
+    /// The memory lease for a read buffer of full size.
     buffer: Option<Lease>,
 }
 

@@ -29,14 +29,14 @@ use crate::driver::net::vectored::Slices;
 
 /// Where the header of a frame says its size.
 const SIZE_AT: Range<usize> = 48..52;
-/// Bytes read at once where the file says nothing. Each connection has a buffer of this size.
+/// The default size of each connection's read buffer.
 const READ_BUFFER_SIZE: u64 = 16 << 10;
-/// Bytes gathered before a write where the file says nothing.
+/// The default number of bytes that are buffered before a write.
 const WRITE_BUFFER_SIZE: u64 = 128 << 10;
-/// Largest message of a client where the file says nothing.
+/// The default limit on the size of a client's message.
 const MESSAGE_SIZE_MAX: u64 = 64 << 20;
-/// Largest WebSocket frame, of a client and of a reply, where the file says nothing: what the Rust
-/// client accepts.
+/// The default limit on a WebSocket frame in either direction, which is what the Rust client
+/// accepts.
 const FRAME_SIZE_MAX: u64 = 16 << 20;
 /// Largest payload of a control frame (RFC 6455).
 const CONTROL_SIZE_MAX: usize = 125;
@@ -57,7 +57,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// What the section says. `message_size_max` is that of every transport.
+    /// Reads the limits from the configuration. `message_size_max` applies to every transport.
     pub(crate) fn of(section: &WebSocket, message_size_max: u64) -> Self {
         let or = |size: Option<ConfigSize>, other| size.unwrap_or(ConfigSize(other)).as_usize();
         let message = or(
@@ -94,8 +94,8 @@ impl Limits {
     }
 }
 
-/// Answers the upgrade request; any path is right. The library refuses bytes behind the request, so
-/// it keeps none.
+/// Answers the upgrade request; any path is accepted. The library refuses bytes behind the request,
+/// so it keeps none.
 pub(super) async fn upgrade<S>(stream: &mut S) -> Result<(), Refused>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -291,7 +291,7 @@ fn nonzero(count: usize) -> Result<usize, End> {
     }
 }
 
-/// Leaves `mask` turned for the bytes that follow.
+/// Unmasks the bytes, and rotates `mask` for those that follow.
 fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
     let key = u32::from_ne_bytes(*mask);
     let (words, rest) = bytes.as_chunks_mut::<4>();
@@ -380,7 +380,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// Says goodbye.
+    /// Closes the WebSocket in an orderly way.
     pub(super) async fn close(&mut self) {
         let mut writer = self.writer.lock().await;
         let goodbye = head(OpCode::Control(Control::Close), true, 0);

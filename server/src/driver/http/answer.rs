@@ -1,4 +1,4 @@
-//! What goes back: status, headers, body; and the answers that are errors (chapter 08 section 3).
+//! HTTP responses, and the mapping from error codes to them (chapter 08 section 3).
 
 use biplane_wire::ErrorCode;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use crate::core::freeze::REFUSAL;
 const JSON: &str = "application/json";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// HTTP status.
@@ -19,13 +19,14 @@ pub(crate) struct Answer {
     pub(crate) headers: Vec<(&'static str, String)>,
     /// Body.
     pub(crate) body: Vec<u8>,
-    /// No view belongs to it: a ping, a page, or it carries another node's.
+    /// Whether the node omits its view: for a ping, a page, or a response that has another node's
+    /// view.
     pub(crate) viewless: bool,
     /// The connection ends with it.
     pub(crate) closes: bool,
 }
 
-/// What stands in an error's body.
+/// The JSON body of an error.
 #[derive(Serialize, Deserialize)]
 struct ErrorBody {
     id: u32,
@@ -65,7 +66,7 @@ impl Answer {
     pub(crate) fn json(value: &impl Serialize) -> Self {
         match serde_json::to_vec(value) {
             Ok(body) => Self::of(200, JSON, body),
-            // A map whose keys are no texts, which none of our shapes has.
+            // Only a map with non-string keys fails, and no response has one.
             Err(_) => Self::error(ErrorCode::Error),
         }
     }
@@ -144,7 +145,7 @@ impl Answer {
         }
     }
 
-    /// An absent entity.
+    /// The response for a resource that does not exist.
     pub(crate) fn not_found() -> Self {
         Self::failure(404, 404, "not_found", "Resource not found", None)
     }
@@ -232,7 +233,8 @@ const fn rule(code: ErrorCode) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Text for people. Only the number is known here, so what would be filled in is 0 or empty.
+/// Returns an error's message. Only its code is known here, so the message's parameters are 0 or
+/// empty.
 fn reason(code: Option<ErrorCode>, name: &str) -> String {
     use ErrorCode as E;
     let text = match code.unwrap_or(E::Error) {

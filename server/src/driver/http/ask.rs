@@ -1,5 +1,5 @@
-//! From a handler to the node and back: requests of the client protocol go in, payloads or the
-//! answers of errors come out.
+//! Passes an HTTP handler's request to the core in the client protocol, and turns the reply into a
+//! payload or an error response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,13 +34,13 @@ const IDENTIFY_LIMIT: Duration = Duration::from_secs(20);
 /// What came back for one request.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// Success, with what stands behind the result section.
+    /// Success, with the payload after the result section.
     Payload(Vec<u8>),
     /// A status or a result code.
     Code(u32),
-    /// The session is no more.
+    /// The session has ended.
     Evicted(EvictionReason),
-    /// Nothing, within the time there was.
+    /// No reply arrived before the timeout.
     Nothing,
 }
 
@@ -118,8 +118,8 @@ impl Drop for Pending<'_> {
     }
 }
 
-/// Ends a connection without a socket. The box may be full, and a connection that is never closed
-/// would never be freed.
+/// Ends a connection without a socket. The loop's mailbox may be full, and a connection that is
+/// never closed would never be freed.
 pub(super) fn close(events: &Post<ClientEvent>, id: ConnectionId) {
     let (events, closed) = (events.clone(), ClientEvent::Input(id, ClientInput::Closed));
     drop(runtime::spawn(async move { events.send(closed).await }));
@@ -197,7 +197,7 @@ impl Web {
     /// Asks the node a read on behalf of `caller`.
     ///
     /// # Errors
-    /// The answer of the error the node gave, or that it gave none.
+    /// The response for the node's error, or for a missing reply.
     pub(crate) async fn read(
         &self,
         call: &Call,
@@ -266,7 +266,7 @@ impl Web {
         }
     }
 
-    /// Whose credential is this? `Err` holds the error code of the refusal.
+    /// Returns the owner of a credential.
     ///
     /// # Errors
     /// The code, or 58 when there is no answer.
@@ -289,10 +289,10 @@ impl Web {
         answer.unwrap_or(Err(ErrorCode::TransientNotAccepted))
     }
 
-    /// May the caller send there, and which durability has the topic?
+    /// Checks that the caller may send to the topic, and returns its durability.
     ///
     /// # Errors
-    /// 403, 404, or that there is no answer.
+    /// 403, 404, or the response for a missing reply.
     pub(crate) async fn may_send(
         &self,
         caller: &Caller,
@@ -339,7 +339,7 @@ impl Web {
     /// Asks a question whose refusal is an error code.
     ///
     /// # Errors
-    /// The answer of that code, or that there is no answer.
+    /// The response for that code, or for a missing reply.
     pub(crate) async fn ask<T>(
         &self,
         event: impl FnOnce(Sender<Result<T, ErrorCode>>) -> Question,

@@ -10,7 +10,7 @@ use crate::core::audit::logins::PresentedCredential;
 use crate::driver::connection::ClientEvent;
 use crate::driver::queries::question::Question;
 
-/// The right that a route needs, unless the core logs its refusal.
+/// Returns the permission that a route needs, unless the core logs its refusal.
 pub(super) fn right_for(endpoint: Endpoint) -> Option<&'static str> {
     use Endpoint as E;
     Some(match endpoint {
@@ -69,7 +69,7 @@ impl Web {
         self.events.send(ClientEvent::Question(question)).await;
     }
 
-    /// What a refused bearer token is.
+    /// Classifies a refused bearer token for the audit log.
     pub(super) fn shown(&self, token: &str) -> PresentedCredential {
         match self.tokens.genuine(token) {
             Some(own) if own.expires < self.status.now_seconds() => {

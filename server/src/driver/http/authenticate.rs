@@ -15,7 +15,7 @@ use crate::core::{Credential, Input};
 const TOKEN_LENGTH_MAX: usize = 1024;
 
 impl Web {
-    /// Who asks.
+    /// Authenticates the caller of a request.
     ///
     /// # Errors
     /// 401: no token, or none that is valid.

@@ -1,5 +1,5 @@
-//! A request as handlers see it: path parameters, query and body, read with the answers that bad
-//! ones get (chapter 08 section 1).
+//! A request as handlers see it. Parses its path parameters, query and body, and builds the error
+//! responses for invalid ones (chapter 08 section 1).
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -39,11 +39,11 @@ pub(crate) struct Head {
     pub(crate) traceparent: Option<String>,
     /// The identity of the cluster that it is meant for.
     pub(crate) cluster: Option<String>,
-    /// Another node handed it on.
+    /// Whether another node has forwarded the request.
     pub(crate) forwarded: bool,
-    /// It asks whether it may be sent (CORS).
+    /// Whether the request is a CORS preflight.
     pub(crate) preflight: bool,
-    /// The caller asks that to be said for a private network.
+    /// Whether the preflight asks for access to a private network.
     pub(crate) private_network: bool,
     /// The caller.
     pub(crate) peer: SocketAddr,
@@ -51,7 +51,7 @@ pub(crate) struct Head {
     pub(crate) client: SocketAddr,
 }
 
-/// Who asks.
+/// The authenticated sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     /// The user.
@@ -60,7 +60,7 @@ pub(crate) struct Caller {
     pub(crate) freshness: Freshness,
     /// The token is from a login that no current metadata has confirmed.
     pub(crate) is_provisional: bool,
-    /// The credential, as sessions are kept by it.
+    /// The key under which the credential's session is stored.
     pub(crate) key: String,
     /// When the credential ends, seconds.
     pub(crate) expires: Option<u64>,
@@ -157,7 +157,7 @@ impl Head {
     }
 }
 
-/// Text in a path or a query that names something: a number is a number, all else a name.
+/// Parses an identifier in a path or a query. A number is an id, and anything else is a name.
 pub(crate) fn identifier(text: &str) -> Result<Identifier<'_>, Answer> {
     if let Ok(number) = text.parse() {
         return Ok(Identifier::Numeric(number));
@@ -237,7 +237,8 @@ impl Call {
                 serde_json::error::Category::Data => 422,
                 _ => 400,
             };
-            // The status does not tell: a number in place of an enum's word is bad syntax to serde.
+            // Serde's error category does not choose the status: a number in place of an enum's
+            // word is bad syntax to serde.
             let (what, error) = match serde_json::from_slice::<IgnoredAny>(&self.body) {
                 Err(error) => (
                     format!("is not JSON: {}", mismatch::complaint(&error)),

@@ -1,4 +1,4 @@
-//! Pages of other origins: what a browser is told that they may do (chapter 08 section 8).
+//! Cross-origin resource sharing (CORS) for browsers (chapter 08 section 8).
 
 use super::answer::Answer;
 use super::call::Head;

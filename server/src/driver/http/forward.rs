@@ -1,5 +1,5 @@
-//! Who answers: this node, the metadata primary, or the partition's primary (chapter 08
-//! section 6).
+//! Chooses the node that serves a request: this node, the metadata primary, or the partition's
+//! primary (chapter 08 section 6).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -84,7 +84,7 @@ impl Web {
         self.identity.clustered && !self.status.is_primary()
     }
 
-    /// Serves a request that was let in, wherever it belongs.
+    /// Serves an admitted request, on this node or by forwarding it.
     pub(crate) async fn place(
         self: &Arc<Self>,
         route: Route,
@@ -179,7 +179,7 @@ impl Web {
         Answer::empty(307).with("location", location)
     }
 
-    /// Hands a request to another node, at the first address of its host that connects.
+    /// Forwards a request to another node, at the first address of its host that connects.
     pub(super) async fn hand(&self, to: ReplicaId, request: &Handed<'_>) -> Handover {
         let port = self.member(to.0).map_or(0, |member| member.ports.http);
         let Some(peer) = self.roster.iter().find(|it| it.replica == to && port != 0) else {
@@ -212,7 +212,7 @@ impl Web {
                 Some(_) if self.status.is_primary() => {
                     return self.here(route, call, caller).await;
                 }
-                // It became the primary of the view and is not at work yet.
+                // This node is the primary of the view, but does not serve yet.
                 Some(id) if id == self.identity.replica.0 => {}
                 Some(id) => {
                     let leads = || async move { Some(self.status.primary()? == id) };
@@ -230,8 +230,8 @@ impl Web {
     }
 
     /// Asks the other nodes, each once; `own` is what this node said. A node that hangs would keep
-    /// the request, so the partition's primary comes first, and then the metadata primary, where
-    /// partitions gather.
+    /// the request, so the partition's primary comes first, and then the metadata primary, which
+    /// normally leads the partitions too.
     async fn to_partition(
         &self,
         route: Route,

@@ -1,4 +1,4 @@
-//! What each route does: read what was sent, ask the node, show what it answered.
+//! The route handlers. Each parses its request, asks the core, and formats the reply.
 
 mod backup;
 mod messages;
@@ -25,7 +25,7 @@ use crate::core::export::Query;
 use crate::driver::threads::bulk;
 use biplane_wire::ErrorCode;
 
-/// Either way an answer; an error leaves early.
+/// A handler's response. An error response is `Err`, so that `?` returns it early.
 pub(crate) type Served = Result<Answer, Answer>;
 
 impl Web {
@@ -151,7 +151,7 @@ impl Web {
 /// Decodes a payload of the node.
 ///
 /// # Errors
-/// The answer of error 1: the node said something we do not understand.
+/// The response for error 1, if the payload cannot be decoded.
 fn decode<'a, T: Codec<'a>>(payload: &'a [u8]) -> Result<T, Answer> {
     T::decode_exact(payload).map_err(|_| Answer::error(ErrorCode::Error))
 }

@@ -36,7 +36,7 @@ struct Header {
     crit: Option<IgnoredAny>,
 }
 
-/// What selects an entry.
+/// The claims that select a trusted issuer.
 #[derive(Deserialize)]
 struct Addressing {
     iss: String,

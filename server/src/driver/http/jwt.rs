@@ -27,7 +27,7 @@ const NEVER_SECONDS: u64 = 1_000_000_000;
 /// Longest token that is parsed, in bytes.
 const TOKEN_LENGTH_MAX: usize = 8192;
 
-/// The hash below the signature.
+/// The hash function of the signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Algorithm {
     Hs256,
@@ -138,9 +138,9 @@ struct Claims {
 /// A token that was issued here, or on a node with the same key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verified {
-    /// Its id.
+    /// The token's id.
     pub(crate) jti: String,
-    /// Whose it is.
+    /// The claims that identify the token's user.
     pub(crate) issued: Issued,
     /// When it ends, in seconds.
     pub(crate) expires: u64,
@@ -226,7 +226,7 @@ impl Tokens {
     ) -> Option<(String, u64)> {
         let life = match self.life {
             Expiry::After(life) => life.as_secs(),
-            // The default of a default: validation refuses it.
+            // Validation refuses `ServerDefault` for this setting.
             Expiry::Never | Expiry::ServerDefault => NEVER_SECONDS,
         };
         let claims = Claims {
@@ -341,7 +341,7 @@ impl Claims {
     }
 }
 
-/// By which the listener keeps the session of a token.
+/// Returns the key under which the listener stores a token's session.
 pub(super) fn session_key(jti: &str) -> String {
     format!("jwt:{jti}")
 }

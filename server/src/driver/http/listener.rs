@@ -1,5 +1,5 @@
-//! Sockets: connections are accepted, speak HTTP/1.1 or HTTP/2, and every request on them is led
-//! through the steps of the interface.
+//! The HTTP listener. It accepts HTTP/1.1 and HTTP/2 connections, and routes, authenticates and
+//! serves their requests.
 
 mod streams;
 
@@ -31,8 +31,8 @@ use crate::driver::os::runtime::{self, TcpListener, TcpStream};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);
-/// How much of a refused request is read, so that the answer is not lost with the connection: a
-/// socket that is closed with bytes unread takes back what it has sent.
+/// How much of a refused request is read, so that the answer is not lost with the connection:
+/// closing a socket with unread bytes resets the connection.
 const REFUSED_READ: u64 = 64 << 20;
 /// How long that may take.
 const REFUSED_LIMIT: Duration = Duration::from_secs(2);
@@ -79,7 +79,7 @@ impl HttpListener {
         running
     }
 
-    /// Lets go of idle connections and takes no more.
+    /// Closes idle connections and stops accepting.
     pub(crate) fn shut_down(&self) {
         drop(self.context.shut_down());
     }
@@ -195,7 +195,7 @@ async fn http2<T: Transport>(stream: T, on: Arc<Connection>, context: Arc<HttpCo
     }
 }
 
-/// One request to its answer.
+/// Handles one request and returns its response.
 async fn handle<T: Transport>(on: Arc<Connection>, mut conn: Conn<T>) -> Conn<T> {
     let web = &on.web;
     on.client.record_activity();
@@ -429,7 +429,7 @@ fn without_auto_commit(query: &str) -> String {
         .join("&")
 }
 
-/// A request that is let in.
+/// An admitted request.
 struct Admitted {
     route: Route,
     parameters: Vec<String>,
@@ -442,7 +442,7 @@ impl Web {
         metrics.enabled.then_some(metrics.endpoint.as_str())
     }
 
-    /// Finds the route and who asks, before the body is read.
+    /// Finds the route and authenticates the caller, before the body is read.
     async fn admit(&self, head: &Head) -> Result<Admitted, Answer> {
         if let Some(answer) = self.config.cors.preflight(head) {
             return Err(answer);
@@ -472,7 +472,7 @@ impl Web {
         })
     }
 
-    /// Serves a request that was let in.
+    /// Serves an admitted request.
     async fn finish(self: &Arc<Self>, admitted: Admitted, head: Head, body: Vec<u8>) -> Answer {
         let (route, parameters) = (admitted.route, admitted.parameters);
         let call = Call {
@@ -500,7 +500,7 @@ impl Web {
         }
     }
 
-    /// Says which view an answer belongs to, where that is said.
+    /// Adds the node's view to a response that should have one.
     fn with_view(&self, answer: Answer) -> Answer {
         if answer.viewless || !answer.is_success() {
             return answer;

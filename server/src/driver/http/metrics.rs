@@ -25,7 +25,7 @@ const SHARD: &str = "shard=\"0\"";
 struct Page(String);
 
 impl Page {
-    /// Says what the samples that follow are.
+    /// Writes the header of a metric family.
     fn family(&mut self, name: &str, kind: &str, help: &str) {
         let _ = writeln!(self.0, "# HELP {name} {help}.\n# TYPE {name} {kind}");
     }
@@ -53,7 +53,8 @@ impl Page {
         self.sample(&format!("{name}_count"), labels, until);
     }
 
-    /// A family with a sample for each row of labels and value. Its name tells a counter.
+    /// A family with a sample for each row of labels and value. The name decides whether it is a
+    /// counter.
     fn series<V: Display>(
         &mut self,
         name: &str,

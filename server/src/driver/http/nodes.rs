@@ -1,8 +1,8 @@
-//! What lets a tool work through any one node: where the other nodes are, how to recognise them,
-//! and a way to them for a caller that cannot reach them itself.
+//! The routes by which a tool works through any one node: they list and identify the other nodes,
+//! and relay or tunnel to those that the caller cannot reach.
 //!
-//! Neither way lends the caller a right. A relayed request carries the caller's token, and through
-//! a tunnel the caller logs in as any TCP client does.
+//! Neither a relay nor a tunnel gives the caller a permission. A relayed request carries the
+//! caller's token, and through a tunnel the caller logs in as any TCP client does.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl ClientPort {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct NodeList {
     pub(crate) cluster: String,
-    /// Unlike the name, no other cluster has it.
+    /// The cluster's identity. Unlike the name, it is unique.
     pub(crate) identity: Option<String>,
     /// The replica id of the node that answers.
     pub(crate) node: u8,
@@ -199,7 +199,7 @@ impl Web {
         }
     }
 
-    /// Hands a read to another node, for one hop.
+    /// Relays a read to another node, for one hop.
     pub(super) async fn relay(&self, call: &Call, caller: &Caller) -> Served {
         let member = self.named_member(call.parameter(0))?;
         let Some(target) = relay_target(&call.head) else {

@@ -1,8 +1,8 @@
-//! Requests to the HTTP listeners of other nodes: one request a connection, the whole answer or a
-//! reason, and the certainty whether anything was sent (chapter 08 section 6.2).
+//! The HTTP client for requests to other nodes. Each connection carries one request, and a failure
+//! says whether anything was sent (chapter 08 section 6.2).
 //!
-//! It speaks to nodes of the same roster only and needs nothing of what general clients have:
-//! redirections, pools, lookups. `httparse` reads the answer's head.
+//! It speaks to nodes of the same roster only and so needs no redirects, connection pools or name
+//! lookups. `httparse` reads the answer's head.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::driver::threads::bulk;
 
 /// How long an answer may take.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(35);
-/// How long a connection may take to come about.
+/// How long a connection may take to be established.
 const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// Largest answer, its head included. The largest message must fit in base64, since a forwarded
 /// poll with auto-commit has already moved the offset past it.
@@ -76,7 +76,7 @@ impl<'a> Handed<'a> {
     }
 }
 
-/// What became of it.
+/// The outcome of a request to another node.
 #[derive(Debug)]
 pub(crate) enum Handover {
     /// The other node's answer, with the headers that are forwarded.
@@ -103,7 +103,7 @@ pub(crate) enum Opening {
     Ping(Duration),
 }
 
-/// The way to the other nodes.
+/// The HTTP client for other nodes.
 pub(crate) struct Peers {
     tls: Option<TlsConnector>,
     /// Largest answer, its head included.
@@ -152,7 +152,7 @@ impl Peers {
         (host, server_name.unwrap_or(address.ip().into()))
     }
 
-    /// Hands a request to the listener at `address`.
+    /// Sends a request to the listener at `address`.
     pub(crate) async fn hand(&self, address: SocketAddr, request: &Handed<'_>) -> Handover {
         self.hand_by_name(address, None, Opening::Request, request)
             .await
@@ -313,7 +313,8 @@ async fn read_answer(stream: &mut (impl AsyncRead + Unpin), max: usize) -> Optio
     let mut bytes = Vec::new();
     let mut chunk = vec![0; 16 * 1024];
     loop {
-        // An error is a TLS peer that just closes the socket; what is complete is complete.
+        // An error is a TLS peer that just closes the socket, which does not invalidate a complete
+        // response.
         let count = stream.read(&mut chunk).await.unwrap_or(0);
         bytes.extend_from_slice(&chunk[..count]);
         let ended = count == 0;
@@ -350,7 +351,7 @@ fn parse(mut bytes: &[u8], ended: bool) -> Parsed {
         if !(100..200).contains(&response.code.unwrap_or(0)) {
             return body_of(&response, rest, ended);
         }
-        // It only says that the answer will follow.
+        // This is an interim response, and the final one follows.
         bytes = rest;
     }
 }

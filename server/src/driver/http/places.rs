@@ -1,4 +1,5 @@
-//! Places for requests in progress, of which no user, and no user's lasting requests, can take all.
+//! Limits the requests in progress, so that neither one user nor one user's long-running requests
+//! can take all capacity.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The table of routes (chapter 08 section 4): which method and path is what, and who serves it.
+//! The table of routes (chapter 08 section 4): the endpoint of each method and path, and the node
+//! that serves it.
 
 use percent_encoding::percent_decode_str;
 use trillium_http::Method;
@@ -99,7 +100,8 @@ pub(crate) enum Endpoint {
 }
 
 impl Endpoint {
-    /// Whether it tells of the node itself, which operators need most when its metadata is old.
+    /// Whether the endpoint describes the node itself, which operators need most when its metadata
+    /// is old.
     pub(crate) fn is_diagnostic(self) -> bool {
         use Endpoint::{ClusterMetadata, Metrics, Snapshot, Stats, Status, StatusGroups};
         matches!(
@@ -117,7 +119,7 @@ pub(crate) struct Route {
     pub(crate) method: Method,
     /// The pattern.
     pub(crate) path: &'static str,
-    /// What it is.
+    /// The endpoint.
     pub(crate) endpoint: Endpoint,
     /// Who serves it.
     pub(crate) served_by: ServedBy,
@@ -278,16 +280,16 @@ const ROUTES: &[Route] = &[
     ),
 ];
 
-/// Where a request leads.
+/// The result of looking up a route.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// Here, with these parameters.
+    /// The route, with its path parameters.
     Route(Route, Vec<String>),
-    /// The path is known, the method is not; these are.
+    /// The path exists, but only for these other methods.
     OtherMethods(String),
     /// A parameter is no text.
     BadParameter,
-    /// Nowhere.
+    /// No route has this path.
     Nothing,
 }
 

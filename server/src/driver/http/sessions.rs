@@ -1,9 +1,9 @@
 //! Sessions of credentials that write (chapter 08 section 2.4): each has one connection without a
 //! socket, and on it one session in the replicated client table.
 //!
-//! Requests of a session are numbered from 1, and no number is used for two requests. Numbers and
-//! the order of submission go together: a partition takes a number below the last one it saw for a
-//! repetition, so both happen under one lock.
+//! Requests of a session are numbered from 1, and no number is used for two requests. A request is
+//! numbered and submitted under one lock, because a partition treats a number below the last one as
+//! a retry.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -29,7 +29,8 @@ use crate::driver::os::runtime::{self, Receiver, Sender, bounded};
 
 /// Partition writes in flight of one session.
 const SESSION_WRITES_MAX: usize = 32;
-/// Answers that may lie in a session's box: more than it can have in flight.
+/// The capacity of a session's reply channel, which exceeds the requests that it can have in
+/// flight.
 const OUTBOX_CAPACITY: usize = 64;
 /// How long a registration may take.
 const REGISTER_LIMIT: Duration = Duration::from_secs(30);
@@ -203,7 +204,7 @@ impl Open {
     }
 }
 
-/// Hands answers to those who wait for them, until the connection ends.
+/// Passes each reply to its waiting request, until the connection ends.
 async fn distribute(replies: Receiver<HttpReply>, waiting: Arc<Waiting>) {
     while let Ok(reply) = replies.recv().await {
         match ask::read_reply(reply.frame) {

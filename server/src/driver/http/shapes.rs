@@ -510,7 +510,7 @@ pub(crate) struct StatsJson<'a> {
     total_disk_space: Size,
 }
 
-/// JSON has no word for what is not a number.
+/// JSON cannot represent NaN or infinity.
 fn finite(number: f32) -> f32 {
     if number.is_finite() { number } else { 0.0 }
 }

@@ -1,5 +1,6 @@
-//! Writes: metadata one at a time for each credential and repeated until their outcome is known,
-//! partition writes side by side within two caps (chapter 08 sections 2.4 and 3.3).
+//! Submits HTTP writes. Metadata writes run one at a time for each credential, and are retried
+//! until their outcome is known. Partition writes run concurrently, within a limit for each session
+//! and one for the node (chapter 08 sections 2.4 and 3.3).
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -85,8 +86,8 @@ fn preconditions(call: &Call, kind: Kind) -> Result<Preconditions, Answer> {
 }
 
 impl Web {
-    /// A metadata write to its end. It goes on when the caller hangs up: a request in the log
-    /// cannot be called back, and its number must not be used again.
+    /// Runs a metadata write to completion. It goes on when the caller hangs up: a request in the
+    /// log cannot be withdrawn, and its number must not be used again.
     ///
     /// # Errors
     /// The answer of the error.

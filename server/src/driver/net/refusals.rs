@@ -1,4 +1,4 @@
-//! Counts of frames that were not believed, by the rule they broke (chapter 01 section 5).
+//! Counts of frames that were rejected, by the rule they broke (chapter 01 section 5).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -130,7 +130,7 @@ impl Writer {
         }
     }
 
-    /// Says goodbye where the transport has a word for it.
+    /// Closes the stream, with a close notification if the transport has one.
     pub(crate) async fn close(&mut self) -> io::Result<()> {
         match self {
             Self::Plain(_) => Ok(()),

@@ -120,7 +120,7 @@ pub(crate) fn pinned_to(file: &Path) -> Result<rustls::ClientConfig, TlsError> {
     Ok(trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS))
 }
 
-/// A tool's client, which trusts the authorities of this machine.
+/// A tool's client, which trusts the certificate authorities of this machine.
 pub(crate) fn trusting_the_system() -> rustls::ClientConfig {
     let bundle = trust::Bundle::of(rustls_native_certs::load_native_certs().certs);
     trust::Trust::Listed(bundle).client(rustls::DEFAULT_VERSIONS)
@@ -156,7 +156,7 @@ fn read_chain(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'stat
 }
 
 fn read_key(key: &'static str, path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    // The error of the parser could quote what it stumbled over, so it is not passed on.
+    // The error of the parser could quote the private key, so it is not passed on.
     let private = PrivateKeyDer::from_pem_slice(&read(key, path)?)
         .map_err(|_| invalid(key, path, "holds no private key in PEM form"))?;
     // The later check of the pair would blame the certificate for this.

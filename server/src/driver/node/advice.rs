@@ -1,5 +1,5 @@
-//! What an operator does when a node does not start, or stops by itself: the end of the last line
-//! of such a process.
+//! Advice for the operator of a node that fails to start or halts. It ends the last line that the
+//! process prints.
 
 use std::io::{self, ErrorKind};
 
@@ -246,7 +246,7 @@ pub(crate) fn of_logging(error: &LoggingError) -> &'static str {
     }
 }
 
-/// The end of a metadata plane that cannot go on: why, in a sentence, and what to do.
+/// Returns why the metadata plane has halted, and what the operator should do.
 pub(crate) fn metadata_halt(reason: &HaltReason) -> (String, &'static str) {
     use biplane_vsr::HaltReason as ReplicaHalt;
     match reason {

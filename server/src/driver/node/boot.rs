@@ -1,6 +1,6 @@
-//! From settings to a node that listens: folder, planes, disk threads, sockets, in this order. The
-//! replica listener opens last, since until then a dialer is better refused (chapter 02 section
-//! 2.1).
+//! Starts a node: opens the data folder, the planes, the disk threads and the sockets, in this
+//! order. The replica listener opens last, so that peers are refused until the node can serve them
+//! (chapter 02 section 2.1).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -78,7 +78,7 @@ pub struct StopHandle {
 }
 
 impl StopHandle {
-    /// Asks once; more often does no harm.
+    /// Asks the node to stop. Further calls have no effect.
     pub fn stop(&self) {
         self.stop.post(Input::Stop);
     }
@@ -280,7 +280,7 @@ impl Node {
             node.listen_http(&mut config, web)?;
         }
         Self::write_current(&config, &settings.variables, &runtime_folder)?;
-        // Last, so that a taken port does not use up an order.
+        // This comes last, so that a port in use does not consume an operator command.
         files.run(boot::begin_run)?;
         Ok((node, StopHandle { stop: worker_post }))
     }

@@ -1,8 +1,8 @@
-//! What the machine and this process look like, and the archive that an operator asks for when
-//! something is wrong (chapter 07 section 8: GetStats, GetSnapshot).
+//! Collects statistics of the machine and the process, and the diagnostic archive (chapter 07
+//! section 8: GetStats, GetSnapshot).
 //!
-//! Looking at processes and packing files takes long, so a thread of its own does it. It serves
-//! one question at a time; of archives only one is made at a time, and who asks meanwhile is told.
+//! Scanning processes and packing files is slow, so a dedicated thread serves one request at a
+//! time. A request for an archive is refused while another archive is being made.
 
 mod archive;
 mod facts;

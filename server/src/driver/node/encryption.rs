@@ -54,7 +54,7 @@ pub(crate) const ADVICE: &str = "set encryption.enabled and encryption.key (IGGY
 const DOES_NOT_DECRYPT: &str =
     "does not decrypt the stored messages: they have another key, or are not encrypted";
 
-/// Keys that nothing in the data folder speaks against.
+/// Encryption keys that are consistent with the data folder.
 pub(crate) struct Encryption {
     cipher: Arc<Watched>,
     evidence: Evidence,
@@ -106,7 +106,7 @@ impl Encryption {
         SharedCipher::new(self.cipher.clone())
     }
 
-    /// Goes on judging the key while the node runs, and asks it to stop if the key is wrong.
+    /// Keeps checking the key while the node runs, and asks it to stop if the key is wrong.
     pub(crate) fn watch(
         self,
         folder: &DataFolder,

@@ -1,8 +1,8 @@
 //! Password hashing on threads of its own.
 //!
-//! Argon2id is slow and hungry on purpose. One login must not stop the node's loop, and a thousand
-//! logins must not take a thousand times its memory: the work goes through a bounded queue to a few
-//! threads.
+//! Argon2id is slow and memory-intensive on purpose. One login must not stop the node's loop, and a
+//! thousand logins must not take a thousand times its memory: the work goes through a bounded queue
+//! to a few threads.
 
 use std::io;
 use std::thread;
@@ -16,8 +16,8 @@ use crate::core::{Input, Job, JobResult};
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::platform;
 
-/// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: who
-/// does not fit is told at once to come again.
+/// Jobs that may wait. A right password waits behind all the wrong ones, so the queue is short: a
+/// job that does not fit is refused at once, and its client retries.
 pub(crate) const QUEUE_CAPACITY: usize = 256;
 /// Hashes in each [`PERIOD`] that a thread computes at the priority of the node. At a low one,
 /// other programs on a busy machine would starve every login.

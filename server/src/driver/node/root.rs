@@ -30,11 +30,11 @@ pub enum RootError {
     /// A variable has a length that no login can have.
     #[error("{variable} must have {low} to {high} bytes")]
     Length {
-        /// Which one.
+        /// The variable's name.
         variable: &'static str,
-        /// Fewest.
+        /// The minimum length.
         low: usize,
-        /// Most.
+        /// The maximum length.
         high: usize,
     },
     /// The first boot of a cluster needs credentials.
@@ -65,7 +65,7 @@ pub enum RootError {
 }
 
 impl RootError {
-    /// What an operator does about it; of a file that cannot be used, why that is.
+    /// Returns advice for the operator, or the cause if the file cannot be used.
     pub(crate) fn advice(&self) -> Result<&'static str, &io::Error> {
         match self {
             Self::Half | Self::Length { .. } | Self::Missing => Ok(
@@ -196,7 +196,7 @@ fn read(path: &Path) -> Result<Option<RootUser>, RootError> {
     }
 }
 
-/// Written aside, synced and renamed: a crash leaves no half a root user.
+/// Writes a temporary file, syncs it and renames it, so that a crash leaves no partial file.
 fn write(path: &Path, root: &RootUser) -> Result<(), RootError> {
     let failed = |source| RootError::File {
         path: path.to_owned(),

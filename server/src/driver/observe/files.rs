@@ -52,7 +52,7 @@ pub struct LogFiles {
 }
 
 impl LogFiles {
-    /// What the section says, below the data folder; `None` when files are off.
+    /// Reads the settings from the configuration. Returns `None` if log files are off.
     pub fn of(section: &Logging, data: &Path) -> Option<Self> {
         section.file_enabled.then(|| Self {
             data: data.to_owned(),

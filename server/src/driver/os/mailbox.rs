@@ -1,7 +1,8 @@
-//! How other tasks and threads reach the node's loop: typed boxes, and one bell for all of them.
+//! How other tasks and threads reach the node's loop: typed channels (mailboxes), and one wake-up
+//! signal, the [`Bell`], for all of them.
 //!
-//! The loop takes from every box without waiting and sleeps on the bell alone, so a wake-up costs
-//! one atomic swap however many boxes there are.
+//! The loop takes from every mailbox without waiting and sleeps on the bell alone, so a wake-up
+//! costs one atomic swap however many mailboxes there are.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(crate) struct Bell {
 }
 
 impl Bell {
-    /// Something is in a box.
+    /// Wakes the task, because a mailbox has a new item.
     pub(crate) fn ring(&self) {
         if !self.rung.swap(true, Ordering::AcqRel) {
             self.waker.wake();
@@ -43,7 +44,7 @@ impl Bell {
     }
 }
 
-/// The sending end of a box.
+/// The sending end of a mailbox.
 pub(crate) struct Post<T> {
     sender: Sender<T>,
     bell: Arc<Bell>,
@@ -79,7 +80,7 @@ impl<T> Post<T> {
         sent
     }
 
-    /// Never waits; for boxes without a limit. False when the loop is gone.
+    /// Never waits; for mailboxes without a limit. False when the loop is gone.
     pub(crate) fn post(&self, item: T) -> bool {
         let sent = self.sender.try_send(item).is_ok();
         self.bell.ring();
@@ -100,7 +101,8 @@ impl<T> Post<T> {
     }
 }
 
-/// The next item. Most boxes are empty, which costs less to see than to be told.
+/// Takes the next item. It first checks for an empty mailbox, which is common and cheaper than a
+/// failed receive.
 #[inline]
 pub(crate) fn take<T>(items: &Receiver<T>) -> Option<T> {
     if items.is_empty() {
@@ -110,12 +112,12 @@ pub(crate) fn take<T>(items: &Receiver<T>) -> Option<T> {
     }
 }
 
-/// A box for at most `capacity` items.
+/// Creates a mailbox for at most `capacity` items.
 pub(crate) fn bounded<T>(capacity: usize, bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
     with_bell(runtime::bounded(capacity), bell)
 }
 
-/// A box without a limit, for answers to work the node itself asked for.
+/// Creates a mailbox without a limit, for answers to work the node itself asked for.
 pub(crate) fn unbounded<T>(bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
     with_bell(runtime::unbounded(), bell)
 }

@@ -9,7 +9,7 @@ use biplane_wire::{Command, Message};
 
 use crate::driver::net::refusals::RefusalCounts;
 
-/// Counts of what is not counted of a single peer.
+/// The counters that belong to no single peer.
 #[derive(Debug, Default)]
 pub(crate) struct MeshCounters {
     /// Connections closed for a framing violation.
@@ -66,7 +66,7 @@ fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// One more.
+/// Increments a counter.
 pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
@@ -152,7 +152,7 @@ pub(crate) struct FlowReport {
 }
 
 impl Flow {
-    /// One more frame.
+    /// Counts a frame.
     pub(super) fn record(&self, message: &Message) {
         let kind = Traffic::of(message.command()) as usize;
         self.frames[kind].fetch_add(1, Ordering::Relaxed);
@@ -177,7 +177,7 @@ impl Flow {
     }
 }
 
-/// What is counted of one peer, over all links there were to it.
+/// The counters of one peer, summed over all its links.
 #[derive(Debug, Default)]
 pub(crate) struct LinkCounters {
     /// Frames for it that were dropped because no connection was up.
@@ -186,7 +186,7 @@ pub(crate) struct LinkCounters {
     pub(super) dropped_queue_full: AtomicU64,
     /// Frames queued or being written when the link was lost.
     pub(super) lost_with_link: AtomicU64,
-    /// Frames of it that are of another cluster or of no member.
+    /// Frames from the peer that name another cluster or an unknown replica.
     pub(super) foreign: AtomicU64,
     /// Client requests it sent, which no replica does.
     pub(super) routed_requests: AtomicU64,

@@ -100,7 +100,7 @@ pub(super) async fn keep_dialed(target: Peer, shared: Arc<Shared>) {
             };
             last = Some(attempt);
             let pause = pace.after(attempt);
-            // Downwards, so that the period stays the longest pause.
+            // The jitter only shortens the pause, so that the period stays its upper bound.
             let spread = u64::try_from(pause.as_millis() / 4).unwrap_or(u64::MAX);
             pause - Duration::from_millis(chance.up_to(spread.max(1)).min(spread))
         };
@@ -136,7 +136,8 @@ async fn dial_once(target: &Peer, last: Option<Attempt>, shared: &Arc<Shared>) -
             let started = Instant::now();
             let deframer = Deframer::new(shared.config.message_size_max)
                 .with_recycler(Arc::clone(&shared.config.frames) as _);
-            // To its end even when the mesh closes: what is queued is still to be written.
+            // The link runs to its end even if the mesh closes, so that the queued frames are
+            // written.
             link::run(connected, stream, deframer, Arc::clone(shared)).await;
             Some(Attempt::Linked(started.elapsed()))
         }

@@ -23,7 +23,7 @@ const DRAIN_SIZE: usize = 1024;
 
 /// A connection whose peer may be registered.
 pub(super) struct Connected {
-    /// The proof.
+    /// The result of the successful handshake.
     pub(super) established: Established,
     /// What the peer sends next.
     pub(super) reader: Reader,
@@ -58,7 +58,7 @@ pub(super) enum HandshakeError {
     /// A health check or a port scan: the caller hung up without a sign of being a replica.
     #[error("the caller closed the connection before a handshake")]
     Probe,
-    /// The budget ran out.
+    /// The handshake has used up its time budget.
     #[error("the handshake timed out")]
     TimedOut,
     /// TLS is off here.
@@ -116,8 +116,8 @@ impl HandshakeError {
         }
     }
 
-    /// True when the peer was there and the two do not fit; false when the network or a peer that
-    /// is busy may be to blame.
+    /// True when the peer was there and the two nodes are incompatible; false when the network or a
+    /// peer that is busy may be to blame.
     pub(super) fn is_refusal(&self) -> bool {
         !matches!(
             self,

@@ -1,4 +1,4 @@
-//! The accepting side: a bound number of handshakes at once, each in its own task.
+//! The accepting side: a bounded number of handshakes at once, each in its own task.
 //!
 //! The peer is not authenticated yet, so nothing that it does may cost more than a little: a small
 //! task, 256 bytes, one of the slots for the handshake's budget, and now and then a log line. Part
@@ -49,7 +49,7 @@ impl Slots {
         } else {
             self.max * 3 / 4
         };
-        // Only the accept loop takes, so the number can but fall in between.
+        // Only the accept loop takes, so the number can only fall in between.
         if self.taken.load(Ordering::Relaxed) >= limit {
             return None;
         }

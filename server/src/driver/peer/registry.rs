@@ -164,7 +164,7 @@ impl Registry {
                 return Registration::Kept;
             }
             old.close();
-            // No peer reads what is queued, and its tasks shall not wait for that.
+            // No peer reads what is queued, and its tasks must not wait for that.
             let _ = old.socket.shutdown(Shutdown::Both);
             replaced = true;
         }
@@ -295,7 +295,7 @@ mod tests {
 
     fn register(registry: &Registry, proven: bool) -> Option<(Arc<Link>, bool)> {
         match registry.register(PEER, 4, socket().0, proven) {
-            // The queue stays open without its receiver being held here.
+            // The queue stays open although its receiver is not kept here.
             Registration::New {
                 link,
                 queue,

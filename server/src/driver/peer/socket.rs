@@ -1,9 +1,9 @@
-//! Options of replica sockets: how they are bound, and how a dead one is found out.
+//! Options of replica sockets: how they are bound, and how a dead one is detected.
 //!
-//! TCP gives a connection to a host that vanished a quarter of an hour, and one on which nothing is
-//! sent for ever. Between two backups nothing may be sent for hours. So the kernel is asked to
-//! probe silent connections, and to give up on bytes that stay unacknowledged. No program at the
-//! other end sees any of it.
+//! By default, TCP notices a vanished host only after a quarter of an hour, and never on an idle
+//! connection. Between two backups nothing may be sent for hours. So the kernel is asked to probe
+//! silent connections, and to give up on bytes that stay unacknowledged. No program at the other
+//! end sees any of it.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -37,7 +37,7 @@ pub(crate) struct NodeReport {
     pub(crate) links: Vec<LinkReport>,
     /// What the links counted, by name.
     pub(crate) counters: Vec<(&'static str, u64)>,
-    /// Checksums that did not hold, by what they protect (chapter 01 section 7).
+    /// Checksums that were invalid, by what they protect (chapter 01 section 7).
     pub(crate) seal_failures: Vec<(&'static str, u64)>,
     /// Client frames that were not taken, by the rule they broke.
     pub(crate) refused: Vec<(&'static str, u64)>,
@@ -78,7 +78,7 @@ impl Usage {
         };
         let mut topics = planes.topic_page(&query, traffic)?;
         let mut consumers = stalls.add_to(planes.consumer_page(&query)?);
-        // No figure is better than an old one: the other nodes have the right one.
+        // An outdated figure is omitted, since the other nodes report the right one.
         consumers.rows.retain(|row| !row.is_doubtful);
         let greatest = consumers.rows.first().map(|it| it.lag);
         let lag_max = greatest.or((consumers.matched == 0).then_some(0));

@@ -37,7 +37,7 @@ pub(crate) enum OwnedIdentifier {
 }
 
 impl OwnedIdentifier {
-    /// Borrowed; `None` when the name is no name.
+    /// Borrowed; `None` if the name is invalid.
     pub(crate) fn get(&self) -> Option<Identifier<'_>> {
         match self {
             Self::Numeric(id) => Some(Identifier::Numeric(*id)),
@@ -83,7 +83,7 @@ pub(crate) enum Question {
         detail: String,
         audit_result: AuditResult,
     },
-    /// Who is this?
+    /// Asks which user a credential belongs to.
     Identify {
         /// The credential.
         credential: Credential,
@@ -98,7 +98,7 @@ pub(crate) enum Question {
     UnknownLogins(Account, OwnedIdentifier, Sender<Result<usize, ErrorCode>>),
     /// Ends a client's session. For those who may manage servers.
     Evict(Account, Evictee, Sender<Result<(), ErrorCode>>),
-    /// An operator's order; the answer is why that has no effect, if it has none.
+    /// An operator command; the answer is why that has no effect, if it has none.
     Steer(
         Requester,
         Steering,
@@ -129,7 +129,7 @@ pub(crate) enum Question {
         /// Where the answer goes.
         answer: Sender<Result<Durability, ErrorCode>>,
     },
-    /// What does the node look like? For those who may read servers.
+    /// Asks for the node's status report, which needs the permission `read_servers`.
     Report {
         /// The user; `None` asks for no permission.
         account: Option<Account>,

@@ -13,7 +13,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 struct Reading {
     micros: u64,
     at: Instant,
-    /// When the loop last offered one, and from when on it is believed.
+    /// When the loop last offered one, and from when on it is trusted.
     offered: Instant,
     believed_from: Instant,
 }

@@ -57,7 +57,7 @@ use sync_meter::{SyncMeter, SyncTimes};
 const HANDLES_PER_SYNC: usize = 8;
 const SYNCS_MAX: usize = 32;
 /// With this many requests waiting, the loop is the bottleneck. It counts as such for some ticks,
-/// since a crowd also arrives in small groups.
+/// since a burst of requests also arrives in small groups.
 const CROWD_REQUESTS: usize = 12;
 const CROWD_TICKS: u64 = ticks_from_millis(500);
 /// A busy loop hands this many small writes to the threads at once.
@@ -417,7 +417,7 @@ impl DiskView for FileView {
     }
 }
 
-/// An operating system error in the words of the journal crate.
+/// Converts an operating system error to the journal crate's error type.
 fn disk_error(verb: DiskVerb, path: &DiskPath, error: &io::Error) -> DiskError {
     let kind = match error.kind() {
         io::ErrorKind::NotFound => DiskErrorKind::NotFound,

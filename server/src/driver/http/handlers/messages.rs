@@ -59,7 +59,7 @@ struct HeaderJson {
 #[serde(untagged)]
 enum UserHeadersJson<'a> {
     Read(Vec<UserHeaderJson<'a>>),
-    /// Bytes that are no headers, encrypted by the producer perhaps.
+    /// Bytes that do not decode as headers, perhaps because the producer has encrypted them.
     Raw(String),
 }
 
@@ -226,7 +226,8 @@ impl Web {
     pub(super) async fn poll(&self, call: &Call, caller: &Caller) -> Served {
         let named = call.head.query_value("consumer_id");
         let (poll, wanted) = poll_query(call, named.as_deref())?;
-        // First: a context that is older than its messages is refused later, a newer one is not.
+        // The context is read before the messages, because a later request is refused if its
+        // context is too old, but not if it is too new.
         let context = self
             .contexts(call.topic()?, poll.partition.0)
             .await
@@ -279,7 +280,7 @@ impl Web {
             "none" => Some(true),
             _ => None,
         })?;
-        // Who may not send learns that first, whatever they would have sent.
+        // The permission is checked first, so that its error does not depend on the body.
         let durability = self.may_send(caller, stream, topic).await?;
         bulk::leave_loop_for(call.body.len()).await;
         let body: SendBody = call.json()?;

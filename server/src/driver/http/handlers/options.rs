@@ -1,5 +1,5 @@
-//! Options in request bodies: wherever they stand, as a block for the node, and which of them a
-//! refusal is about. The node alone decides what it takes, and answers with a number.
+//! Collects the options in a request body into a TLV block for the core, and explains a refusal.
+//! Only the core decides which options are valid, and it returns just an error code.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -134,7 +134,7 @@ pub(super) enum Purpose<'a> {
 pub(super) struct OptionValues(pub(super) BTreeMap<String, OptionValue>);
 
 impl OptionValues {
-    /// Adds the options that stand beside `options` in a topic's creation, unless it has them too.
+    /// Adds the options that appear beside `options` in a topic's creation, unless it has them too.
     pub(super) fn adopt_misplaced(&mut self, call: &Call) -> Result<(), Answer> {
         let Misplaced(misplaced) = call.json()?;
         for (key, value) in misplaced {

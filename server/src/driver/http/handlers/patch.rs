@@ -52,7 +52,7 @@ impl<'de> Deserialize<'de> for Patch {
     }
 }
 
-/// A derived one would let a repeated key pass.
+/// A derived implementation would accept duplicate keys.
 impl<'de> Visitor<'de> for Patch {
     type Value = Self;
 
@@ -66,7 +66,7 @@ impl<'de> Visitor<'de> for Patch {
                 self.reset
                     .extend(members.next_value::<Option<Vec<_>>>()?.unwrap_or_default());
             } else if key == "options" {
-                // Where an update of 0.11 has them.
+                // A 0.11 update has its options in a nested object.
                 let nested: Option<OptionValues> = members.next_value()?;
                 for (key, value) in nested.unwrap_or_default().0 {
                     self.set_once(key, value)?;

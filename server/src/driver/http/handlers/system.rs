@@ -158,7 +158,7 @@ impl Web {
         }
     }
 
-    /// Gives the order, and tells how far it has come.
+    /// Runs a freeze command, and reports its progress.
     pub(super) async fn freeze(&self, call: &Call, caller: &Caller, steering: Steering) -> Served {
         self.steer(call, caller, steering).await?;
         let account = None;

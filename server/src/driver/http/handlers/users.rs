@@ -174,7 +174,7 @@ impl Web {
         let shown = PresentedCredential::of(&credential);
         let is_renewal = matches!(credential, Credential::Issued(_));
         let owner = match self.identify(credential).await {
-            // A renewal has no password that a later check could hold against current metadata.
+            // A renewal has no password that a later check could compare with current metadata.
             Ok(owner) if is_renewal && owner.freshness != Freshness::Current => {
                 return Err(Answer::no_answer());
             }

@@ -52,7 +52,7 @@ impl AsyncRead for Counted {
 pub(super) struct Patient<T> {
     /// Shared, so that the listener can still answer when the HTTP library has given up.
     stream: Arc<Mutex<T>>,
-    /// In a lock that is never taken: it makes the timer one that threads may share.
+    /// The lock is never taken. It only makes the timer `Sync`.
     timer: Option<Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>>,
 }
 
@@ -72,7 +72,7 @@ impl<T> Patient<T> {
         }
     }
 
-    /// Passes a result on; a pending one only for so long.
+    /// Returns the result, or an error once it has been pending for too long.
     fn within<R>(
         &mut self,
         context: &mut Context<'_>,

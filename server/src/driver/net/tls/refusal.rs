@@ -1,7 +1,7 @@
-//! Why a TLS handshake came to nothing, in words an operator can act on.
+//! Why a TLS handshake failed, in words an operator can act on.
 //!
-//! A peer that refuses often says nothing at all: the original server closes the connection without
-//! the alert. So the end of the stream is a refusal here, and the text names what may be behind it.
+//! A peer that refuses often says nothing at all: Apache Iggy closes the connection without the
+//! alert. So the end of the stream is a refusal here, and the text names what may be behind it.
 
 use std::io;
 
@@ -72,7 +72,7 @@ impl From<io::Error> for TlsRefusal {
 impl From<TlsLibraryError> for TlsRefusal {
     fn from(error: TlsLibraryError) -> Self {
         match error {
-            // Bytes that are no TLS record at all. A peer that is only strange fails later.
+            // The bytes are not a TLS record. A peer that speaks TLS incorrectly fails later.
             TlsLibraryError::InvalidMessage(
                 rustls::InvalidMessage::InvalidContentType
                 | rustls::InvalidMessage::UnknownProtocolVersion

@@ -1,4 +1,4 @@
-//! Which replica certificates stand in the way of a node's restart, for `biplane may-stop`.
+//! Which replica certificates would prevent a node's restart, for `biplane may-stop`.
 //!
 //! A link outlives the certificate that it began with, so a ready cluster proves nothing.
 

@@ -7,7 +7,7 @@ use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 use crate::core::HostFacts;
 use crate::driver::os::platform::Memory;
 
-/// Keeps what figures over time are counted from.
+/// Keeps the earlier samples from which CPU usage is computed.
 #[derive(Debug)]
 pub(super) struct Host {
     system: System,

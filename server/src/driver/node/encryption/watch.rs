@@ -244,7 +244,7 @@ impl Watch {
         }
     }
 
-    /// The end of a node whose key is wrong.
+    /// Returns how the node ends if its key is wrong.
     pub(crate) fn refusal(&self) -> Option<NodeEnd> {
         self.0.is_wrong.load(SeqCst).then(|| NodeEnd::Halted {
             reason: format!("{SECTION}key {DOES_NOT_DECRYPT}"),

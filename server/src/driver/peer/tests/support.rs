@@ -21,13 +21,13 @@ use crate::driver::os::runtime::{self, Receiver};
 
 pub(super) const S1: &str = "0123456789abcdef0123456789abcdef";
 pub(super) const S2: &str = "fedcba9876543210fedcba9876543210";
-/// How long anything may take that is to happen.
+/// The timeout for an expected event.
 pub(super) const LIMIT: Duration = Duration::from_secs(60);
 /// A timer of this length outlasts [`LIMIT`], so it cannot be the cause of what a test sees.
 pub(super) const NEVER: Duration = Duration::from_secs(3_600);
 /// The time that a handshake may take in a test that waits for its end.
 pub(super) const BUDGET: Duration = Duration::from_secs(2);
-/// How long something is watched that is not to happen.
+/// How long a test watches for an event that must not happen.
 pub(super) const WHILE: Duration = Duration::from_millis(300);
 
 pub(super) fn identity(replica: u8) -> Identity {
@@ -150,8 +150,8 @@ impl Running {
         }
     }
 
-    /// The place of `peer` is free, a moment after the node was told that its link is down. Who
-    /// dials before that is turned away, and dials again.
+    /// The place of `peer` is free, a moment after the node was told that its link is down. A peer
+    /// that dials before that is turned away, and dials again.
     pub(super) fn wait_free(&self, peer: u8) {
         let start = Instant::now();
         while self.mesh.shared.registry.is_linked(ReplicaId(peer)) {
@@ -256,7 +256,7 @@ pub(super) fn query_from(replica: u8, is_answer: bool) -> Message {
     Message::sealed(header, &[])
 }
 
-/// A socket that speaks for itself.
+/// A plain socket on which a test writes arbitrary bytes.
 pub(super) struct Raw {
     pub(super) socket: TcpStream,
 }

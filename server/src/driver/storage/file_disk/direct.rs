@@ -1,4 +1,4 @@
-//! Large writes and reads around the page cache.
+//! Direct I/O: large writes and reads that bypass the page cache.
 //!
 //! What a backup syncs at once, or a state transfer spools, is rarely read. Copied into the page
 //! cache, each of its pages must be found, backed by the host when it was never used, tracked,
@@ -7,7 +7,7 @@
 //!
 //! A block that the write shares with what is before it is written again with it, so that after a
 //! loss of power no block is missing in front of one that is there; the operating system writes
-//! what it has of that block first. The bytes behind the last whole block take the usual way.
+//! what it has of that block first. The bytes after the last whole block go through the page cache.
 //!
 //! The page cache takes a burst faster than most disks, so unsynced flushes use it.
 //!
@@ -43,7 +43,7 @@ pub(super) struct Direct {
 }
 
 impl Direct {
-    /// Whether a write of `len` bytes should go this way.
+    /// Whether a write of `len` bytes should use direct I/O.
     pub(super) fn is_worth(&self, len: usize) -> bool {
         len >= WORTH && !self.is_refused
     }
@@ -53,7 +53,7 @@ impl Direct {
         self.memory = Vec::new();
     }
 
-    /// Whether a read of `len` bytes from `offset` should go this way.
+    /// Whether a read of `len` bytes from `offset` should use direct I/O.
     pub(super) fn is_worth_reading(&self, file: &File, offset: u64, len: usize) -> bool {
         self.is_worth(len)
             && offset.is_multiple_of(BLOCK as u64)
@@ -134,7 +134,7 @@ impl Direct {
         }
     }
 
-    /// An error that says that this cannot be done at all is none of the write.
+    /// Distinguishes a file system that does not support direct I/O from a failed write.
     fn refuse(&mut self, error: io::Error) -> io::Result<()> {
         match error.kind() {
             io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported => {

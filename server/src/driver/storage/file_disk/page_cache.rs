@@ -30,7 +30,7 @@ mod tests {
     fn bytes_that_were_just_written_are_there() {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(&[7; 3 * 4096 + 5]).expect("written");
-        // Where it does not tell, nothing is wrong.
+        // The test passes where the operating system does not report this.
         if let Some(all) = has_all(&file, 0, 3 * 4096 + 5) {
             assert!(all);
             assert_eq!(has_all(&file, 4096, 100), Some(true));

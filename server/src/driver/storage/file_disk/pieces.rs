@@ -1,5 +1,5 @@
-//! Reading a little at a time, so that a sync does not stand behind a whole read in the disk's
-//! queue. It stands there several times.
+//! Splits a read into pieces, so that a sync does not wait behind the whole read. A sync passes
+//! through the disk's queue several times.
 
 use std::io;
 use std::time::{Duration, Instant};

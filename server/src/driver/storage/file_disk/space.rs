@@ -264,7 +264,7 @@ impl SpaceWatch {
         self.is_full.store(true, Ordering::Relaxed);
         self.written_max.store(0, Ordering::Relaxed);
         if let Some(failures) = &self.failures {
-            // One that waits says the same.
+            // If the channel is full, a notification is already pending.
             let _ = failures.try_send(());
         }
     }

@@ -1,8 +1,8 @@
 //! How long the disk takes to make things durable: a histogram for each kind of file, and the
 //! totals from which the core estimates the disk's rate.
 //!
-//! Measured is the call alone, not the time a request waited for its thread: a slow disk and a
-//! busy one are two things to look for.
+//! Only the system call is timed, and not the wait for a thread, so that an operator can tell a
+//! slow disk from a busy one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ pub(crate) enum Synced {
 }
 
 impl Synced {
-    /// All kinds, in the order they are told.
+    /// All kinds, in the order they are reported.
     const ALL: [Self; 3] = [Self::Redo, Self::Metadata, Self::Partition];
 
     /// Whose files a queue is about.

@@ -1,4 +1,4 @@
-//! The file-backed disk keeps the promises of the seam.
+//! Tests that the file-backed disk keeps the promises of the disk interface.
 
 use std::cell::RefCell;
 use std::sync::Arc;
