@@ -168,7 +168,8 @@ impl Core {
     }
 
     fn dispatch(&mut self, wall_micros: u64, input: Input, out: &mut Vec<Output>) {
-        (self.own_micros, self.wall_micros) = (wall_micros, self.agreement.time(wall_micros));
+        self.own_micros = wall_micros;
+        self.wall_micros = self.agreement.time(wall_micros);
         self.metadata.set_wall_clock(self.wall_micros);
         self.shards.set_wall_clock(self.wall_micros);
         let known_outputs = out.len();

@@ -79,7 +79,8 @@ impl DiskSpace {
     }
 
     fn on_counted(&mut self, tick: u64, bytes: u64) {
-        (self.reserved, self.counted) = (bytes, (tick, bytes));
+        self.reserved = bytes;
+        self.counted = (tick, bytes);
     }
 
     pub(super) fn check_invariants(&self, now: u64) {

@@ -76,7 +76,8 @@ impl Core {
         let task = match export.query {
             Query::Metadata => {
                 // The exported snapshot has an empty client table.
-                let (op, table) = (metadata.commit_min(), TableImage::default());
+                let op = metadata.commit_min();
+                let table = TableImage::default();
                 let payload = encode_snapshot(self.wall_micros, op, metadata.state(), &table);
                 return answer(Ok(Reply::Metadata(payload)));
             }

@@ -177,10 +177,8 @@ impl Core {
             core.step(wall_micros, Input::Recovered(recovery.run(disk)), out);
         }
         // The planes assume that a link is up until they are told otherwise.
-        let (own, count) = (
-            core.policy.identity.replica,
-            core.policy.identity.replica_count(),
-        );
+        let own = core.policy.identity.replica;
+        let count = core.policy.identity.replica_count();
         for peer in (0..count).map(ReplicaId).filter(|peer| *peer != own) {
             core.step(wall_micros, Input::Link(peer, false), out);
         }

@@ -153,7 +153,8 @@ impl Setup {
         setup.reported_settings.previous_keys = host.other_keys.previous.clone();
         setup.other_keys = host.other_keys;
         setup.root_password = host.root_password.map(|it| Password(it.into()));
-        let (options, safety) = (&mut setup.partition_options, config.safety());
+        let options = &mut setup.partition_options;
+        let safety = config.safety();
         setup.policy.is_encrypted = host.cipher.is_some();
         options.cipher = host.cipher;
         options.page_cache_id = host.page_cache_id;
@@ -219,7 +220,8 @@ impl Setup {
 
 /// Returns the configuration keys that a node reports. A node warns if a peer's limits differ.
 fn reported_keys(config: &Config) -> Settings {
-    let (metadata, partition) = (&config.metadata, &config.partition);
+    let metadata = &config.metadata;
+    let partition = &config.partition;
     let limits = [
         (
             "message_bus.max_message_size",
@@ -305,7 +307,8 @@ fn metadata_config(
 }
 
 fn partition_config(config: &Config, identity: &Identity, seed: u64) -> partition::Config {
-    let (section, cluster) = (&config.partition, &config.cluster);
+    let section = &config.partition;
+    let cluster = &config.cluster;
     partition::Config {
         cluster: identity.cluster,
         replica: identity.replica,

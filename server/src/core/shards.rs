@@ -294,7 +294,8 @@ impl Shards {
     /// Routes the outputs of a shard that is not lent: to the group commit, to other shards, or to
     /// `out`.
     fn route_outputs(&mut self, index: usize, out: &mut Vec<Output>) {
-        let (count, slot) = (self.slots.len(), &mut self.slots[index]);
+        let count = self.slots.len();
+        let slot = &mut self.slots[index];
         if let Some(shard) = &slot.shard {
             let before = std::mem::replace(&mut slot.memory_use, shard.memory_use());
             self.memory_use = self.memory_use.minus(before).plus(slot.memory_use);

@@ -105,7 +105,8 @@ impl Stop {
         let is_first = self.phase == Phase::Running;
         if is_first {
             info!("stopping");
-            (self.phase, self.began) = (Phase::Choosing, tick);
+            self.phase = Phase::Choosing;
+            self.began = tick;
         }
         is_first
     }
@@ -201,7 +202,8 @@ impl Stop {
                     }
                     warn!("not all messages were written and synced within the shutdown timeout");
                 }
-                (self.phase, self.has_unsaved) = (Phase::Stopped, !is_flushed);
+                self.phase = Phase::Stopped;
+                self.has_unsaved = !is_flushed;
                 let is_clean = is_flushed && (self.started_clean || self.has_opened_all(planes));
                 Progress::Stopped { is_clean }
             }

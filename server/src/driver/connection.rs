@@ -325,7 +325,8 @@ async fn accept(
             admitted.socket.traffic(),
             door.tls.is_some(),
         );
-        let (door, state) = (door.clone(), Arc::clone(&state));
+        let door = door.clone();
+        let state = Arc::clone(&state);
         let listening = listening.clone();
         drop(seat.spawn(run(id, admitted, door, listening, Arc::clone(&seat), state)));
     }

@@ -54,7 +54,8 @@ fn obstacle(
     metadata: &MetadataPlane,
     command: Steering,
 ) -> Option<&'static str> {
-    let (replica, peers) = (metadata.replica(), &agreement.peers);
+    let replica = metadata.replica();
+    let peers = &agreement.peers;
     match command {
         Steering::Drain if replica.config().replica_count == 1 => {
             Some("a single node has no peer to lead in its place")
@@ -96,7 +97,8 @@ pub(super) fn run(
         return false;
     }
     let may_change_freeze = may_change_freeze(agreement);
-    let (view, freezing) = (metadata.view(), &mut agreement.freezing);
+    let view = metadata.view();
+    let freezing = &mut agreement.freezing;
     match command {
         Steering::Freeze => freezing.freeze(view, now.micros, now.tick),
         Steering::Thaw if may_change_freeze => freezing.thaw(view, now.tick),

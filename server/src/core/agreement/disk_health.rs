@@ -91,7 +91,8 @@ impl DiskHealth {
 
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
         if let Some(queue) = self.queues.get_mut(&done.queue) {
-            (queue.outstanding, queue.since) = (queue.outstanding.saturating_sub(1), now);
+            queue.outstanding = queue.outstanding.saturating_sub(1);
+            queue.since = now;
         }
         if let (TEST_WRITE_QUEUE, TestWrite::Running(since)) = (done.queue, self.test_write) {
             self.test_write = match done.result {

@@ -171,7 +171,8 @@ impl ClusterHistory {
         features: &mut Features,
         metadata: &MetadataPlane,
     ) {
-        let (replica, record) = (metadata.replica(), features.record());
+        let replica = metadata.replica();
+        let record = features.record();
         let quorum = Quorums::new(replica.config().replica_count).view_change;
         let before = self.history().id;
         if metadata.is_empty() {

@@ -168,11 +168,13 @@ impl Leadership {
         // A stopping node asks once. Any other leaving node asks again in every report interval.
         let begins_stop = causes.is_stopping && !std::mem::replace(&mut self.is_stopping, true);
         if !self.is_leaving {
-            (self.asking_since, self.successor, self.next_round) = (None, None, 0);
+            self.asking_since = None;
+            self.successor = None;
+            self.next_round = 0;
         } else if begins_stop || !self.is_stopping && now >= self.next_round {
             self.round += 1;
-            (self.asking_since, self.next_round) =
-                (Some(now), now + interval.max(ANSWER_TICKS + 1));
+            self.asking_since = Some(now);
+            self.next_round = now + interval.max(ANSWER_TICKS + 1);
         }
     }
 
@@ -196,7 +198,8 @@ impl Leadership {
             .filter(|it| rank(it).is_some() && (!is_late || has_answered(it)));
         let best = candidates.min_by_key(|it| rank(it));
         if best.is_none_or(|it| has_answered(&it)) {
-            (self.successor, self.asking_since) = (best.map(|it| it.id), None);
+            self.successor = best.map(|it| it.id);
+            self.asking_since = None;
         }
     }
 
@@ -209,7 +212,8 @@ impl Leadership {
         now: u64,
     ) -> Lead {
         let config = metadata.replica().config();
-        let (interval, primary) = (config.timers.beat(), metadata.primary());
+        let interval = config.timers.beat();
+        let primary = metadata.primary();
         self.record_causes(causes, metadata, interval, now);
         self.choose_successor(peers, primary, now);
         if self.is_stopping {

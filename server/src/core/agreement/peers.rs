@@ -280,7 +280,9 @@ impl Peers {
     pub(super) fn on_link(&mut self, id: ReplicaId, is_linked: bool, now: u64) {
         if let Some(peer) = self.all.iter_mut().find(|it| it.id == id) {
             // The other end may now be another process, of another release and with other data.
-            (peer.is_linked, peer.kind, peer.due) = (is_linked, PeerKind::Unknown, 0);
+            peer.is_linked = is_linked;
+            peer.kind = PeerKind::Unknown;
+            peer.due = 0;
             peer.state = PeerState::Blocked;
             peer.is_fresh &= is_linked;
             peer.unreported_since = Some(now);
@@ -335,15 +337,19 @@ impl Peers {
                 let unlinked = roster.filter(is_unlinked).collect();
                 peer.clock_and_links
                     .hear_status(report.clock, unlinked, now.tick);
-                (peer.report, peer.is_fresh) = (Some(report), true);
-                (peer.unreported_since, peer.foreign_report) = (None, None);
+                peer.report = Some(report);
+                peer.is_fresh = true;
+                peer.unreported_since = None;
+                peer.foreign_report = None;
                 PeerKind::Reporting
             }
             ReplicaFrame::StateTransferTarget(it) => match self.query.read(config, it.header()) {
                 None => return false,
                 Some(answer) if answer.takes_reports => PeerKind::Reporting,
                 Some(answer) => {
-                    (peer.report, peer.foreign_report, peer.is_fresh) = (None, None, false);
+                    peer.report = None;
+                    peer.foreign_report = None;
+                    peer.is_fresh = false;
                     PeerKind::Older {
                         has_data: answer.commit_max.0 > 0,
                     }

@@ -106,7 +106,8 @@ impl Core {
         done: &DiskCompletion,
         out: &mut Vec<Output>,
     ) {
-        let (it, now) = (&mut self.agreement, self.tick);
+        let it = &mut self.agreement;
+        let now = self.tick;
         it.disk_health.on_completion(done, now);
         it.incarnations.on_completion(done, now);
         it.features.on_completion(done, now);
@@ -222,8 +223,10 @@ impl Core {
     /// Compares this node's settings with the peers'. An amnesic metadata replica may count only
     /// the answers of peers whose settings match, so this tells it which those are.
     fn update_settings(&mut self, out: &mut Vec<Output>) {
-        let (metadata, it) = (&mut self.metadata, &mut self.agreement);
-        let (peers, own) = (&it.peers, &mut it.condition);
+        let metadata = &mut self.metadata;
+        let it = &mut self.agreement;
+        let peers = &it.peers;
+        let own = &mut it.condition;
         if let Some(trust) = it
             .settings
             .compare(peers, own, &it.history, metadata, self.tick, out)
@@ -238,7 +241,8 @@ impl Core {
     /// Decides whether this node may encrypt, and which earlier keys are still needed to decrypt
     /// stored messages.
     fn update_keys(&mut self, now: Moment, out: &mut Vec<Output>) {
-        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let config = self.metadata.replica().config();
+        let it = &mut self.agreement;
         it.settings.update_keys(
             &mut it.peers,
             &it.features,
@@ -261,7 +265,8 @@ impl Core {
     /// Gives the shards a new history id. Halts the node if its metadata contradicts the cluster's,
     /// or if its folder is an old copy that must be recovered from the peers.
     fn update_history(&mut self, now: Moment, out: &mut Vec<Output>) {
-        let (replica, it) = (self.metadata.replica(), &mut self.agreement);
+        let replica = self.metadata.replica();
+        let it = &mut self.agreement;
         self.work
             .extend(it.history.take_history_change().map(Work::Shard));
         if let Some(conflict) = it.history.conflict(&it.peers, replica, self.tick)
@@ -269,7 +274,8 @@ impl Core {
         {
             self.stop.halt(Halt::Conflict(conflict), out);
         }
-        let (peers, own) = (&mut it.peers, &mut it.condition);
+        let peers = &mut it.peers;
+        let own = &mut it.condition;
         match it
             .history
             .check_folder_age(peers, own, &it.features, replica, now, out)
@@ -284,7 +290,8 @@ impl Core {
 
     /// Advances a freeze. While the node refuses clients, no read may keep waiting for messages.
     fn update_freeze(&mut self, out: &mut Vec<Output>) {
-        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let config = self.metadata.replica().config();
+        let it = &mut self.agreement;
         let has_feature = it.has_feature(Feature::Freezes);
         it.freezing
             .update(&mut it.peers, has_feature, config, self.tick, out);
@@ -301,7 +308,8 @@ impl Core {
     }
 
     fn update_disk_health(&mut self, out: &mut Vec<Output>) {
-        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let config = self.metadata.replica().config();
+        let it = &mut self.agreement;
         let pace = self.backlog.pace();
         it.disk_health
             .update(&it.peers, &mut it.condition, pace, config, self.tick, out);
@@ -328,14 +336,17 @@ impl Core {
     /// leaving. The partitions learn the decision with their next tick, or at once when the node
     /// stops.
     fn update_leadership(&mut self) {
-        let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
+        let metadata = &mut self.metadata;
+        let it = &mut self.agreement;
+        let now = self.tick;
         let causes = LeaveCauses {
             is_stopping: self.stop.is_stopping(),
             is_disk_full: self.is_disk_full,
             is_stalled: it.condition.is_stalled,
             has_key_mismatch: it.settings.has_key_mismatch(),
         };
-        let (leadership, has_opened) = (&mut it.leadership, self.monitor.has_opened_groups());
+        let leadership = &mut it.leadership;
+        let has_opened = self.monitor.has_opened_groups();
         leadership.update(
             causes,
             has_opened,
@@ -363,7 +374,8 @@ impl Core {
         let it = &mut self.agreement;
         // Readiness is unknown while its check waits for a lent shard.
         let is_ready = (!self.is_health_check_due).then(|| self.monitor.is_ready());
-        let (metadata, threshold) = (&self.metadata, self.policy.vouches_above);
+        let metadata = &self.metadata;
+        let threshold = self.policy.vouches_above;
         it.condition.vouches = it
             .heartbeats
             .update(&it.peers, metadata, threshold, is_ready, self.tick);
@@ -386,8 +398,10 @@ impl Core {
 
     /// Stores and reports the highest view of any partition, and adopts a higher one from a peer.
     fn share_view_floor(&mut self, out: &mut Vec<Output>) {
-        let (known, it) = (self.metadata.highest_partition_view(), &mut self.agreement);
-        let (peers, own) = (&it.peers, &mut it.condition);
+        let known = self.metadata.highest_partition_view();
+        let it = &mut self.agreement;
+        let peers = &it.peers;
+        let own = &mut it.condition;
         if let Some(view) = it
             .incarnations
             .share_view_floor(known, peers, own, self.tick, out)
@@ -398,7 +412,8 @@ impl Core {
 
     /// Completes this node's report with the state of its links, and sends it where it is due.
     fn send_reports(&mut self, now: Moment, out: &mut Vec<Output>) {
-        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let config = self.metadata.replica().config();
+        let it = &mut self.agreement;
         it.condition.waits = self.network.waits(self.tick);
         it.peers
             .set_outbound_links(self.network.outbound_links(self.tick));
@@ -407,7 +422,8 @@ impl Core {
 
     /// Sends the barriers that are due, and tells the shards which revision each link has reached.
     pub(in crate::core) fn exchange_barriers(&mut self, out: &mut Vec<Output>) {
-        let (config, it) = (self.metadata.replica().config(), &mut self.agreement);
+        let config = self.metadata.replica().config();
+        let it = &mut self.agreement;
         for change in it
             .incarnations
             .exchange_barriers(&mut it.peers, config, self.tick, out)
@@ -422,7 +438,9 @@ impl Core {
         if self.stop.is_stopping() {
             return;
         }
-        let (metadata, it, now) = (&mut self.metadata, &mut self.agreement, self.tick);
+        let metadata = &mut self.metadata;
+        let it = &mut self.agreement;
+        let now = self.tick;
         let audit = &mut self.monitor.audit;
         let removal = it.settings.advance_root_reset(
             &mut it.condition,
@@ -480,7 +498,8 @@ impl Core {
             tick: self.tick,
             micros: self.wall_micros,
         };
-        let (metadata, it) = (&mut self.metadata, &mut self.agreement);
+        let metadata = &mut self.metadata;
+        let it = &mut self.agreement;
         if commands::run(it, metadata, command, now, &mut self.metadata_out) {
             self.update_agreement(out);
         }

@@ -179,7 +179,8 @@ impl SharedSettings {
             return false;
         };
         metadata.adopt_root(root);
-        let (root, settings) = (metadata.first_root(), peers.settings_mut());
+        let root = metadata.first_root();
+        let settings = peers.settings_mut();
         settings.root_name.clone_from(&root.username);
         settings.root_hash.clone_from(&root.password_hash);
         true

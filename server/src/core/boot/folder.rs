@@ -97,7 +97,8 @@ pub(crate) fn read(folder: &dyn Folder, name: &str) -> Result<Option<String>, Fi
 
 /// Creates or replaces a marker atomically.
 pub(super) fn write(folder: &mut dyn Folder, name: &str, text: &str) -> Result<(), FileError> {
-    let (path, data) = (path(name), vec![Chunk::from(text.as_bytes().to_vec())]);
+    let path = path(name);
+    let data = vec![Chunk::from(text.as_bytes().to_vec())];
     execute(folder, DiskOp::Replace { path, data })
 }
 

@@ -198,7 +198,8 @@ impl Clients {
                 _ => {}
             }
         }
-        let (info, mut bound) = (request.info, session.bound);
+        let info = request.info;
+        let mut bound = session.bound;
         let is_login = info.header.operation() == Operation::Register;
         // The version is checked first, because other versions use the checksum field differently.
         if (is_login || is_bind(&info.header))
@@ -253,7 +254,8 @@ impl Clients {
     }
 
     fn serve_v12(&mut self, step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
-        let (info, header) = (request.info, &request.info.header);
+        let info = request.info;
+        let header = &request.info.header;
         let is_known =
             step.metadata.commit_min().0 >= bound.epoch && !step.metadata.is_recovering();
         // A lagging node still answers these, so that clients stay connected and find other nodes.

@@ -344,7 +344,8 @@ impl ConsumerGroups {
     /// A mistaken logout only costs a rebalance. It names the epoch, so it cannot end a later
     /// login.
     fn end_lost_members(&mut self, step: &mut Step<'_>) {
-        let (metadata, now) = (step.metadata, step.tick);
+        let metadata = step.metadata;
+        let now = step.tick;
         let heartbeat = step.policy.heartbeat_ticks;
         // The check interval is subtracted, or the logout could come later than 1.2 intervals.
         let timeout = (heartbeat + heartbeat / 5)

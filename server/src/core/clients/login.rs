@@ -240,7 +240,8 @@ impl Logins {
 
     /// Starts a read index round. `wait` resumes once the metadata is current, or at a timeout.
     pub(super) fn await_read_index(&mut self, step: &mut Step<'_>, wait: ReadIndexWait) {
-        let (round, deadline) = (step.metadata.next_round(), step.tick + FRESHNESS_TICKS);
+        let round = step.metadata.next_round();
+        let deadline = step.tick + FRESHNESS_TICKS;
         self.read_index_waits.push_back((round, deadline, wait));
         step.work.push_back(Work::ReadIndex);
     }
@@ -344,7 +345,8 @@ pub(super) fn check_version(
 ) -> bool {
     let is_login = info.header.operation() == Operation::Register;
     let is_new = client.protocol >= FIRST_V12;
-    let (mut older_peer, old) = (None, ProtocolVersion::CURRENT);
+    let mut older_peer = None;
+    let old = ProtocolVersion::CURRENT;
     let gate = step.agreement.feature_gate(Feature::ClientProtocol12);
     let served = match (step.sessions.bound(info.connection), gate) {
         // A session fixes the protocol of its connection.
@@ -538,11 +540,13 @@ pub(super) fn on_logged_out(
     epoch: u64,
     outcome: LogoutOutcome,
 ) {
-    let (header, mut position) = (&info.header, step.reply_position(info));
+    let header = &info.header;
+    let mut position = step.reply_position(info);
     let frame = match outcome {
         LogoutOutcome::LoggedOut { commit } => {
             session_links::unlink(step, reads, info.connection);
-            (position.op, position.commit) = (epoch, commit.max(position.commit));
+            position.op = epoch;
+            position.commit = commit.max(position.commit);
             reply::success(header, header.client(), position, &[])
         }
         LogoutOutcome::Transient(code) => {

@@ -61,7 +61,8 @@ pub(super) fn read(
     {
         step.ask_shard(request, Question::Stats(groups));
     } else {
-        let (info, frame) = (request.info, request.frame.clone());
+        let info = request.info;
+        let frame = request.frame.clone();
         let mut body = read_body(step, groups, request, code, bound)?;
         if is_v12 {
             // The body is built in the 0.11 format, and converted here.
@@ -106,12 +107,14 @@ fn read_body(
     code: ClientCode,
     bound: Bound,
 ) -> Result<Vec<u8>, ErrorCode> {
-    let (state, user) = (step.metadata.state(), bound.user.id);
+    let state = step.metadata.state();
+    let user = bound.user.id;
     let stats = match request.shard_answer {
         Some(Answer::Stats(stats)) => stats,
         _ => BTreeMap::new(),
     };
-    let (local, body) = (LocalStatistics(&stats), request.frame.body());
+    let local = LocalStatistics(&stats);
+    let body = request.frame.body();
     let malformed = |_| ErrorCode::InvalidCommand;
     match code {
         ClientCode::GetClusterMetadata => Ok(system::cluster_metadata(step, &request.info)),

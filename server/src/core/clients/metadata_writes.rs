@@ -93,7 +93,8 @@ fn check_and_submit(
         step.reject(&info, operation, ErrorCode::TransientNotAccepted);
         return Ok(());
     }
-    let (state, body) = (step.metadata.state(), request.frame.body());
+    let state = step.metadata.state();
+    let body = request.frame.body();
     let converted = match info.protocol {
         Protocol::V11 => Ok(None),
         _ if !is_patch => options::creation(operation, body, step.policy.identity.replica_count()),
@@ -212,7 +213,8 @@ fn preconditions(info: &RequestInfo) -> Option<Preconditions> {
 /// Rewrites `DeleteSegments` to `TruncatePartition`. The number of segments becomes an offset here,
 /// because only a partition replica knows its segments.
 fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) -> Served {
-    let (info, operation) = (request.info, Operation::TruncatePartition);
+    let info = request.info;
+    let operation = Operation::TruncatePartition;
     let Ok(wanted) = DeleteSegments::decode(request.frame.body()) else {
         step.refuse(&info, ErrorCode::InvalidCommand);
         return Ok(());

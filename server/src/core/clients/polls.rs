@@ -171,7 +171,8 @@ pub(super) fn route(
     request: Request,
     bound: Bound,
 ) -> Served {
-    let (info, applied) = (request.info, step.metadata.commit_min());
+    let info = request.info;
+    let applied = step.metadata.commit_min();
     if applied < step.sessions.watermark(info.connection) {
         step.queue_until_metadata(request);
         return Ok(());

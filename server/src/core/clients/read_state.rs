@@ -189,9 +189,11 @@ impl PartialReply {
     pub(super) fn begin(&mut self, target: &Target, served: Result<Context, u32>) {
         let mut entry = FetchEntry::default();
         entry.partition = target.partition;
-        (entry.status, entry.context) = (served.err().unwrap_or(0), served.unwrap_or_default());
+        entry.status = served.err().unwrap_or(0);
+        entry.context = served.unwrap_or_default();
         if let (Ok(_), Some(Ok(found))) = (served, target.found) {
-            (entry.next_offset, entry.current_offset) = (found.start, found.end.saturating_sub(1));
+            entry.next_offset = found.start;
+            entry.current_offset = found.end.saturating_sub(1);
         }
         self.entries.push(entry);
     }
@@ -205,7 +207,8 @@ impl PartialReply {
             && let Ok(head) = PolledMessages::decode(head.as_bytes())
         {
             let bytes = polled.body_len - PolledMessages::HEAD_SIZE;
-            (entry.current_offset, entry.messages_count) = (head.current_offset, polled.count);
+            entry.current_offset = head.current_offset;
+            entry.messages_count = polled.count;
             entry.next_offset = polled.last_offset.map_or(entry.next_offset, |it| it + 1);
             entry.records_len = u32::try_from(bytes).expect("a reply is far below 4 GiB");
             (self.count, self.bytes) = (self.count + polled.count, self.bytes + bytes);

@@ -55,7 +55,9 @@ pub(super) fn find_session(step: &Step<'_>, wanted: &BindSession<'_>) -> Option<
     let users = step.metadata.state().users().by_id();
     let keys = ClientId(any & !USER_BITS)..=ClientId(any | USER_BITS);
     step.metadata.sessions(keys).find_map(|it| {
-        let (user, client, epoch) = (account_of(users.get(&it.user_id)?), it.client, it.epoch);
+        let user = account_of(users.get(&it.user_id)?);
+        let client = it.client;
+        let epoch = it.epoch;
         // `wanted.session` is the session's epoch, or 0 for any.
         let fits = key_of(user) == client && [0, epoch].contains(&wanted.session);
         fits.then_some(Bound::new(user, client, epoch))
@@ -122,7 +124,8 @@ pub(super) fn force_reconnect(step: &mut Step<'_>, reads: &mut WaitingReads, id:
 /// of client heartbeats. An open link renews the lease, unless the client is a member and the node
 /// is configured to evict silent members.
 pub(super) fn check_leases(step: &mut Step<'_>) {
-    let (metadata, now) = (step.metadata, step.tick);
+    let metadata = step.metadata;
+    let now = step.tick;
     if !metadata.replica().is_primary() || metadata.is_cut_off() || metadata.is_recovering() {
         return step.sessions.set_leases(BTreeMap::new());
     }

@@ -30,8 +30,10 @@ pub(super) fn convert_records(
     request: &[u8],
     payload: Vec<u8>,
 ) -> Result<Vec<u8>, DecodeError> {
-    let (mut bytes, cursor) = (Vec::new(), &mut Cursor::new(&payload));
-    let (out, identity) = (&mut bytes, &policy.identity);
+    let mut bytes = Vec::new();
+    let cursor = &mut Cursor::new(&payload);
+    let out = &mut bytes;
+    let identity = &policy.identity;
     // Most lists have no count, and an empty payload means "not found".
     while cursor.remaining() > 0 {
         match code {

@@ -94,7 +94,8 @@ impl WaitingReads {
         request: &Request,
         bound: Bound,
     ) -> Served {
-        let (info, id) = (request.info, request.info.connection);
+        let info = request.info;
+        let id = request.info.connection;
         let ReadRequest {
             named,
             mut demand,
@@ -198,7 +199,8 @@ impl WaitingReads {
     /// Keeps a read until it is due, and lets its connection go on.
     fn wait(&mut self, step: &mut Step<'_>, mut read: Box<Read>) {
         let number = read.number;
-        (read.phase, read.info.blocks_connection) = (Phase::Waiting, false);
+        read.phase = Phase::Waiting;
+        read.info.blocks_connection = false;
         step.sessions.proceed(read.info.connection);
         if !read.targets.hidden.is_empty() {
             self.with_hidden_targets.insert(number);
@@ -255,7 +257,8 @@ impl WaitingReads {
     ) -> Option<RequestInfo> {
         let read = self.all.remove(&number);
         let mut read = read.expect("an ended read gives its turn up");
-        (read.phase, read.info.blocks_connection) = (Phase::Polling, true);
+        read.phase = Phase::Polling;
+        read.info.blocks_connection = true;
         let has_session = read.info.protocol == Protocol::V12 && !step.metadata.is_recovering();
         if has_session && !is_session_alive(step, read.bound) {
             self.forget(step, &read);
@@ -290,7 +293,8 @@ impl WaitingReads {
         groups: &mut ConsumerGroups,
         mut read: Box<Read>,
     ) {
-        let (demand, id) = (read.demand, read.info.connection);
+        let demand = read.demand;
+        let id = read.info.connection;
         // The connection is closed, so a poll might store an offset for messages that no client
         // receives.
         if step.sessions.get(id).is_none() {
@@ -449,7 +453,8 @@ fn check_target(
     read: &Read,
     index: usize,
 ) -> Result<(resolve::Target, Terms, Context), u32> {
-    let (bound, asked) = (read.bound, &read.targets.all[index]);
+    let bound = read.bound;
+    let asked = &read.targets.all[index];
     // A node whose encryption key differs from the cluster's serves no messages.
     if step.agreement.cluster_uses_other_key() || require_metadata(step.metadata).is_err() {
         // After `TransientNotAccepted` for one target of a fetch, the client would stay on this

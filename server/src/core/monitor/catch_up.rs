@@ -186,7 +186,9 @@ impl CatchUps {
             announced: false,
         });
         if seen.progress_counters != progress_counters {
-            (seen.progress_counters, seen.moved, seen.warned) = (progress_counters, now, None);
+            seen.progress_counters = progress_counters;
+            seen.moved = now;
+            seen.warned = None;
         }
         seen.checks += 1;
         let is_busy = found.repair.is_some() || found.transfer.is_some();

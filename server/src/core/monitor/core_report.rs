@@ -169,7 +169,8 @@ impl Totals {
         partitions: impl Iterator<Item = PartitionStats>,
         clients: u64,
     ) -> Self {
-        let (state, count) = (metadata.state(), |it| u32::try_from(it).unwrap_or(u32::MAX));
+        let state = metadata.state();
+        let count = |it| u32::try_from(it).unwrap_or(u32::MAX);
         let users = state.users().by_id().len() as u64;
         let mut totals = Self {
             users,

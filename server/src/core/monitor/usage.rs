@@ -255,7 +255,8 @@ impl Reader<'_> {
 
     fn into_row(self, partitions_max: usize) -> ConsumerRow {
         let group = self.group();
-        let (consumer, mut partitions) = (self.name(), self.stored);
+        let consumer = self.name();
+        let mut partitions = self.stored;
         let held_bytes = partitions.iter().map(|it| it.held_bytes).sum();
         let (kind, id, members) = match self.key {
             ConsumerKey::Consumer(id) => ("consumer", id, None),
@@ -327,7 +328,8 @@ impl<'a> Planes<'a> {
         query: &UsageQuery,
         traffic: &Traffic,
     ) -> Result<UsagePage<TopicRow>, ErrorCode> {
-        let (mut all, mut partitions_unknown) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut partitions_unknown = 0;
         for topic_ref in self.selected_topics(query)? {
             if query.matches_name(topic_ref, String::new) {
                 let (mut messages, mut bytes) = (0, 0);
@@ -372,9 +374,11 @@ impl<'a> Planes<'a> {
         let pinned_bytes = self
             .retention_pins()
             .map(|it| ((it.group, it.key), it.bytes));
-        let (pinned_bytes, mut all, mut partitions_unknown) =
-            (pinned_bytes.collect(), Vec::new(), 0);
-        let (behind, mut stale) = (LaggingTopics::of(self), false);
+        let pinned_bytes = pinned_bytes.collect();
+        let mut all = Vec::new();
+        let mut partitions_unknown = 0;
+        let behind = LaggingTopics::of(self);
+        let mut stale = false;
         for topic_ref in self.selected_topics(query)? {
             stale |= behind.has(topic_ref);
             partitions_unknown += self.add_readers(topic_ref, &pinned_bytes, &behind, &mut all);
@@ -383,7 +387,8 @@ impl<'a> Planes<'a> {
         if query.top {
             all.sort_by_key(|it| Reverse(it.lag));
         }
-        let (matched, mut listed) = (all.len(), 0);
+        let matched = all.len();
+        let mut listed = 0;
         let rows = query.page_of(all).map_while(|reader| {
             let row = (listed < PARTITION_ROWS_MAX).then(|| reader.into_row(query.partitions))?;
             listed += row.partitions.len();
@@ -501,7 +506,8 @@ impl<'a> Planes<'a> {
         });
         unread.sort_by_key(|it| Reverse(it.lag));
         let sum = |partitions: &[PartitionLag]| partitions.iter().map(|it| it.lag).sum::<u64>();
-        let (retained, unread) = (sum(&unread), Rc::from(unread));
+        let retained = sum(&unread);
+        let unread = Rc::from(unread);
         all.extend(readers.into_iter().map(|(key, (read, stored))| Reader {
             topic_ref,
             key,

@@ -277,7 +277,8 @@ impl PrepareBudget {
             _ => return true,
         };
         self.measure_if_due(plane);
-        let (group, share) = (header.group(), self.shares.pending);
+        let group = header.group();
+        let share = self.shares.pending;
         let pending = self.total().pending();
         let is_memory_short = pending > share / 2;
         let admits = match is_memory_short.then(|| plane.replica(group)).flatten() {

@@ -193,7 +193,8 @@ impl Shards {
     /// read (`wants_recovery`).
     #[inline]
     fn may_lend(&self, index: usize) -> bool {
-        let (slot, lending) = (&self.slots[index], &self.lending);
+        let slot = &self.slots[index];
+        let lending = &self.lending;
         !index.is_multiple_of(lending.threads)
             && !lending.is_stopping
             && self.startup == StartupPhase::Done

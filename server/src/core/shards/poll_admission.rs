@@ -284,7 +284,8 @@ mod tests {
 
     #[test]
     fn without_memory_only_empty_polls_pass_and_the_others_are_refused_in_time() {
-        let (mut polls, mut out) = (polls(), Vec::new());
+        let mut polls = polls();
+        let mut out = Vec::new();
         polls.unread_reply_bytes = 30;
         assert!(passes(&mut polls, 1, PollSource::Nothing));
         assert!(!passes(&mut polls, 2, PollSource::Memory));

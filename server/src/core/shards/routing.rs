@@ -174,7 +174,8 @@ impl Shards {
                 answer = earlier.join(answer);
             }
             if partial.missing > 1 {
-                let (missing, answer) = (partial.missing - 1, Some(answer));
+                let missing = partial.missing - 1;
+                let answer = Some(answer);
                 self.partial_answers
                     .insert(token, PartialAnswer { missing, answer });
                 return None;

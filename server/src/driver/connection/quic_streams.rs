@@ -57,7 +57,8 @@ pub(crate) async fn run(
     state: Arc<ListenerState>,
 ) {
     let id = state.accepted.fetch_add(1, Ordering::Relaxed) + 1;
-    let (client, address) = (&registration.client, incoming.remote_address());
+    let client = &registration.client;
+    let address = incoming.remote_address();
     let handshake = Box::pin(runtime::timeout(
         state.handshake_grace,
         incoming.into_future(),
@@ -207,7 +208,8 @@ impl<'a> Streams<'a> {
 
     async fn next_event(&mut self) -> Option<Event> {
         let link = self.link;
-        let (mut frame, mut stream) = (pin!(link.outlet.next()), pin!(link.connection.accept_bi()));
+        let mut frame = pin!(link.outlet.next());
+        let mut stream = pin!(link.connection.accept_bi());
         let accepts = self.is_multiplexed || (self.reading.is_empty() && self.open.is_empty());
         poll_fn(|context| {
             if let Poll::Ready(Some(read)) = self.reading.poll_next_unpin(context) {
@@ -289,13 +291,15 @@ impl<'a> Streams<'a> {
 
     /// Leases the larger window for a client that has logged in and has use for it.
     fn widen(&mut self, request: &RequestHeader) {
-        let (link, windows) = (self.link, self.windows);
+        let link = self.link;
+        let windows = self.windows;
         let has_use = windows.streams > 1 || request.frame.size() as usize > SMALL_REQUEST_MAX;
         // A stream that is being read would set the window back.
         if self.lease.is_none() && self.reading.is_empty() && has_use && link.client.is_logged_in()
         {
             self.windows = windows.at(link.connection.min_rtt());
-            let (buffers, windows) = (&link.state.limits.buffers, self.windows);
+            let buffers = &link.state.limits.buffers;
+            let windows = self.windows;
             self.lease = buffers.try_take(windows.leased - windows.first);
             if self.lease.is_some() {
                 link.connection.set_receive_window(number(windows.leased));
@@ -305,7 +309,8 @@ impl<'a> Streams<'a> {
 
     /// Writes `reply`, and finishes its stream.
     fn finish(&mut self, mut send: SendStream, reply: Option<ClientFrame>) {
-        let (link, size) = (self.link, reply.as_ref().map_or(0, ClientFrame::size));
+        let link = self.link;
+        let size = reply.as_ref().map_or(0, ClientFrame::size);
         self.in_flight.push(Box::pin(async move {
             if let Some(reply) = reply {
                 // A client that does not want the reply keeps its connection.
@@ -376,7 +381,8 @@ impl Link<'_> {
         } else {
             // Else a slow link would look like a client that has stalled.
             let sent = || self.connection.stats().udp_tx.bytes;
-            let (mut stopped, mut before) = (pin!(send.stopped()), sent());
+            let mut stopped = pin!(send.stopped());
+            let mut before = sent();
             while runtime::timeout(SAMPLE_PERIOD, &mut stopped)
                 .await
                 .is_none()

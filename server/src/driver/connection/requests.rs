@@ -126,7 +126,8 @@ impl<'a> Requests<'a> {
             }
             Err(refusal) => {
                 self.state.refused.record(&refusal);
-                let (connection, label) = (self.id, refusal.label());
+                let connection = self.id;
+                let label = refusal.label();
                 warn!(connection, label, %refusal, "dropped a client frame");
                 Some(None)
             }
@@ -178,7 +179,8 @@ impl<'a> Requests<'a> {
         } else {
             None
         };
-        let (client, mut receiving) = (self.client, None);
+        let client = self.client;
+        let mut receiving = None;
         loop {
             match self.deframer.next() {
                 Ok(Some(message)) => return Some((message, ticket?)),
@@ -197,7 +199,8 @@ impl<'a> Requests<'a> {
     }
 
     async fn fill(&mut self) -> Option<()> {
-        let (room, limits) = (self.deframer.read_slice(), &self.state.limits);
+        let room = self.deframer.read_slice();
+        let limits = &self.state.limits;
         let received = self.incoming.read(room, &limits.counts).await?;
         let is_full = received == room.len();
         self.deframer.advance(received);

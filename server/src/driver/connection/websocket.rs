@@ -334,7 +334,8 @@ impl Slices for Fragment<'_> {
 /// One Binary message in frames of at most `limit` bytes.
 fn fragments<'a>(slices: &'a [IoSlice<'_>], limit: usize, out: &mut Vec<Fragment<'a>>) {
     let mut left: usize = slices.iter().map(|slice| slice.len()).sum();
-    let (mut kind, mut unfilled) = (Data::Binary, 0);
+    let mut kind = Data::Binary;
+    let mut unfilled = 0;
     for slice in slices {
         let mut rest: &[u8] = slice;
         while !rest.is_empty() {
@@ -367,7 +368,8 @@ impl Outgoing {
         for (frame, slices) in batch.iter().zip(&mut messages) {
             frame.append(slices);
         }
-        let (mut gathered, mut bytes) = (Vec::new(), 0);
+        let mut gathered = Vec::new();
+        let mut bytes = 0;
         for (at, slices) in messages.iter().enumerate() {
             fragments(slices, self.limits.frame, &mut gathered);
             bytes += batch[at].size();

@@ -121,7 +121,8 @@ impl Drop for Pending<'_> {
 /// Ends a connection without a socket. The loop's mailbox may be full, and a connection that is
 /// never closed would never be freed.
 pub(super) fn close(events: &Post<ClientEvent>, id: ConnectionId) {
-    let (events, closed) = (events.clone(), ClientEvent::Input(id, ClientInput::Closed));
+    let events = events.clone();
+    let closed = ClientEvent::Input(id, ClientInput::Closed);
     drop(runtime::spawn(async move { events.send(closed).await }));
 }
 

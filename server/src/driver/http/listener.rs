@@ -120,7 +120,8 @@ async fn accept(
             client: Arc::clone(&registration.client),
             tunnel: parking_lot::Mutex::default(),
         });
-        let (acceptor, context) = (acceptor.clone(), Arc::clone(&context));
+        let acceptor = acceptor.clone();
+        let context = Arc::clone(&context);
         runtime::spawn(async move {
             let served = Box::pin(serve(connection, acceptor, context));
             registration.client.unless_closed(served).await;
@@ -130,7 +131,8 @@ async fn accept(
 }
 
 async fn serve(on: Arc<Connection>, acceptor: Option<TlsAcceptor>, context: Arc<HttpContext>) {
-    let (socket, peer) = (on.socket.clone(), on.peer);
+    let socket = on.socket.clone();
+    let peer = on.peer;
     let Some(acceptor) = acceptor else {
         return http1(Patient::new(socket), on, context).await;
     };
@@ -174,12 +176,14 @@ async fn http1<T: Transport>(
 }
 
 async fn http2<T: Transport>(stream: T, on: Arc<Connection>, context: Arc<HttpContext>) {
-    let (connection, peer) = (H2Connection::new(context), on.peer);
+    let connection = H2Connection::new(context);
+    let peer = on.peer;
     let mut driver = Arc::clone(&connection).run(stream);
     while let Some(next) = driver.next().await {
         match next {
             Ok(conn) => {
-                let (client, on) = (Arc::clone(&on.client), Arc::clone(&on));
+                let client = Arc::clone(&on.client);
+                let on = Arc::clone(&on);
                 runtime::spawn(async move {
                     let served = H2Connection::process_inbound(conn, |conn| handle(on, conn));
                     if let Some(Err(error)) = client.unless_closed(Box::pin(served)).await {

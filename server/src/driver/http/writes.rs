@@ -114,7 +114,9 @@ impl Web {
             return Err(Answer::error(ErrorCode::TransientNotAccepted));
         }
         let entry = self.sessions.entry(caller, self.status.now_seconds())?;
-        let (web, caller, address) = (Arc::clone(self), caller.clone(), call.head.client);
+        let web = Arc::clone(self);
+        let caller = caller.clone();
+        let address = call.head.client;
         runtime::spawn(async move {
             let _turn = entry.turn.lock().await;
             web.write_in_turn(&caller, &entry, address, kind, &body)

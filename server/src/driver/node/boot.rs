@@ -184,7 +184,8 @@ impl Node {
         setup.policy.is_folder_in_memory = folder.is_in_memory();
         setup.reserve_bytes = space::reserve_bytes(folder.path());
         let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
-        let (wall_micros, mut outputs) = (clock::wall_micros(), Vec::new());
+        let wall_micros = clock::wall_micros();
+        let mut outputs = Vec::new();
         let core = Core::boot(setup, &mut files, wall_micros, &mut outputs).map_err(|failure| {
             let folder = folder.path().to_owned();
             match failure {

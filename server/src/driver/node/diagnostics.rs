@@ -43,7 +43,8 @@ impl Diagnostics {
     pub(crate) fn start(folder: PathBuf, shown: Shown, answers: &Post<Input>) -> io::Result<Self> {
         let (sender, jobs) = channel::bounded(QUEUE_CAPACITY);
         let packing = Arc::new(AtomicBool::new(false));
-        let (done, answers) = (Arc::clone(&packing), answers.clone());
+        let done = Arc::clone(&packing);
+        let answers = answers.clone();
         thread::Builder::new()
             .name("diagnostics".to_owned())
             .spawn(move || {
@@ -100,7 +101,8 @@ mod tests {
         let archive = || Job::Archive(SnapshotCompression::Stored, reports.to_vec());
         assert!(diagnostics.submit(1, Job::HostFacts));
         assert!(diagnostics.submit(2, archive()));
-        let (mut facts, mut bytes) = (None, None);
+        let mut facts = None;
+        let mut bytes = None;
         // The third is let in only if the second was done by then.
         for _ in 0..2 + usize::from(diagnostics.submit(3, archive())) {
             match runtime::block_on(answers.recv()).unwrap() {

@@ -469,7 +469,8 @@ mod tests {
         for file_max in [0, 100, 1_000] {
             let folder = tempfile::tempdir().unwrap();
             let writer = files(folder.path(), file_max, 1_000).open().unwrap();
-            let (now, mut written) = (SystemTime::now(), String::new());
+            let now = SystemTime::now();
+            let mut written = String::new();
             for number in 0..300 {
                 let line = format!("{number:09}\n");
                 writer.0.lock().write(line.as_bytes(), now).unwrap();

@@ -123,7 +123,8 @@ pub(crate) fn unbounded<T>(bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
 }
 
 fn with_bell<T>(channel: (Sender<T>, Receiver<T>), bell: &Arc<Bell>) -> (Post<T>, Receiver<T>) {
-    let (sender, bell) = (channel.0, Arc::clone(bell));
+    let sender = channel.0;
+    let bell = Arc::clone(bell);
     (Post { sender, bell }, channel.1)
 }
 

@@ -87,7 +87,8 @@ impl Pace {
 
 /// Dials `target` whenever it is not linked, until the mesh closes.
 pub(super) async fn keep_dialed(target: Peer, shared: Arc<Shared>) {
-    let (identity, peer) = (shared.config.identity, target.replica);
+    let identity = shared.config.identity;
+    let peer = target.replica;
     let mut chance = Prng::new(u64::from(identity.replica.0) << 8 | u64::from(peer.0));
     let mut pace = Pace::new(shared.config.reconnect_period);
     let mut last = None;
@@ -162,10 +163,8 @@ async fn connect(
     shared: &Shared,
 ) -> Option<(TcpStream, SocketAddr)> {
     let [least, most] = CONNECT_LIMITS;
-    let (peer, limit) = (
-        target.replica,
-        shared.config.reconnect_period.clamp(least, most),
-    );
+    let peer = target.replica;
+    let limit = shared.config.reconnect_period.clamp(least, most);
     for ip in addresses {
         let address = SocketAddr::new(ip, target.port);
         match runtime::timeout(limit, TcpStream::connect(address)).await {

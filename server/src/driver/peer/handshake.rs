@@ -139,7 +139,8 @@ pub(super) async fn dial(
             None => None,
         };
         let (reader, writer, channel) = halves(stream, session);
-        let (identity, keys) = (config.identity, config.keys.clone());
+        let identity = config.identity;
+        let keys = config.keys.clone();
         let dialer = Dialer::new(identity, peer, keys, channel, nonce(config)?)?;
         exchange(dialer.start(), &[], reader, writer, config.message_size_max).await
     };

@@ -216,7 +216,8 @@ mod tests {
         }
         let mut link = LinkReport::new(ReplicaId(1), "peer", true, None);
         link.refused = vec![("seal", 7), ("foreign", 1)];
-        let (links, mut max) = ([link], 0);
+        let links = [link];
+        let mut max = 0;
         // At 2 a group was deleted.
         for (now, shown) in [(5, 5), (2, 5), (6, 6)] {
             let kinds = [

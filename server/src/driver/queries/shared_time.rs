@@ -37,12 +37,14 @@ impl Default for SharedTime {
 
 impl SharedTime {
     pub(crate) fn set(&self, micros: u64) {
-        let (now, mut reading) = (Instant::now(), self.0.lock());
+        let now = Instant::now();
+        let mut reading = self.0.lock();
         if now - std::mem::replace(&mut reading.offered, now) > PAUSE {
             reading.believed_from = now + PAUSE;
         }
         if now >= reading.believed_from {
-            (reading.micros, reading.at) = (micros, now);
+            reading.micros = micros;
+            reading.at = now;
         }
     }
 

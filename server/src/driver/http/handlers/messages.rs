@@ -116,7 +116,8 @@ fn user_headers(bytes: &[u8]) -> UserHeadersJson<'static> {
 }
 
 fn message<'a>(batch: &Batch<'_>, frame: &MessageFrame<'_>) -> MessageJson<'a> {
-    let (head, header) = (batch.header(), frame.header);
+    let head = batch.header();
+    let header = frame.header;
     let delta = u64::from(header.timestamp_delta());
     MessageJson {
         header: HeaderJson {
@@ -186,7 +187,8 @@ fn poll_query<'a>(
     call: &'a Call,
     named: Option<&'a str>,
 ) -> Result<(PollMessages<'a>, Option<ContextJson>), Answer> {
-    let (target, head) = (call.topic()?, &call.head);
+    let target = call.topic()?;
+    let head = &call.head;
     let poll = PollMessages {
         consumer: of_kind(
             head.query_value("consumer_kind").as_deref(),
@@ -249,7 +251,8 @@ impl Web {
     }
 
     pub(super) async fn poll_deferred(&self, call: &Call, caller: &Caller) -> Served {
-        let (named, head) = (call.head.query_value("consumer_id"), &call.head);
+        let named = call.head.query_value("consumer_id");
+        let head = &call.head;
         let (poll, wanted) = poll_query(call, named.as_deref())?;
         if poll.auto_commit && head.method != Method::Post {
             return Err(Answer::text(400, "A poll with auto_commit=true needs POST"));
@@ -262,10 +265,8 @@ impl Web {
             head.query_parsed("request_timeout_us")?
                 .unwrap_or(wait.saturating_add(10_000_000)),
         );
-        let (kind, body) = (
-            Kind::DEFERRED.within(wanted),
-            DeferredPoll::new(poll, limits).encode(),
-        );
+        let kind = Kind::DEFERRED.within(wanted);
+        let body = DeferredPoll::new(poll, limits).encode();
         let payload = self
             .read_body(call, caller, kind, &body, Duration::from_micros(wait))
             .await?;

@@ -170,7 +170,9 @@ impl Evidence {
         stop: &Post<Input>,
     ) -> io::Result<Watch> {
         let watch = Watch(Arc::clone(&self.state));
-        let (folder, status, stop) = (folder.to_owned(), Arc::clone(status), stop.clone());
+        let folder = folder.to_owned();
+        let status = Arc::clone(status);
+        let stop = stop.clone();
         let thread = thread::Builder::new().name("key-check".to_owned());
         thread.spawn(move || {
             if self.key_check(folder, &status) == Some(false) {
@@ -184,7 +186,8 @@ impl Evidence {
     /// Waits for the first message, and trusts the key as soon as that is safe. Returns whether the
     /// key is right, or `None` if the node has ended or the boot has already checked the key.
     fn key_check(&self, folder: PathBuf, status: &Status) -> Option<bool> {
-        let (state, mut search_at) = (&self.state, Instant::now());
+        let state = &self.state;
+        let mut search_at = Instant::now();
         if state.is_checked.load(SeqCst) && state.is_trusted.load(SeqCst) {
             return self.check_results.recv().ok();
         }
@@ -217,7 +220,8 @@ impl Evidence {
 
     /// The fingerprint is durable before the first message is encrypted.
     fn trust(&self, folder: &Path) {
-        let (state, mut has_warned) = (&self.state, false);
+        let state = &self.state;
+        let mut has_warned = false;
         // Without a message the node is ready, so its cluster has accepted its own key.
         let fingerprint = (state.proven.get()).map_or(state.keys[0].fingerprint(), String::as_str);
         // The cipher and the watch hold the state for as long as the node runs.

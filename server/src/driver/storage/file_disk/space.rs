@@ -193,7 +193,8 @@ impl SpaceWatch {
             space_for_messages(first).unwrap_or(u64::MAX),
         ));
         let (failures, failed) = channel::bounded(1);
-        let (shared, limit) = (Arc::clone(&is_full), Arc::clone(&written_max));
+        let shared = Arc::clone(&is_full);
+        let limit = Arc::clone(&written_max);
         let lacks_inodes = Arc::new(AtomicBool::new(first.is_some_and(Usage::lacks_inodes)));
         let shared_inodes = Arc::clone(&lacks_inodes);
         let folder = folder.to_owned();
@@ -405,7 +406,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let reserve = folder.path().join(RESERVE_FILE);
         let mut watcher = Watcher::new(folder.path(), Some(0));
-        let (start, plenty) = (Instant::now(), with_free(50 * MIB));
+        let start = Instant::now();
+        let plenty = with_free(50 * MIB);
         assert!(!watcher.check(start, plenty));
         // Not every file system can allocate ahead.
         let can_reserve = reserve.exists();
