@@ -113,12 +113,12 @@ pub(crate) struct ListenerState {
 
 /// The transport settings of a client listener.
 #[derive(Clone)]
-pub(crate) struct DoorKind {
+pub(crate) struct ListenerKind {
     tls: Option<ClientTls>,
     websocket: Option<websocket::Limits>,
 }
 
-impl DoorKind {
+impl ListenerKind {
     /// Frames one after the other.
     pub(crate) fn tcp(tls: Option<ClientTls>) -> Self {
         Self {
@@ -290,13 +290,13 @@ impl Listening {
 /// Accepts clients for as long as the node runs.
 pub(crate) fn listen(
     listener: TcpListener,
-    door: DoorKind,
+    kind: ListenerKind,
     state: Arc<ListenerState>,
 ) -> Listening {
     let (wanted, end) = runtime::bounded(1);
     let (is_open, open) = runtime::bounded(1);
     let listening = Listening { wanted, open };
-    let accepting = accept(listener, door, state, listening.clone(), end);
+    let accepting = accept(listener, kind, state, listening.clone(), end);
     runtime::spawn(async move {
         accepting.await;
         is_open.close();
@@ -306,7 +306,7 @@ pub(crate) fn listen(
 
 async fn accept(
     listener: TcpListener,
-    door: DoorKind,
+    kind: ListenerKind,
     state: Arc<ListenerState>,
     listening: Listening,
     end: Receiver<Infallible>,
@@ -323,12 +323,12 @@ async fn accept(
         let seat = Seat::new(
             &state.threads,
             admitted.socket.traffic(),
-            door.tls.is_some(),
+            kind.tls.is_some(),
         );
-        let door = door.clone();
+        let kind = kind.clone();
         let state = Arc::clone(&state);
         let listening = listening.clone();
-        drop(seat.spawn(run(id, admitted, door, listening, Arc::clone(&seat), state)));
+        drop(seat.spawn(run(id, admitted, kind, listening, Arc::clone(&seat), state)));
     }
 }
 
@@ -339,7 +339,7 @@ async fn run(
         address,
         registration,
     }: Accepted,
-    door: DoorKind,
+    kind: ListenerKind,
     listening: Listening,
     seat: Arc<Seat>,
     state: Arc<ListenerState>,
@@ -348,7 +348,7 @@ async fn run(
     // Boxed, so that an open connection does not keep the memory of its handshake.
     let handshake = Box::pin(runtime::timeout(
         state.handshake_grace,
-        door.handshake(socket.clone()),
+        kind.handshake(socket.clone()),
     ));
     let (incoming, outgoing) = match client.unless_closed(handshake).await.flatten() {
         Some(Ok(halves)) => halves,
@@ -361,12 +361,12 @@ async fn run(
             return;
         }
     };
-    let backlog_max = door.websocket.map_or(usize::MAX, |limits| limits.backlog);
+    let backlog_max = kind.websocket.map_or(usize::MAX, |limits| limits.backlog);
     let (handle, outlet) = replies::queue(client, backlog_max, &state);
     let opened = ClientEvent::Opened {
         id,
         address,
-        transport: door.transport(),
+        transport: kind.transport(),
         handle,
         first: Vec::new(),
     };

@@ -106,7 +106,7 @@ pub struct Node {
     /// Peers to which a link is up.
     links: BTreeSet<ReplicaId>,
     listener: Arc<ListenerState>,
-    doors: Vec<Listening>,
+    client_listeners: Vec<Listening>,
     connections: FxHashMap<ConnectionId, Handle>,
     http: Option<HttpListener>,
     quic: Option<crate::driver::connection::quic_listener::Listener>,

@@ -25,7 +25,7 @@ use crate::driver::os::runtime;
 /// socket. The kernel lowers it to its own limit.
 const SOCKET_BUFFER: usize = 4 << 20;
 /// Time for the last packets of a listener that stops.
-const FAREWELL: Duration = Duration::from_millis(100);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Why QUIC is not served.
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +87,7 @@ impl Listener {
     pub(crate) async fn shut_down(self) {
         runtime::timeout(self.close_grace, self.endpoint.wait_idle()).await;
         self.endpoint.close(CLOSE_CODE, CLOSE_REASON);
-        runtime::timeout(FAREWELL, self.endpoint.wait_idle()).await;
+        runtime::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 }
 

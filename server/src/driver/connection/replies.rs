@@ -227,7 +227,7 @@ impl Handle {
     }
 
     /// True while too much waits to be written. [`ClientInput::Resume`] follows in that case.
-    pub(crate) fn is_clogged(&self) -> bool {
+    pub(crate) fn must_pause(&self) -> bool {
         let Some(backlog) = self.backlog().filter(|backlog| backlog.is_full()) else {
             return false;
         };

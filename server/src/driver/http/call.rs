@@ -168,7 +168,7 @@ pub(crate) fn identifier(text: &str) -> Result<Identifier<'_>, Answer> {
 
 impl Call {
     /// Records the partition that the request names, and returns it for the client protocol.
-    pub(crate) fn aim_at(&self, partition: u32) -> OptionalPartition {
+    pub(crate) fn record_partition(&self, partition: u32) -> OptionalPartition {
         let _ = self.partition.set(partition);
         OptionalPartition(Some(partition))
     }

@@ -15,7 +15,7 @@ use tracing::debug;
 use trillium_http::h2::H2Connection;
 use trillium_http::{Body, Conn, HttpConfig, HttpContext, KnownHeaderName, Method, Status};
 
-use self::streams::{Counted, Patient};
+use self::streams::{Counted, IdleTimeout};
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
 use super::nodes::Tunnel;
@@ -134,20 +134,20 @@ async fn serve(on: Arc<Connection>, acceptor: Option<TlsAcceptor>, context: Arc<
     let socket = on.socket.clone();
     let peer = on.peer;
     let Some(acceptor) = acceptor else {
-        return http1(Patient::new(socket), on, context).await;
+        return http1(IdleTimeout::new(socket), on, context).await;
     };
     match runtime::timeout(HANDSHAKE_LIMIT, acceptor.accept(socket)).await {
         Some(Ok(session)) if session.get_ref().1.alpn_protocol() == Some(b"h2") => {
-            http2(Patient::new(session), on, context).boxed().await;
+            http2(IdleTimeout::new(session), on, context).boxed().await;
         }
-        Some(Ok(session)) => http1(Patient::new(session), on, context).boxed().await,
+        Some(Ok(session)) => http1(IdleTimeout::new(session), on, context).boxed().await,
         Some(Err(error)) => debug!(%peer, %error, "no TLS session for HTTP"),
         None => debug!(%peer, "the TLS handshake for HTTP takes too long"),
     }
 }
 
 async fn http1<T: Transport>(
-    mut stream: Patient<T>,
+    mut stream: IdleTimeout<T>,
     on: Arc<Connection>,
     context: Arc<HttpContext>,
 ) {

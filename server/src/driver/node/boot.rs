@@ -25,7 +25,7 @@ use crate::config::{Config, Identity, KeyVariables, ListenerTls, Variables, link
 use crate::core::boot::{self, formats};
 use crate::core::{Core, Host, Input, OpenFailure, Setup, message_size_max};
 use crate::driver::connection::quic_listener;
-use crate::driver::connection::{self, DoorKind, ListenerState, websocket};
+use crate::driver::connection::{self, ListenerKind, ListenerState, websocket};
 use crate::driver::http::{HttpListener, Tokens, WebSetup};
 use crate::driver::limits::descriptors::Plan;
 use crate::driver::limits::{self, Limits};
@@ -146,9 +146,9 @@ impl Node {
             keys: keys(&settings.config)?,
             tls: replica_tls(&settings.config, &identity)?,
         };
-        let mut web = WebDoor::open(&settings.config, &identity)?;
+        let mut web = UnboundHttpListener::open(&settings.config, &identity)?;
         settings.config.forget_secrets();
-        let doors = Doors::open(&settings.config, &identity)?;
+        let listeners = UnboundListeners::open(&settings.config, &identity)?;
         let folder = settings.folder;
         BootFolder::of(folder.path()).run(|files| boot::check_complete(files))?;
         boot_folder::check_restored_nearby(folder.path(), &settings.config.runtime.path)?;
@@ -180,7 +180,7 @@ impl Node {
             ..Host::new(shares, random)
         };
         let mut setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
-        setup.policy.shares_http_tokens = web.as_ref().is_some_and(|door| door.tokens.cluster_wide);
+        setup.policy.shares_http_tokens = web.as_ref().is_some_and(|web| web.tokens.cluster_wide);
         setup.policy.is_folder_in_memory = folder.is_in_memory();
         setup.reserve_bytes = space::reserve_bytes(folder.path());
         let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
@@ -255,7 +255,7 @@ impl Node {
             cpus,
             shard_post,
             listener,
-            doors: Vec::new(),
+            client_listeners: Vec::new(),
             connections: FxHashMap::default(),
             shards_lent: 0,
             reads: ReadTurns::default(),
@@ -276,7 +276,7 @@ impl Node {
         *node.questions.status.restore.lock() = boot_folder::restore_id(node.folder.path());
         node.questions.security_warnings = config.security_warnings();
         node.carry_out();
-        node.listen(&mut config, doors, security, Inbound { first, rest })?;
+        node.listen(&mut config, listeners, security, Inbound { first, rest })?;
         if let Some(web) = web.take() {
             node.listen_http(&mut config, web)?;
         }
@@ -299,7 +299,11 @@ impl Node {
         }
     }
 
-    fn listen_http(&mut self, config: &mut Config, web: WebDoor) -> Result<(), BootError> {
+    fn listen_http(
+        &mut self,
+        config: &mut Config,
+        web: UnboundHttpListener,
+    ) -> Result<(), BootError> {
         let listener = peer::bind(web.address)?;
         let bound = listener.local_addr()?;
         self.record_bound_address(config, "http", bound);
@@ -326,20 +330,20 @@ impl Node {
     fn listen(
         &mut self,
         config: &mut Config,
-        doors: Doors,
+        listeners: UnboundListeners,
         security: Security,
         peers: Inbound,
     ) -> Result<(), BootError> {
         let mut client = None;
-        for door in doors.0 {
-            let listener = peer::bind(door.address)?;
+        for unbound in listeners.0 {
+            let listener = peer::bind(unbound.address)?;
             let bound = listener.local_addr()?;
-            self.record_bound_address(config, door.transport(), bound);
+            self.record_bound_address(config, unbound.transport(), bound);
             client.get_or_insert(bound);
-            info!(transport = door.transport(), address = %bound, "accepting clients");
+            info!(transport = unbound.transport(), address = %bound, "accepting clients");
             let state = Arc::clone(&self.listener);
-            self.doors
-                .push(connection::listen(listener, door.kind, state));
+            self.client_listeners
+                .push(connection::listen(listener, unbound.kind, state));
         }
         self.listen_quic(config);
         let replica = self.identity.replica_listen_address(config)?;
@@ -374,42 +378,42 @@ impl Node {
 }
 
 /// A client listener that is not bound yet.
-struct Door {
+struct UnboundListener {
     address: SocketAddr,
-    kind: DoorKind,
+    kind: ListenerKind,
 }
 
 /// The client listeners of a node.
-struct Doors(Vec<Door>);
+struct UnboundListeners(Vec<UnboundListener>);
 
-impl Doors {
+impl UnboundListeners {
     /// Loads certificates and settles addresses; nothing is bound.
     fn open(config: &Config, identity: &Identity) -> Result<Self, BootError> {
-        let mut doors = Vec::new();
+        let mut listeners = Vec::new();
         let tls = |key, section: &ListenerTls| {
             let wanted = section.enabled;
             wanted.then(|| ClientTls::load(key, section)).transpose()
         };
         if config.tcp.enabled {
-            doors.push(Door {
+            listeners.push(UnboundListener {
                 address: identity.client_listen_address(config)?,
-                kind: DoorKind::tcp(tls(TCP_KEYS, &config.tcp.tls)?),
+                kind: ListenerKind::tcp(tls(TCP_KEYS, &config.tcp.tls)?),
             });
         }
         if config.websocket.enabled {
             let section = &config.websocket;
             let limits = websocket::Limits::of(section, config.message_bus.max_message_size.0);
             let tls = tls(WEBSOCKET_KEYS, &section.tls)?;
-            doors.push(Door {
+            listeners.push(UnboundListener {
                 address: identity.websocket_listen_address(config)?,
-                kind: DoorKind::websocket(tls, limits),
+                kind: ListenerKind::websocket(tls, limits),
             });
         }
-        Ok(Self(doors))
+        Ok(Self(listeners))
     }
 }
 
-impl Door {
+impl UnboundListener {
     /// The section of the configuration it comes from.
     fn transport(&self) -> &'static str {
         match self.kind.transport() {
@@ -420,13 +424,13 @@ impl Door {
 }
 
 /// The HTTP listener before it is bound: what needs secrets and files.
-struct WebDoor {
+struct UnboundHttpListener {
     address: SocketAddr,
     tokens: Tokens,
     tls: Option<HttpTlsFiles>,
 }
 
-impl WebDoor {
+impl UnboundHttpListener {
     fn open(config: &Config, identity: &Identity) -> Result<Option<Self>, BootError> {
         let section = &config.http;
         if !section.enabled {

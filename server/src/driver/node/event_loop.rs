@@ -336,8 +336,8 @@ impl Node {
                         client.on_login(self.core.user_on(id).unwrap_or(u32::MAX));
                     }
                 }
-                // A clogged connection asks to resume once it has drained.
-                Output::Pause(id) if connection(id).is_some_and(|it| it.is_clogged()) => {}
+                // A connection with a full backlog asks to resume once it has drained.
+                Output::Pause(id) if connection(id).is_some_and(|it| it.must_pause()) => {}
                 // By way of the inbox, so that a client with a long queue gets only its turn.
                 Output::Pause(id) => self.workers.post(Input::Client(id, ClientInput::Resume)),
                 Output::Close(id) => _ = self.connections.remove(&id).map(|it| it.close()),
@@ -423,8 +423,8 @@ impl Node {
             quic.shut_down().await;
         }
         // The process may go on, and a listener without connections would otherwise never be ended.
-        for door in std::mem::take(&mut self.doors) {
-            door.end_if_closing(&self.listener).await;
+        for listening in std::mem::take(&mut self.client_listeners) {
+            listening.end_if_closing(&self.listener).await;
         }
     }
 }

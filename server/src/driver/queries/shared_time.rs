@@ -15,7 +15,7 @@ struct Reading {
     at: Instant,
     /// When the loop last offered one, and from when on it is trusted.
     offered: Instant,
-    believed_from: Instant,
+    trusted_from: Instant,
 }
 
 /// The core's last reading, advanced by the monotonic clock.
@@ -30,7 +30,7 @@ impl Default for SharedTime {
             micros,
             at: now,
             offered: now,
-            believed_from: now,
+            trusted_from: now,
         }))
     }
 }
@@ -40,9 +40,9 @@ impl SharedTime {
         let now = Instant::now();
         let mut reading = self.0.lock();
         if now - std::mem::replace(&mut reading.offered, now) > PAUSE {
-            reading.believed_from = now + PAUSE;
+            reading.trusted_from = now + PAUSE;
         }
-        if now >= reading.believed_from {
+        if now >= reading.trusted_from {
             reading.micros = micros;
             reading.at = now;
         }

@@ -225,7 +225,7 @@ impl FileDisk {
             handles: Arc::new(Handles::new(handles_max)),
             systems: Arc::clone(&folder.systems),
             syncs_max,
-            restrains_reads: false.into(),
+            throttles_reads: false.into(),
             meter: SyncMeter::default(),
             guard: Arc::clone(guard),
             memory: Arc::clone(memory),

@@ -196,7 +196,7 @@ fn poll_query<'a>(
         )?,
         stream: target.stream,
         topic: target.topic,
-        partition: call.aim_at(head.query_parsed("partition_id")?.unwrap_or(0)),
+        partition: call.record_partition(head.query_parsed("partition_id")?.unwrap_or(0)),
         strategy: PollingStrategy {
             kind: head
                 .query_with("kind", polling_kind)?
@@ -287,7 +287,7 @@ impl Web {
         let body: SendBody = call.json()?;
         let partitioning = produce::partitioning(&body.partitioning)?;
         if let Partitioning::PartitionId(partition) = partitioning {
-            call.aim_at(partition);
+            call.record_partition(partition);
         }
         let batch = produce::batch(&body.messages)?;
         let metadata = SendMetadata {

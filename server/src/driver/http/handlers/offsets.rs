@@ -109,7 +109,7 @@ fn named(call: &Call, partition: Option<u32>) -> Result<OptionalPartition, Answe
             "is missing, and must be a partition's number",
         )
     })?;
-    Ok(call.aim_at(partition))
+    Ok(call.record_partition(partition))
 }
 
 impl Web {
@@ -202,7 +202,7 @@ impl Web {
         context.owner_generation = AS_MANAGER;
         let (stream, topic, ack) = (target.stream, target.topic, AckLevel::Quorum);
         let consumer = KindName::GROUP.consumer(target.group)?;
-        let partition = call.aim_at(body.partition_id);
+        let partition = call.record_partition(body.partition_id);
         // What is stored is the last offset that was read.
         let offset = match body.next_offset {
             NextOffset::Start | NextOffset::At(0) => BEFORE_START,

@@ -49,14 +49,14 @@ impl AsyncRead for Counted {
 }
 
 /// A stream that fails when nothing moves on it for too long.
-pub(super) struct Patient<T> {
+pub(super) struct IdleTimeout<T> {
     /// Shared, so that the listener can still answer when the HTTP library has given up.
     stream: Arc<Mutex<T>>,
     /// The lock is never taken. It only makes the timer `Sync`.
     timer: Option<Mutex<Pin<Box<dyn Future<Output = ()> + Send>>>>,
 }
 
-impl<T> Patient<T> {
+impl<T> IdleTimeout<T> {
     pub(super) fn new(stream: T) -> Self {
         Self {
             stream: Arc::new(Mutex::new(stream)),
@@ -94,7 +94,7 @@ impl<T> Patient<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for IdleTimeout<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -105,7 +105,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Patient<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Patient<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<T> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -31,7 +31,7 @@ use crate::driver::os::platform;
 /// blocks, and it is the size of a page.
 const BLOCK: usize = 4096;
 /// Smaller writes and reads gain nothing.
-const WORTH: usize = 256 << 10;
+const DIRECT_BYTES_MIN: usize = 256 << 10;
 /// Bytes of one system call.
 const PIECE: usize = 1 << 20;
 
@@ -45,7 +45,7 @@ pub(super) struct Direct {
 impl Direct {
     /// Whether a write of `len` bytes should use direct I/O.
     pub(super) fn is_worth(&self, len: usize) -> bool {
-        len >= WORTH && !self.is_refused
+        len >= DIRECT_BYTES_MIN && !self.is_refused
     }
 
     /// Frees the buffer; the next write allocates it again.
@@ -271,11 +271,11 @@ mod tests {
         }
         if page_cache::has_all(&file, 0, 1).is_some() {
             let beyond = 4 * PIECE as u64;
-            assert!(direct.is_worth_reading(&file, beyond, WORTH));
-            assert!(!direct.is_worth_reading(&file, beyond + 1, WORTH));
-            assert!(!direct.is_worth_reading(&file, beyond, WORTH - 1));
+            assert!(direct.is_worth_reading(&file, beyond, DIRECT_BYTES_MIN));
+            assert!(!direct.is_worth_reading(&file, beyond + 1, DIRECT_BYTES_MIN));
+            assert!(!direct.is_worth_reading(&file, beyond, DIRECT_BYTES_MIN - 1));
             read_at(&file, 0, &mut vec![0; PIECE]).expect("read");
-            let len = WORTH;
+            let len = DIRECT_BYTES_MIN;
             assert!(!direct.is_worth_reading(&file, 0, len), "all is cached");
         }
         assert_eq!(fcntl_getfl(&file).expect("flags"), flags);
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn a_file_system_that_refuses_is_not_asked_again() {
         let mut direct = Direct::default();
-        assert!(direct.is_worth(WORTH) && !direct.is_worth(WORTH - 1));
+        assert!(direct.is_worth(DIRECT_BYTES_MIN) && !direct.is_worth(DIRECT_BYTES_MIN - 1));
         direct
             .refuse(io::ErrorKind::InvalidInput.into())
             .expect("no error of the write");

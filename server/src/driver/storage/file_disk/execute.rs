@@ -54,7 +54,7 @@ pub(super) struct Files {
     /// Threads for one class of syncs.
     pub(super) syncs_max: usize,
     /// As the scheduler says.
-    pub(super) restrains_reads: AtomicBool,
+    pub(super) throttles_reads: AtomicBool,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
     /// The memory pool for large reads.
@@ -282,7 +282,7 @@ impl Worker {
         // The file's length bounds the buffer: a request beyond the end costs nothing.
         let left = file.metadata()?.len().saturating_sub(offset);
         let len = usize::try_from(left.min(len.into())).unwrap_or(0);
-        let portion = if self.files.restrains_reads.load(Ordering::Relaxed) {
+        let portion = if self.files.throttles_reads.load(Ordering::Relaxed) {
             Portion::Pieces
         } else {
             Portion::Whole

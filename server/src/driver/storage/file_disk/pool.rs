@@ -96,10 +96,10 @@ impl Pool {
         let mut state = self.state.lock();
         state.scheduler.tick(now);
         state.dirty_bytes = None;
-        let restrains = state.scheduler.throttles_reads();
+        let throttles = state.scheduler.throttles_reads();
         self.files
-            .restrains_reads
-            .store(restrains, Ordering::Relaxed);
+            .throttles_reads
+            .store(throttles, Ordering::Relaxed);
         wake_one(state);
     }
 
