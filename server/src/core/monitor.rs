@@ -3,8 +3,7 @@
 //! them.
 //!
 //! A node is *ready* if no group lacks data or a primary, and the node itself has no problem such
-//! as a full disk (`NodeConditions`). Its `Health` is that readiness and its role in the metadata
-//! group. `CoreReport` is the status report, and is unrelated to the node report.
+//! as a full disk (`NodeConditions`).
 
 mod blocked_retention;
 mod catch_up;
@@ -124,7 +123,6 @@ impl Monitor {
     /// Counts a view change if `view` is a new view of the partition.
     pub(super) fn on_view(&mut self, metadata: &MetadataPlane, group: GroupId, view: View) {
         if let Some((_, partition)) = metadata.state().streams().partition(group) {
-            // `created_view` is the view in which the partition started, without a view change.
             self.views.record(group, view, View(partition.created_view));
         }
     }
@@ -181,7 +179,6 @@ impl Monitor {
         wall_micros: u64,
     ) -> CoreReport {
         let readiness = &*self.health.readiness;
-        // `corrupt_prepares` counts the prepares that had an invalid checksum.
         let (partitions, groups, corrupt_prepares) = planes.partition_reports();
         let stats = planes
             .partitions
@@ -192,11 +189,8 @@ impl Monitor {
             name: identity.own().name.clone(),
             cluster: identity.cluster_name.clone(),
             ready: readiness.is_ready(),
-            // This is the readiness for load balancers, which ignores one stuck partition or a full
-            // disk.
             serving: readiness.for_serving().is_ready(),
             reasons: readiness.clone(),
-            // A warning is *lasting* once two checks in a row have found it.
             warnings: [
                 &self.warnings.lasting[..],
                 &self.retention_warnings.lasting,
@@ -210,7 +204,6 @@ impl Monitor {
             encryption_keys: Vec::new(),
             disk: DiskReport::default(),
             possible_losses: self.losses.total,
-            // This counts the polls that started beyond the end of their partition.
             polls_beyond_end: planes
                 .partitions
                 .planes()
@@ -241,8 +234,7 @@ impl Monitor {
         );
         self.audit.check_invariants(now);
         self.consumer_stalls.check_invariants(now);
-        // The metadata plane reports no deleted partitions until its topology is *settled*: it
-        // knows for each deletion in the log that it found at boot whether that was committed.
+        // The metadata plane reports no deleted partitions until its topology is settled.
         if metadata.is_topology_settled() {
             let streams = metadata.state().streams();
             let exists =

@@ -53,7 +53,7 @@ pub(super) struct Files {
     pub(super) systems: Arc<FileSystems>,
     /// Threads for one class of syncs.
     pub(super) syncs_max: usize,
-    /// As the scheduler says.
+    /// Whether the scheduler throttles reads, so that they are split into pieces.
     pub(super) throttles_reads: AtomicBool,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
@@ -80,8 +80,8 @@ impl Files {
         self.handles.peek(request.queue, path).and_then(has_all) == Some(true)
     }
 
-    /// Whether it only copies to it. That can still be held up, which a replica with peers must not
-    /// risk on its loop.
+    /// Whether a request only copies to the page cache. That can still block, which a replica with
+    /// peers must not risk on its loop.
     pub(super) fn is_quick_write(&self, request: &DiskRequest) -> bool {
         let is_open = || {
             self.handles
@@ -317,14 +317,14 @@ fn is_served_by(replica: ReplicaId, data: &[Chunk]) -> bool {
 /// `sync`. In this order the first sync has the names of all of them in it on file systems with a
 /// journal, and the others find their work done.
 ///
-/// When that fails, what was made goes again: a repetition would find it there, and report durable
-/// what was never synced.
+/// If that fails, the new directories are removed. Otherwise a retry would find them, and report as
+/// durable what was never synced.
 pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     let mut made = Vec::new();
     let sync_parent = |directory: &PathBuf| sync(parent_of(directory)?);
     let result = make_dirs(path, &mut made).and_then(|()| made.iter().try_for_each(sync_parent));
     for directory in made.iter().filter(|_| result.is_err()) {
-        // One that is in use by now stays.
+        // A directory that is in use by now stays.
         let _ = fs::remove_dir(directory);
     }
     result
