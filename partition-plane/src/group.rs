@@ -13,11 +13,6 @@
 //! lower-layer state machines that are passed to it. It returns any other request, and the group
 //! carries that out. What has to wait for time to pass is scheduled in `group/waking.rs`.
 //!
-//! `cx.scratch.vsr` buffers the replica's outputs. A *split* cuts a segment in two to remove gap
-//! batches. The files are *locked* during a purge, an install or a split. To *evict* is to drop
-//! from memory. A *task* is any state machine but the replica, and a *fork* is a divergence. Data
-//! is *unreliable* while the replica is not a member, or needs or installs a state transfer.
-//!
 //! # Example
 //!
 //! A primary has as many sends in flight as it admits, and one more in its write queue. A
@@ -125,11 +120,13 @@ pub(crate) struct Group {
     /// Segments that were quarantined after a torn write, until they can be removed.
     torn_folders: TornFolders,
     wake_state: WakeState,
-    /// What this replica knows of its lag, for read barriers; not the result of a read index.
+    /// What this replica knows of its lag, for read barriers.
     freshness: Freshness,
 }
 
 impl Group {
+    /// Whether this is a primary that has all its messages, and no pending purge that leaves the
+    /// next offset undecided.
     fn accepts_requests(&self) -> bool {
         // A purge leaves the next offset undecided, and messages before the log may be missing.
         self.part.replica.is_primary()
@@ -146,7 +143,6 @@ impl Group {
     pub(crate) fn poll(&mut self, token: u64, query: PollQuery, terms: &Terms, cx: &mut Context) {
         self.record_out_of_range_poll(&query, terms, cx);
         let needs_other_node = query.primary_only && !self.part.replica.is_primary();
-        // A poll with `Strategy::Next` starts after the consumer's stored offset.
         let lacks_offset = query.strategy == Strategy::Next && !self.knows_offset(query.key);
         if let Err(status) = self.check_preconditions(terms, cx) {
             let reply = PollReply::refused(status);
@@ -188,7 +184,6 @@ impl Group {
         let part = &mut self.part;
         let is_stored = part.state.offsets.is_stored(key);
         if part.replica.is_primary() && is_stored && self.purge.allows_offsets(part) {
-            // An own request, with `SERVER_REQUEST_TOKEN`, has no client and gets no reply.
             let request = own_request::frame(part.id(), 1, key, None);
             let _ = part.propose(SERVER_REQUEST_TOKEN, request, cx);
             self.settle(cx);
@@ -246,7 +241,6 @@ impl Group {
             ReplicaFrame::PrepareOk(_) => return self.on_acknowledgement(frame, cx),
             ReplicaFrame::RequestStartView(_) => part.step(vsr::Input::Frame(frame), cx),
             ReplicaFrame::StartViewChange(_) | ReplicaFrame::DoViewChange(_) => {
-                // "Current" peers are those that are known not to be older peers.
                 part.replica.set_current_peers(cx.peers.current_release());
                 part.step(vsr::Input::Frame(frame), cx);
             }
@@ -281,7 +275,6 @@ impl Group {
             ReplicaFrame::RequestStateChunk(it) => {
                 self.offers.serve_chunk(from, it.header(), part, cx)
             }
-            // A *target* frame carries a peer's offer, or its answer to a peer query.
             ReplicaFrame::StateTransferTarget(it) => self.on_transfer_target(from, &it, cx),
             ReplicaFrame::StateChunk(it) => self.step_transfer(PullCommand::Chunk(from, &it), cx),
             ReplicaFrame::RoutedRequest(_)
@@ -311,7 +304,6 @@ impl Group {
         if !self.write_queues.is_empty() {
             self.advance_write_queues(cx);
         }
-        // A repair *session* fetches one range of prepares from one peer.
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }
@@ -375,7 +367,6 @@ impl Group {
         loop {
             self.apply_committed(cx);
             let Partition { replica, state, .. } = &mut self.part;
-            // `promote` turns the replica's queued requests into prepares.
             if !replica.promote(state, &mut cx.scratch.vsr) && cx.scratch.vsr.is_empty() {
                 break;
             }
@@ -583,9 +574,7 @@ impl Group {
         self.part.evict_all(cx);
         self.storage.clear_backlog(cx);
         self.storage.deferred.end(&self.part, cx);
-        // `tail_records` tracks this partition's records in the tail log.
         self.storage.tail_records.close(&self.part, cx);
-        // `loaded_bytes` has the memory that each group has loaded since the host last asked.
         cx.loaded_bytes.remove(&self.part.id());
         self.refuse_queued_writes(|_| true, cx);
         let queued = self

@@ -189,7 +189,6 @@ mod format {
     pub(crate) mod marker;
     pub mod offset_request;
     pub(crate) mod own_request;
-    // The file that names the partition to which a folder belongs.
     pub(crate) mod owner;
     pub(crate) mod paths;
     pub(crate) mod payload_api;
@@ -231,15 +230,12 @@ mod log {
     pub mod dedup;
     mod gaps;
     pub(crate) mod lease;
-    // Which request numbers a client's latest login has used.
     pub(crate) mod login_window;
     mod manifest;
-    // Whether the stored messages match the group's log.
     pub(crate) mod message_status;
     pub(crate) mod partition;
     pub(crate) mod receipts;
     pub(crate) mod resident;
-    // When this process has stamped messages, by a clock that cannot be set.
     pub(crate) mod stamp_times;
     pub(crate) mod state;
     pub(crate) mod stats;
@@ -250,12 +246,9 @@ mod log {
 mod storage;
 /// Requests and polls that wait for an answer.
 mod clients {
-    // Caches where a poll stopped in a segment, for the reader's next poll.
     mod bookmarks;
-    // Delays replies until their data is written.
     mod confirmations;
     pub(crate) mod decryption;
-    // Requests to store a consumer offset.
     pub(crate) mod offset_stores;
     mod poll_job;
     pub(crate) mod polls;
@@ -274,10 +267,8 @@ mod transfer {
     mod local_segments;
     pub(crate) mod offers;
     pub(crate) mod pull;
-    // One segment that is being pulled.
     mod pulled;
     mod spool;
-    // Appends the fetched end of a segment to the local file.
     mod tail_copy;
 }
 /// Reconciling a replica with its peers after a restart or a loss.
@@ -292,25 +283,6 @@ mod segment_repair;
 mod group;
 mod plane;
 
-// Some released names are terse:
-//
-// - `Kinship`: how a peer's cluster history relates to this node's.
-// - `Strategy`: where a poll starts. `Prospect`: the offset range that it would find.
-// - `PollSource`: where a poll would find its first message.
-// - `Recency`: which writes a read must see. `BarrierEnd`: a read barrier has ended.
-// - `Kept`: a kind of memory. `QueueUse`: counts of a group's unanswered writes.
-// - `SealedEnd`: the offset up to which a request to delete sealed segments reaches.
-// - `MajorityClock`: the time that most nodes agree on.
-// - `PeerRecord`: what this node knows of a peer, such as its topology revision.
-// - `DiskPace`: whether the disk keeps up. `QueueClass`: the purpose of a disk queue.
-// - `DiskGrant`: how many bytes may be acknowledged ahead of the disk in a tick.
-// - `REMEMBERED_MAX`: the limit of the stored fingerprints.
-// - `StoreMode`: whether a request overwrites a consumer offset, only raises or checks it, or is
-//   ignored. `Hold`: a consumer offset that blocks retention.
-// - `Coordination`: whether the plane or the host applies the rules that span a whole node.
-// - `Lead`: the node that should lead. `Rows`: changes of the shared files.
-// - `FolderOwner`: the partition to which a folder belongs.
-// - `offline`: access to partitions without a running node, for backup and restore.
 pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
 pub use config::log::Log;

@@ -4,11 +4,6 @@
 //! by the group that the host has resolved. On a tick it visits only the groups that are due. The
 //! state that groups share is in the [`Context`]. The submodules add the rest of the plane's
 //! methods, by subject.
-//!
-//! A *log* in the public API is the group of one partition. A *recovery job* reads partition
-//! folders on behalf of the plane, which must not block. An *orphaned* folder belongs to no current
-//! partition, and a *sweep* searches for those. A *refused* group stays closed, because its files
-//! cannot be used.
 
 // Rustdoc lists methods in the order of their modules. Every host needs these two, so they come
 // first.
@@ -241,7 +236,6 @@ impl PartitionPlane {
             Input::GetOffset { token, group, key } => {
                 plane.request(group, of(token, Kind::GetOffset(key)))
             }
-            // The consumer or consumer group is gone, so its stored offset is deleted.
             Input::ForgetOffset { group, key } => {
                 plane.run_or_keep_command(group, PendingCommand::ForgetOffset(key))
             }
@@ -312,7 +306,6 @@ impl PartitionPlane {
     /// Serves a client's request, or parks it until its group can serve it.
     fn request(&mut self, id: GroupId, request: Request) {
         let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
-        // `open_ticks` is how long the request may wait for its group to open.
         let opened_by = cx.now + terms.open_ticks;
         let slot = look_up(&mut self.slots, id, |group| {
             if let Kind::Write(frame) = &request.kind {
@@ -498,10 +491,7 @@ impl PartitionPlane {
     fn advance_time(&mut self, wall_micros: u64) {
         let now = self.cx.now + 1;
         (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
-        // The timestamp that this tick gives to the replicas.
         self.cx.tick_micros = self.cx.stamp_micros();
-        // `budgets` are this plane's part of the node's limits. One limits concurrent elections, so
-        // further groups wait in the election queue.
         self.cx.budgets.begin_tick();
         self.reopen_diverged_groups();
         // Starts or retries the writes of the shared files.

@@ -1,5 +1,6 @@
 //! Purges a partition: removes its messages and consumer offsets, and restarts its offsets at 0
-//! (chapter 06 section 15.3).
+//! (chapter 06 section 15.3). The *purge generation* is the number of purges that a partition has
+//! had.
 //!
 //! A purge commits in the metadata group, and each replica learns of it at a different time. But
 //! all replicas must purge at the same op. So the primary stops assigning offsets and puts a marker
@@ -11,10 +12,6 @@
 //!
 //! `purge.floor` records a purge before anything is removed, and again when it has finished.
 //! Startup finishes a purge that was interrupted (see [`crate::recovery`]).
-//!
-//! `purge.gen` stores the purge generation of the files. `Storage` has the state machines that
-//! write a partition's files, and an `IoSequence` is a list of disk operations that run in order. A
-//! *round* is one execution of the metadata's read index.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -106,7 +103,6 @@ impl Purge {
 
     /// Returns the next tick at which this state machine must run.
     pub(crate) fn wake(&self) -> u64 {
-        // `while_busy` asks for every tick while its argument is true, and otherwise for none.
         while_busy(self.is_due() || self.applied > self.committed)
     }
 
@@ -144,7 +140,6 @@ impl Purge {
 
     /// Whether messages that follow the marker are applied, but must wait for the new files.
     pub(crate) fn hides_messages(&self, part: &Partition) -> bool {
-        // `committed_next` is the offset after the last committed message.
         matches!(self.stage, Stage::ReplacingFiles(..)) && part.state.committed_next > 0
     }
 
@@ -156,7 +151,6 @@ impl Purge {
     /// Whether the primary may assign offsets. It may not while a purge is pending, because the
     /// next offset is then undecided.
     pub(crate) fn allows_offsets(&self, part: &Partition) -> bool {
-        // `unapplied` tracks the logged ops that are not applied yet and will move the next offset.
         !self.is_due() && !part.state.unapplied.has_purge()
     }
 
@@ -261,7 +255,6 @@ impl Purge {
         tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
         (self.applied, self.is_unverified, self.confirming_round) = (self.committed, false, None);
         storage.checkpoints.set_generation(self.applied, part, cx);
-        // The `syncer` runs the partition's sync rounds, and now starts one at once.
         storage.syncer.schedule_now(cx);
         let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
         let steps = part.paths.record_purge(self.applied, op, revision);
@@ -281,14 +274,12 @@ impl Purge {
     /// Proposes the purge marker on the primary, unless a queued op, or an unapplied op from an
     /// earlier view, may already be one.
     fn propose_marker(&self, part: &mut Partition, cx: &mut Context) {
-        // `has_applied_view` says that all ops inherited from earlier views are applied.
         let may_have_marker =
             !part.replica.has_applied_view() || part.replica.status().requests_queued > 0;
         if !may_have_marker && !part.state.unapplied.has_purge() {
             let generation = self.committed;
             let marker = Marker::Purge { generation }.request_frame(part.id());
-            // No client waits for the marker, so it has the token of the plane's own requests. If
-            // it is rejected, a later tick proposes it again.
+            // If the marker is rejected, a later tick proposes it again.
             let _ = part.admit(SERVER_REQUEST_TOKEN, marker, cx);
         }
     }
@@ -346,7 +337,6 @@ impl Purge {
                 .begin_purge(generation, op, part.spec.created_revision),
         );
         part.manifest.purge_floor = op;
-        // These are the consumer offsets that may have a file.
         let keys = part.take_offset_files();
         let Partition {
             paths,

@@ -5,14 +5,6 @@
 //! bring the files in line with that state. The plane runs them before the replica takes part in
 //! its group. A damaged file costs only the data in it, and damaged data that leaves the folder is
 //! quarantined.
-//!
-//! The `RecoveryOutcome` of a folder is `Usable`, `Absent`, `Stale` (it belongs to another
-//! partition with the same ids), `Unavailable` (it cannot be read now), `Refused` (it can be
-//! neither used nor replaced), or `Quarantine` (the replica moves it away and starts empty). A
-//! *foreign* folder here is one of another incarnation or history.
-//!
-//! In the code, `found` is the result so far, and `Unreadable` is the error of a step.
-//! `node.journal()` is the node's identity as its superblocks must record it.
 
 mod batch_ids;
 mod checkpoint;
@@ -66,8 +58,8 @@ const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// The maximum number of bytes that are read from a file with one small record.
 const RECORD_BYTES_MAX: u64 = 4096;
 
-/// Reads the folder of the partition that `spec` names, through the read-only `disk`. It blocks on
-/// the disk, and may run on any thread.
+/// Reads the folder of the partition that `spec` names. It blocks on the disk, and may run on any
+/// thread.
 pub fn recover(
     node: NodeIdentity,
     limits: &Limits,
@@ -92,7 +84,6 @@ pub(crate) fn recover_with(
     owner: Option<OwnerRecord>,
     disk: &dyn DiskView,
 ) -> Recovered {
-    // The key consists of the stream, topic and partition ids.
     let Some(key) = spec.group.unpack() else {
         let reason = format!("{} is not a partition", spec.group);
         return Recovered::empty(RecoveryOutcome::Refused { reason });
@@ -110,7 +101,7 @@ pub(crate) fn recover_with(
     };
     let mut found = folder.recover();
     // If the folder's files name no partition, only the registry can tell later whether it is
-    // foreign. Its *disposal* says whether it is then removed or quarantined.
+    // foreign.
     found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
     found
 }
@@ -185,9 +176,8 @@ impl Folder<'_> {
         }
     }
 
-    /// Salvages a damaged superblock: falls back to its newest intact copy. A medium error, a read
-    /// that fails because the storage is bad, counts as damage. Other errors are passed on, such as
-    /// that for the superblock of another replica.
+    /// Salvages a damaged superblock: falls back to its newest intact copy. Other errors are passed
+    /// on, such as that for the superblock of another replica.
     fn salvage(
         &self,
         error: SuperblockError,
@@ -281,7 +271,6 @@ impl Folder<'_> {
     /// checkpoint may then truncate them.
     fn read_all(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         self.remove_temporary_files(found)?;
-        // This file counts how often the node had replaced a lost folder of the partition.
         let replacements = scan::read(
             self.disk,
             &self.paths.file(paths::REPLACEMENT_COUNT_FILE),
@@ -301,7 +290,6 @@ impl Folder<'_> {
         let is_in_memory = self.node.replica_count > 1 && !self.has_prepare_log();
         let checkpoints = is_in_memory.then(|| self.read_checkpoints()).transpose()?;
         let checkpoint = checkpoints.as_ref().and_then(|it| it.last());
-        // `Data::Kept` says that no unfinished purge removes the messages and consumer offsets.
         let mut gap_runs = None;
         if self.recover_purge(checkpoint.filter(|_| !found.is_install_unfinished), found)?
             == Data::Kept

@@ -5,14 +5,8 @@
 //! A replica never skips an op. If its peers no longer have one in their logs (they have *evicted*
 //! it), it falls back to a state transfer.
 //!
-//! - A *session* here is one repair exchange with one peer, not a client's. In the repair crate's
-//!   names, a *gap* is a hole in the log, and a *held* op is one that the log has.
-//! - `GroupView` and `ServeFacts` describe the replica to the repair crate. Their `purge_deferred`
-//!   means that a committed purge is not applied yet.
-//! - `next_offset` is the offset that the next batch must have, and `committed_next` is the one
-//!   after the last committed message.
-//! - `Purge` and `Transfer` are the partition's state machines for purges and state transfers.
-//!   `purge.applied()` is the purge generation of the files.
+//! A *session* here is one repair exchange with one peer. In the repair crate's names, a *gap* is a
+//! hole in the log, and a *held* op is one that the log has.
 
 use biplane_repair::{
     self as repair, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PrepareSource,
@@ -113,9 +107,7 @@ impl Repair {
             Some(since) => now <= since + ACTIVE_TICKS,
             None => !is_dormant && !replica.is_amnesic(),
         };
-        // `offset_mismatch` is set when a batch does not continue this replica's offsets.
         let lacks_state = part.needs_state_transfer() || part.state.offset_mismatch.is_some();
-        // `while_busy` asks for every tick if its condition holds, and for none otherwise.
         while_busy(is_active || lacks_state || self.requester.has_session())
     }
 
@@ -141,8 +133,6 @@ impl Repair {
     }
 
     pub(crate) fn on_transfer_ended(&mut self, outcome: Ended, repair_from: Option<ReplicaId>) {
-        // `trouble` describes a failure for the operator, and `prompt` starts the next repair
-        // without the usual wait.
         self.last_failure = biplane_state_transfer::trouble(outcome).map(str::to_owned);
         self.requester.prompt(repair_from);
     }
@@ -155,8 +145,6 @@ impl Repair {
         (purge, transfer): (&Purge, &Transfer),
         cx: &mut Context,
     ) -> Vec<RepairOutput> {
-        // `scratch` has reusable buffers. `repair_need` names the ops that the replica lacks, and
-        // the budget limits the concurrent repairs of all groups.
         let mut out = std::mem::take(&mut cx.scratch.repair);
         let (view, need) = (
             group_view(part, purge, transfer),
@@ -166,8 +154,7 @@ impl Repair {
             (&mut self.requester, need.as_ref(), &mut cx.budgets.repairs);
         let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
         requester.skip_ticks((cx.now - last_step).saturating_sub(1));
-        // `behind` selects the measured delays of the link to the primary, and `heed_delays`
-        // lengthens the timeouts by them.
+        // Lengthen the timeouts by the measured delays of the link to the primary.
         requester.heed_delays(&cx.peers.delays.behind(part.replica.primary()));
         match step {
             RepairStep::Tick => requester.tick(&view, need, budget, &mut out),
@@ -193,7 +180,7 @@ impl Repair {
         let group = part.id();
         match output {
             RepairOutput::Send { to, message } => cx.send(&part.spec, to, message),
-            // Repair cannot complete the log, so the requester asks for ("arms") a state transfer.
+            // Repair cannot complete the log, so the requester asks for a state transfer.
             RepairOutput::ArmTransfer { from } => return Some(Escalation::Transfer(from)),
             // This deprecated output would skip the ops that no peer has.
             #[allow(deprecated)]
@@ -205,7 +192,6 @@ impl Repair {
                 kind,
             } => tracing::debug!(%group, %peer, %from, %to, ?kind, "repair"),
             RepairOutput::Closed { peer, outcome } => {
-                // `trouble` describes a failed session for the operator.
                 self.last_failure = repair::trouble(peer, outcome);
                 tracing::debug!(%group, %peer, ?outcome, "repair closed");
             }
@@ -230,8 +216,7 @@ impl Repair {
         let refused = state
             .offset_mismatch
             .filter(|it| is_stuck && is_current(it));
-        // Allow time for a repair that may be fetching the ops below the batch. `catch_up` is the
-        // measured time that a request and its answer may take.
+        // Allow time for a repair that may be fetching the ops below the batch.
         let timeout = REFUSING_TICKS + u64::from(cx.peers.delays.catch_up);
         if refused.is_some() && cx.now - *self.refusing_since.get_or_insert(cx.now) < timeout {
             return None;

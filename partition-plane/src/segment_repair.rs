@@ -12,9 +12,7 @@
 //! acknowledging, voting and leading, and rejects only the polls that begin in a hole.
 //!
 //! The `Verifier` reads segments to find holes, the `Repairer` fills the holes, and the `Server`
-//! answers the requests of damaged peers. `ScrubMode` says why the scrub visits the partition, and
-//! `ScrubStep` whether it has started a read, must wait or is done. `Storage` has the state
-//! machines that write the partition's files.
+//! answers the requests of damaged peers.
 
 mod estimate;
 mod fetch;
@@ -73,7 +71,6 @@ impl SegmentRepair {
     /// can supply.
     pub(crate) fn accepting_loss(part: &mut Partition) -> Self {
         let starts: Vec<u64> = part.stored_segments().map(|it| it.start).collect();
-        // The verifier reads these segments at once.
         part.faults.to_verify.extend(starts);
         Self {
             accepts_loss: true,
@@ -112,8 +109,6 @@ impl SegmentRepair {
 
     /// Returns why damage makes the replica not ready, if it does.
     pub(crate) fn unready(&self, part: &Partition) -> Option<Unready> {
-        // The repairer is exhausted once it has asked all peers so often in vain that no replica
-        // seems to have a good copy.
         let is_exhausted = self.repairer.is_exhausted() && !part.faults.holes.is_empty();
         if is_exhausted && !self.accepts_loss {
             Some(Unready::DamageUnrepaired)

@@ -6,15 +6,9 @@
 //! (`deferral`). No state machine does I/O: each submits disk requests and handles their
 //! completions. A *checkpoint* records which op the files have reached.
 //!
-//! A partition with peers has either a prepare log or a log in memory (`has_memory_log`). In the
-//! second case `Checkpoints` appends an *entry* to a file for each checkpoint, and at a stop a
-//! *stop entry*, which also saves the ops above the checkpoint. That file is *broken* when only a
-//! sync round can bring it up to date.
-//!
-//! Deferred ops are *waiting* until they are *released* for their flush, and `has_all` says that a
-//! log has every op that the files lack. The `Syncer` is *forced* once the node is about to stop.
-//! `part.manifest` is the segment manifest, and its `synced.next` the offset up to which the
-//! segments are durable. The `cx.files` are shared by all partitions of the node.
+//! A partition with peers has either a prepare log or a log in memory. In the second case it
+//! appends an entry to the `checkpoints` file for each checkpoint, and at a stop a *stop entry*,
+//! which also saves the ops above the checkpoint.
 
 pub(crate) mod checkpoints;
 mod deferral;
@@ -132,7 +126,6 @@ impl Storage {
             reported_backlog: _,
             is_stalled_alone: _,
         } = self;
-        // The small files are those of the consumer offsets and the checkpoints.
         let small_files = if deferred.is_waiting() {
             NEVER
         } else if part.state.offsets.is_dirty() {
@@ -214,7 +207,6 @@ impl Storage {
     /// Whether the disk hangs, has no space for a due flush, or keeps failing this group's writes
     /// or syncs.
     pub(crate) fn is_failing(&self, part: &Partition, cx: &Context) -> bool {
-        // `pace` says whether the disk keeps up with the node's write backlog.
         cx.disk.pace == DiskPace::Stalled
             || !self.deferred.is_waiting() && self.must_spare_reserve(part, cx)
             || self.flusher.failures().max(self.syncer.failures()) >= FAILURES_MAX
@@ -366,7 +358,6 @@ impl Storage {
 
     /// Reports to the plane which applied data the disk still lacks, and since when.
     pub(crate) fn report_backlog(&mut self, part: &Partition, cx: &mut Context) {
-        // The times are ticks, and `earlier` returns the lower of two optional ones.
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
         let unwritten = unwritten.filter(|_| !self.deferred.has_all(part));
@@ -459,8 +450,6 @@ impl Storage {
         {
             return false;
         }
-        // `precedes_client_op` says that a send or a consumer offset was applied after the deferred
-        // ops. The tail log does not have that op.
         let has_synced_records = self.deferred.is_replayed() || self.tail_records.is_synced(cx);
         part.state.has_prepare_log()
             || has_synced_records && !self.deferred.precedes_client_op(part)
@@ -501,8 +490,6 @@ impl Storage {
         if is_locked {
             return;
         }
-        // The segment manifest's table lists the consumer offset files. A *tombstone* replaces the
-        // file of a deleted offset until a sync round has removed it from that list.
         self.offsets.update_table(&mut self.syncer, part, cx);
         self.log.checkpoint(
             part,

@@ -6,12 +6,8 @@
 //! is also *withheld* while the write backlog is over its limit. The reply to a retry makes the
 //! same promise as the first reply, so it waits for the same write.
 //!
-//! Only an operator can free a full disk, so a send does not wait for that. It gets `NOT_COMMITTED`
-//! (`TransientNotCommitted`), which says that its outcome is unknown.
-//!
-//! Each consumer offset is stored in its own *offset file*, which a `ConsumerKey` identifies: the
-//! id of a consumer or consumer group. To *store* is to write that file. A `RoutedRequestHeader` is
-//! a request's header with its group filled in.
+//! Only an operator can free a full disk, so a send does not wait for that. It gets
+//! `NOT_COMMITTED`.
 
 use std::collections::VecDeque;
 

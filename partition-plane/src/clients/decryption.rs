@@ -1,9 +1,6 @@
 //! Decrypts the batches of a poll in pieces, so that a large poll does not block the host's thread.
 //!
 //! Each decrypted piece replaces its encrypted batches, so a reply is never in memory twice.
-//!
-//! A reply's body is a list of byte buffers (`BodyPart`): a fixed-size *prefix*, and then the
-//! batches. The `Cipher` is the host's encryption at rest.
 
 use std::collections::VecDeque;
 
@@ -79,8 +76,7 @@ impl Decryption {
     }
 }
 
-/// Whether a poll of `count` messages may need more than one piece. `start` is the offset or
-/// timestamp at which it begins, and `state` has the partition's batches that are in memory.
+/// Whether a poll of `count` messages may need more than one piece.
 pub(crate) fn needs_several_pieces(state: &LogState, start: Start, count: u32) -> bool {
     let mut end = None;
     let mut bytes = 0;

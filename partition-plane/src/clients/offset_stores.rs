@@ -3,11 +3,6 @@
 //! The host chooses a [`StoreMode`]: `Overwrite` always stores, `Raise` never lowers the offset,
 //! `Confirm` only checks that it is already that high, and `Discard` ignores the request. The
 //! comparison happens here because only the primary knows the stores in flight.
-//!
-//! A store is *in flight*, or *pending*, from its admission until it commits. The *committed
-//! offset* is the one that the committed stores have set. A `ConsumerKey` names the consumer or
-//! consumer group that an offset belongs to. A `RoutedRequestHeader` is a request's header with its
-//! group filled in.
 
 use biplane_wire::{FrameBuffer, RoutedRequestHeader};
 
@@ -38,7 +33,6 @@ pub(crate) fn decide(
         return StoreDecision::Write;
     }
     let operation = request.header::<RoutedRequestHeader>().operation();
-    // The consumer and the offset that the request stores, if it is a store.
     match admission::stored(operation, request.body()) {
         Some((key, offset)) => compare(key, offset, mode, offsets),
         None => StoreDecision::Write,

@@ -1,15 +1,11 @@
-//! Executes one poll. A poll may need several disk reads, so a `PollJob` (here: *job*) keeps its
-//! state between them. It finds (*seeks*) the first message by a segment's sparse index or by a
-//! *bookmark* (the position at which an earlier poll stopped), reads the segments piece by piece,
-//! and continues with the batches in memory. The `Selection` collects the reply's messages.
+//! Executes one poll. A poll may need several disk reads, so a `PollJob` keeps its state between
+//! them. It seeks the first message by a segment's sparse index or by a bookmark, reads the
+//! segments piece by piece, and continues with the batches in memory.
 //!
 //! A job reads only bytes that were flushed when it issued the read, and switches to memory as soon
 //! as memory has its next message. So it skips no messages if batches are flushed or dropped from
 //! memory between two reads. On damage, a disk error or its deadline, the job ends with the
 //! messages that it has. If it has none, the poll is refused.
-//!
-//! A `Start` is the offset or timestamp of the next wanted message. A `Location` is a byte position
-//! in the segment with the base offset `start`, and its `span` is the least length to read there.
 
 use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskReply, ReadBytes};
 
@@ -315,7 +311,7 @@ impl PollJob {
     }
 
     /// Issues a segment read. It skips the holes before the wanted message, and stops at the first
-    /// one after it. A hole's `neighbour_timestamps` are those of the intact batches around it.
+    /// one after it.
     fn read_segment(
         &mut self,
         mut location: Location,
@@ -395,7 +391,6 @@ impl PollJob {
         let estimate = bytes
             .div_ceil(messages.max(1))
             .saturating_mul(end.saturating_sub(from));
-        // `INDEX_STRIDE` is the number of segment bytes between two entries of the index in memory.
         // A read that ends inside a large batch is repeated, so only small ones are read ahead.
         let is_large = location.span > INDEX_STRIDE / 4;
         let least = if is_large {
@@ -526,8 +521,7 @@ impl PollJob {
     }
 
     /// Adds the whole batches of a read to the selection. The first `verified` bytes need no
-    /// checksum verification. `Selection::offer` takes the wanted messages of one batch, given its
-    /// offsets and size (`meta`), and returns `Taken::Done` once it wants no more.
+    /// checksum verification.
     fn select_from(&mut self, bytes: &ReadBytes, verified: u64, cx: &Context) -> BatchScan {
         let mut at = 0;
         let mut wanted = 0;

@@ -1,16 +1,6 @@
 //! Manages the polls of one group: starts them, tracks those that wait for the disk, enforces their
 //! deadlines and sends the replies. It also answers reads of consumer offsets (protocol
 //! specification, chapter 06, sections 10.7, 11 and 12).
-//!
-//! A `PollJob` executes one poll, and its `selection` is the messages that it has so far. A
-//! *bookmark* caches the place in a segment at which a poll stopped, for that reader's next poll. A
-//! `PossibleDuplicate` is a send that may repeat a stored batch, which is read like a poll to
-//! compare them.
-//!
-//! A poll's `Strategy` says where it starts; `Next` starts after the stored consumer offset.
-//! `Start` is the resulting offset or timestamp, or `Nothing` if no message can be returned. A
-//! `ConsumerKey` names the consumer or consumer group, and `status::NOT_ACCEPTED` is
-//! `TransientNotAccepted`.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +72,6 @@ impl FinishedPoll {
 impl Polls {
     /// Returns the next tick that the polls need.
     pub(crate) fn wake(&self) -> u64 {
-        // `while_busy` asks for every tick while its argument is true.
         while_busy(!self.jobs.is_empty()).min(self.bookmarks.wake())
     }
 
@@ -104,8 +93,7 @@ impl Polls {
         part: &Partition,
         cx: &mut Context,
     ) -> Option<FinishedPoll> {
-        // The `visible` consumer offset includes an auto-commit that has not committed yet.
-        // `last_visible` is the offset of the last message that a poll may return.
+        // The consumer offset includes an auto-commit that has not committed yet.
         let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
         let start = part.poll_start(&query, committed);
         let committed = match part.state.next_offset.checked_sub(1) {
@@ -121,8 +109,8 @@ impl Polls {
         let mut job = PollJob::new(token, query, start, committed, terms, cx);
         job.may_read = self.overdue.len() < OVERDUE_READS_MAX;
         let commits_next = query.auto_commit && query.strategy == Strategy::Next;
-        // `needs_primary`: only a primary that is in contact with a quorum may answer. Such a poll
-        // remembers the consumer offset at which it starts, for `unless_stale`.
+        // A poll that only the primary may answer remembers the consumer offset at which it starts,
+        // for `unless_stale`.
         job.expected_consumer_offset = (commits_next && terms.needs_primary).then_some(stored);
         if let Start::Offset(offset) = start {
             job.bookmark = self.bookmarks.take(offset);
@@ -200,8 +188,7 @@ impl Polls {
         self.bookmarks.expire(now);
         let at = self.jobs.iter().position(|job| job.deadline <= now)?;
         let mut job = self.jobs.swap_remove(at);
-        // `is_blocked` means that the next message exists but cannot be read. A poll that has no
-        // messages yet is then refused, and not answered as empty.
+        // A blocked poll that has no messages yet is refused, and not answered as empty.
         job.is_blocked = true;
         self.overdue.extend(job.awaited());
         Some(FinishedPoll(job))

@@ -3,9 +3,7 @@
 //! An idempotent producer may rebuild a batch for a retry, with new ids (chapter 12 section 12.4).
 //! The primary then reads the stored batch as a poll does, and compares the messages.
 //!
-//! As in Kafka, such a producer numbers its batches within a *producer epoch*. That is the epoch
-//! meant here, and not a session's. The *stored batch* is the one that the partition already has
-//! under the send's numbers.
+//! As in Kafka, such a producer numbers its batches within a *producer epoch*.
 
 use biplane_wire::v12::status::PRODUCER_OUT_OF_ORDER;
 use biplane_wire::{Batch, FrameBuffer, Verify};
@@ -38,8 +36,7 @@ impl PossibleDuplicate {
         })
     }
 
-    /// Returns the poll that reads the stored batch. Its `key`, which names a consumer, is a
-    /// placeholder, and its `strategy` says where it starts.
+    /// Returns the poll that reads the stored batch. Its consumer key is a placeholder.
     pub(super) fn query(&self) -> PollQuery {
         PollQuery {
             key: ConsumerKey::Consumer(0),
@@ -52,12 +49,11 @@ impl PossibleDuplicate {
 
     /// Succeeds if the poll returned the same messages. Other messages give
     /// `PRODUCER_OUT_OF_ORDER`, the status for a wrong sequence number. An unreadable batch gives
-    /// `NOT_ACCEPTED` (`TransientNotAccepted`): if it were reported as different, the producer
-    /// would send it again in a new epoch.
+    /// `NOT_ACCEPTED`: if it were reported as different, the producer would send it again in a new
+    /// epoch.
     pub(super) fn compare(&self, stored: &PollReply) -> Result<(), u32> {
         match &stored.body[..] {
             _ if stored.status != 0 => Err(status::NOT_ACCEPTED),
-            // A poll's reply is a fixed-size prefix, followed by the batches.
             [_prefix, batch] if contents(batch.as_bytes()).eq(contents(self.request.body())) => {
                 Ok(())
             }
@@ -67,7 +63,7 @@ impl PossibleDuplicate {
 }
 
 /// Returns the payload and the application's headers of each message in the first batch of these
-/// bytes. `Verify::Layout` checks lengths and counts, but no checksums.
+/// bytes.
 fn contents(batch: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     Batch::decode_prefix(batch, Verify::Layout)
         .into_iter()

@@ -1,15 +1,8 @@
 //! The path of a client's write through the primary, from admission to the reply.
 //!
-//! [`Clients::submit`] refuses the request, answers it as a duplicate, or encrypts it and hands
-//! (*proposes*) it to the replica. The request then stays in [`Clients`] until it is applied,
-//! denied while queued, or canceled by a view change, so that each request gets exactly one reply.
-//!
-//! A *store* sets the consumer offset of a `ConsumerKey` (a consumer or consumer group), which has
-//! its own *offset file*. A `WriteKind` is sends or offset writes. `dedup` is the table of used
-//! request numbers, and a `Verdict` its answer. `NOT_ACCEPTED` tells a client that its request had
-//! no effect, and `NOT_COMMITTED` that the outcome is unknown. A `Producer` is the id and sequence
-//! number of an idempotent producer's batch, packed into the `request_checksum` of a
-//! `RoutedRequestHeader`: a request's header with its group filled in.
+//! [`Clients::submit`] refuses the request, answers it as a duplicate, or encrypts it and proposes
+//! it to the replica. The request then stays in [`Clients`] until it is applied, denied while
+//! queued, or canceled by a view change, so that each request gets exactly one reply.
 
 mod auto_commit;
 mod replies;
@@ -112,8 +105,7 @@ impl Clients {
         counts
     }
 
-    /// Runs admission on a client's write, and then answers or proposes it. First, `convert` strips
-    /// the stream, topic and partition ids off a send, which leaves its batch.
+    /// Runs admission on a client's write, and then answers or proposes it.
     pub(crate) fn submit(
         &mut self,
         (token, mut request): (u64, FrameBuffer),
@@ -130,7 +122,6 @@ impl Clients {
         };
         let cipher = cx.cipher_for(header.operation());
         // The encryption key is not trusted while it may differ from that of the stored messages.
-        // `growth` is the number of bytes that encryption adds.
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
         let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
         let space = inputs.space.map(|space| space.less(growth));
@@ -360,8 +351,8 @@ impl Clients {
         Submitted::Proposed
     }
 
-    /// Answers the op that was just applied, if this node admitted it. A node without peers (not
-    /// `is_replicated`) first waits for the write of the segment or the offset file.
+    /// Answers the op that was just applied, if this node admitted it. A node without peers first
+    /// waits for the write of the segment or the offset file.
     pub(crate) fn on_applied(
         &mut self,
         prepare: &PrepareHeader,
@@ -374,11 +365,9 @@ impl Clients {
         {
             cipher.on_committed(newest.message.body());
         }
-        // An op with `SERVER_REQUEST_TOKEN` was proposed by the primary itself, and gets no reply.
         let Some(token) = applied.token.filter(|token| *token != SERVER_REQUEST_TOKEN) else {
             return;
         };
-        // `confirmations` is a pool of reusable buffers for the replies to sends.
         let confirmations = &mut cx.scratch.confirmations;
         let request = self.take_admitted(token).map(|admitted| admitted.header);
         let mut reply_header = *prepare;
@@ -407,8 +396,8 @@ impl Clients {
     /// Returns the write that updates the offset file of `key`, if that `is_behind` the state. An
     /// op that changes nothing, such as a second delete, depends on the write for the op before it.
     fn pending_store(&self, key: ConsumerKey, part: &Partition) -> Option<AwaitedWrite> {
-        // A consumer group has two keys, "last read" and "nothing read". The file of the other one
-        // (`mutually_exclusive_key`) is removed last, so wait for that.
+        // Of a consumer group's two mutually exclusive keys, the other one's file is removed last,
+        // so wait for that.
         let keys = || key.mutually_exclusive_key().into_iter().chain([key]);
         let outdated = keys().find(|key| part.state.offsets.is_behind(*key));
         (outdated.map(AwaitedWrite::OffsetFile))
@@ -437,7 +426,6 @@ impl Clients {
         let (client, number) = (header.client().0, header.request().0);
         part.state.dedup.ended(client, number);
         if let Some(key) = admission::stored_key(header.operation(), request.body()) {
-            // A promise is the record of a store that is admitted and not yet committed.
             part.state.offsets.release_promise(key);
             if token == SERVER_REQUEST_TOKEN {
                 self.auto_commits.remove(&key);

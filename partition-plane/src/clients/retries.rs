@@ -5,14 +5,7 @@
 //! numbers at 1. Only the content shows which. So replicas remember a *fingerprint* of recent
 //! requests: the login that sent the request, and a digest of its content.
 //!
-//! A login is identified by its session epoch, the header's `session`. `Dedup` is the partition's
-//! table of the request numbers that each client has used. Its *window* has a client's last 128
-//! numbers over all logins, and older numbers count as used. The *login window* has only the
-//! numbers of the client's latest login. `cx.fingerprints` is the node's cache of content digests,
-//! and an entry without a digest means that the replica never saw the content.
-//!
-//! A `RoutedRequestHeader` is a request's header with its group filled in. `cipher_for` returns the
-//! cipher for encryption at rest, if there is one and the operation carries messages.
+//! A login is identified by its session epoch, the header's `session`.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::v12::{self, Producer};
@@ -106,7 +99,7 @@ pub(super) fn classify(
     let is_latest_login = login_window.login == Some(header.session());
     // Whether this login itself has used the number; `None` if that is no longer known.
     let is_own_number = match is_latest_login {
-        // A session of protocol 0.12 (`is_key`) keeps its numbers over all its logins.
+        // A session of protocol 0.12 keeps its numbers over all its logins.
         _ if v12::is_key(header.client()) => is_in_window.then_some(true),
         true => login_window
             .has_used(number)
@@ -155,7 +148,6 @@ pub(super) fn find_first_copy(
         };
         prepare.client() == header.client()
             && prepare.request() == header.request()
-            // `count` is the number of messages in the op.
             && entry.count() > 0
             && content().is_some_and(|known| sent.is_stored_as(known, cx.cipher_for(operation)))
     };
@@ -165,8 +157,7 @@ pub(super) fn find_first_copy(
         .rev()
         .take(SEARCHED_OPS_MAX)
         .find(is_copy)?;
-    // `no_effect_through` is the op of the last purge or state transfer, which has made the offsets
-    // of earlier ops meaningless.
+    // A purge or a state transfer makes the offsets of earlier ops meaningless.
     (copy.op > state.no_effect_through).then_some(BatchLocation {
         op: copy.op,
         base_offset: copy.base_offset,
@@ -291,8 +282,7 @@ mod tests {
             let mut header = *frame.header::<RoutedRequestHeader>();
             header.set_session(login);
             frame.set_header(&header);
-            // Nothing refuses the request, no prepare log limits its size (`space`), a consumer
-            // offset would become an op (`store`), and its age is unknown (`created_after`).
+            // Nothing refuses or limits the request, and its age is unknown.
             let inputs = AdmissionInputs {
                 refusal: None,
                 space: None,
@@ -301,7 +291,6 @@ mod tests {
                 was_never_admitted: false,
             };
             let submitted = clients.submit((5, frame), inputs, part, cx);
-            // `Proposed`: the replica got the request. `Answered`: it was answered without an op.
             if matches!(submitted, Submitted::Proposed) {
                 let (prepare, applied) = apply_next(part, cx);
                 assert_ne!(

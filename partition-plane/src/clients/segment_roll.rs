@@ -3,9 +3,6 @@
 //! Retention deletes whole segments, so on a slow topic old messages would outlive their expiry or
 //! size limit. The primary logs a roll marker before a batch, which makes all replicas start a new
 //! segment at the same offset.
-//!
-//! To *propose* a request is to hand it to the replica, which makes it an op. The module `rule`
-//! computes what retention may delete.
 
 use biplane_vsr::constants::TICK_MICROS;
 
@@ -52,15 +49,12 @@ impl ActiveSegment {
     /// time.
     fn is_due(&mut self, part: &Partition, cx: &Context) -> bool {
         let options = &part.spec.options;
-        // The partition's share of the topic's size limit.
         let bytes_max = rule::share(options).map(|share| SEGMENT_BYTES_MIN.max(share / 2));
         if bytes_max.is_some_and(|most| most < options.segment_size && self.bytes >= most) {
             return true;
         }
-        // The interval between two runs (*passes*) of retention.
         let pass_micros = cx.limits.retention_ticks.saturating_mul(TICK_MICROS);
         let span = rule::expiry(options).map(|expiry| expiry.max(pass_micros) / 2);
-        // `stamp_micros` is the timestamp that a prepare would get now.
         if span.is_none_or(|span| cx.stamp_micros().abs_diff(self.began_micros) < span) {
             return false;
         }
@@ -97,16 +91,14 @@ impl RollState {
             return Ok(());
         }
         let next = part.state.next_offset;
-        // `drop_markers.highest()` is the offset below which retention has ordered deletion. If
-        // that covers all messages, a roll is needed too: a replica that has yet to delete its last
-        // segment must not append to it.
+        // If retention has ordered the deletion of all messages, a roll is needed too: a replica
+        // that has yet to delete its last segment must not append to it.
         let is_emptied = next != self.rolled_at
             && part.state.drop_markers.highest().max(part.segments.start()) == next;
         let active_segment = self
             .active_segment
             .get_or_insert_with(|| ActiveSegment::of(part, cx.stamp_micros()));
         if is_emptied || active_segment.is_due(part, cx) {
-            // An own request, with `SERVER_REQUEST_TOKEN`, has no client and gets no reply.
             part.propose(
                 SERVER_REQUEST_TOKEN,
                 Marker::Roll.request_frame(part.id()),

@@ -4,8 +4,6 @@
 //! Sends, and requests that store or delete a consumer offset, have separate queues and separate
 //! admission limits, so neither kind starves the other. The primary's own requests, such as markers
 //! and auto-commits, bypass both.
-//!
-//! A `RoutedRequestHeader` is a request's header with its group filled in.
 
 use std::collections::VecDeque;
 
@@ -14,6 +12,7 @@ use biplane_wire::{FrameBuffer, Operation, RoutedRequestHeader, v12};
 use crate::node::requests::preconditions::Terms;
 use crate::node::requests::refused_writes::RefusedWrites;
 
+/// The two kinds of client writes, which have separate queues and admission limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     Sends,
@@ -70,7 +69,6 @@ impl WriteQueues {
         let client = header.client();
         let is_of_session =
             |write: &QueuedWrite| write.request.header::<RoutedRequestHeader>().client() == client;
-        // `is_key` is true for the client ids of 0.12 sessions.
         match &self.0 {
             Some(queues)
                 if v12::is_key(client) && queues[other as usize].iter().any(is_of_session) =>
@@ -126,7 +124,6 @@ impl WriteQueues {
         refused: &mut RefusedWrites,
     ) -> Vec<QueuedWrite> {
         self.extract(|write| {
-            // `follows` names an earlier write that must be accepted before this one.
             let follows = write.terms.follows;
             let has_expired =
                 now >= write.deadline || follows.is_some_and(|token| refused.contains(token));

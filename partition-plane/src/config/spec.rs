@@ -1,7 +1,5 @@
 //! The configuration of a plane, the identity of its node, and the metadata of one partition. The
 //! plane reads no configuration and no metadata itself, so the host passes these in.
-//!
-//! *Identity* here means a node's place in its cluster, not the checksum of a prepare.
 
 use biplane_journal::Identity;
 use biplane_vsr as vsr;

@@ -167,7 +167,6 @@ pub struct Slice {
 /// Selects the frames `skip..skip + take` of a batch, or as many of them as it has. Returns `None`
 /// if that leaves no frame, or if the layout is broken.
 pub fn slice(batch: &[u8], skip: u32, take: u32) -> Option<Slice> {
-    // `Verify::Layout` checks lengths and counts, but no checksums.
     let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
     let chosen = || batch.frame_ranges().skip(skip as usize).take(take as usize);
     let mut frames: Option<std::ops::Range<usize>> = None;

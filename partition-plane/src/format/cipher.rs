@@ -2,9 +2,7 @@
 //! headers is stored as `nonce ‖ ciphertext ‖ tag` (spec chapter 10 section 2).
 //!
 //! The plane knows only this layout. The key, the algorithm and the nonces belong to the host's
-//! [`Cipher`], so the plane stays deterministic if the cipher is. After a key rotation, `all_keys`
-//! lists the current key and the previous ones. A *frame* here is one message of a batch, and *user
-//! headers* are the key-value pairs that a producer attaches to a message.
+//! [`Cipher`], so the plane stays deterministic if the cipher is.
 
 use biplane_wire::batch::FRAME_HEADER_SIZE;
 use biplane_wire::{BatchHeader, FrameBuffer, RoutedRequestHeader, xxh3};
@@ -79,7 +77,6 @@ pub(crate) fn encrypt_request(
     let lengths = plain.map(|it| (it.payload.len(), it.user_headers.len()));
     let (lengths, from): (Vec<_>, _) = (lengths.collect(), request.body().len());
     request.extend(growth);
-    // This is the header of the whole request: the client's header plus the id of the group.
     let mut header = *request.header::<RoutedRequestHeader>();
     header.frame.set_size(u32::try_from(request.size()).ok()?);
     request.set_header(&header);

@@ -1,16 +1,13 @@
-//! The stored offsets of a partition's consumers and consumer groups, and the format of their files
-//! (spec chapter 06 section 10). They let a consumer resume where it stopped. A *store* is a
-//! request to set such an offset, and a *group* here is a consumer group.
+//! The stored offsets of a partition's consumers and consumer groups, and the format of their
+//! *offset files*, one for each key (spec chapter 06 section 10). They let a consumer resume where
+//! it stopped. A *store* is a request to set such an offset, and a *group* here is a consumer
+//! group.
 //!
 //! There are two layers. *Committed* offsets are equal on every replica. *Eager* offsets exist only
 //! on the primary: a poll with auto-commit advances them before its store commits, so that the next
 //! poll does not return the same messages. The files follow the committed layer. A key whose file
 //! is out of date is *dirty* until a write of the newest value completes. A *promise* in the public
 //! API is a pending store: one that is admitted and not yet committed.
-//!
-//! The key of a consumer group also has the `Meaning` of its number: `LastRead` is the last offset
-//! that it has read, `NothingRead` says that it will read from the start, and `External` is an
-//! external offset. The first two keys of a group are mutually exclusive.
 
 use std::collections::{BTreeMap, BTreeSet};
 

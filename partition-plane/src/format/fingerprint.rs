@@ -8,9 +8,6 @@
 //!
 //! The tag `01` marks the field as a fingerprint. The field has two other uses: a client's own
 //! checksum has only 64 bits, and the id and sequence number of an idempotent producer set bit 127.
-//!
-//! "Digest" means the content hash here, and not that of a segment. A `Cipher` is the host's
-//! encryption at rest, with its current and earlier keys.
 
 use std::num::NonZeroU64;
 

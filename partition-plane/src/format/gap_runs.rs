@@ -1,7 +1,5 @@
 //! Tracks where a partition's segments contain [gap batches](super::gap). Those are placeholders
 //! and not messages, so size limits, message counts and consumer lag must leave them out.
-//!
-//! A segment has the offsets `start..next`, and is named by its `start`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

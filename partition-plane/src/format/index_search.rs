@@ -3,11 +3,6 @@
 //!
 //! The file has no checksum, so the result is only a hint. The caller checks it against the batch
 //! that it finds there.
-//!
-//! An `IndexEntry` has the offset, timestamp and byte position of a batch. Sometimes only the last
-//! entries of a segment's index are in memory. A `Location` is where those entries would let a read
-//! begin: at byte 0 if the wanted message is before all of them. "The caller" is the code that
-//! serves the poll.
 
 use std::ops::Range;
 
@@ -66,8 +61,8 @@ impl IndexSearch {
 
     /// Returns the next read, or `None` when the search is over.
     pub(crate) fn read(&self, paths: &Paths) -> Option<DiskOp> {
-        // The search ends once the two entries are at most `INDEX_STRIDE` bytes apart, which is the
-        // usual distance between entries. The poll scans the batches between them.
+        // The search ends once the two entries are at most `INDEX_STRIDE` bytes apart. The poll
+        // scans the batches between them.
         let is_near = self.after.position - self.before.position <= INDEX_STRIDE;
         let is_first = matches!(self.wanted, Start::Offset(offset) if offset <= self.before.offset);
         let page = self.page();
@@ -166,7 +161,6 @@ mod tests {
 
     fn find(segment: &Segment, file: &[u8], wanted: Start) -> IndexSearch {
         let paths = Paths::new(GroupId::partition(1, 2, 3).unwrap().unpack().unwrap());
-        // `summary` copies the segment with only its last index entry in memory.
         let mut search = IndexSearch::new(&segment.summary(), segment.locate(0), wanted).unwrap();
         while let Some(DiskOp::Read { offset, len, .. }) = search.read(&paths) {
             let rest = file.get(offset as usize..).unwrap_or_default();

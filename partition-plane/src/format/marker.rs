@@ -5,10 +5,6 @@
 //! server itself, of the offset of a consumer group that cannot exist. The marker's argument is the
 //! request number. A replica that does not know markers, Apache Iggy included, deletes a missing
 //! offset, which changes nothing (spec chapter 06 section 10.3).
-//!
-//! A `ConsumerKey` names the consumer or consumer group of an offset, and an `OffsetRequest` is the
-//! body of a request to store or delete one. A `RoutedRequestHeader` is a request header to which
-//! the server has added the partition's group.
 
 use biplane_wire::{
     ClientId, FrameBuffer, GroupId, Message, Operation, PrepareHeader, RequestNumber,

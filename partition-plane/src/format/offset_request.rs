@@ -6,8 +6,7 @@
 //! already identifies the partition.
 //!
 //! The body ends in an *acknowledgement level*, by which the client asks for its reply after the
-//! commit (1) or does not insist on that (0). "Group" in `ConsumerKey` and `KIND_GROUP` means a
-//! consumer group.
+//! commit (1) or does not insist on that (0).
 
 use biplane_wire::{Operation, PartitionKey, xxh32};
 

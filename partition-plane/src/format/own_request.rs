@@ -1,5 +1,5 @@
-//! Builds the requests that the server submits itself, without a client: auto-commits, deletes of
-//! consumer offsets, and markers. They go through the log like client requests, so that every
+//! Builds *own requests*, which the server submits itself, without a client: auto-commits, deletes
+//! of consumer offsets, and markers. They go through the log like client requests, so that every
 //! replica applies them.
 
 use biplane_wire::{
@@ -16,9 +16,8 @@ pub const AUTO_COMMIT_CLIENT: u128 = u128::MAX;
 /// this value.
 pub(crate) const SERVER_REQUEST_TOKEN: u64 = u64::MAX;
 
-/// Builds a request that stores `offset` under `key`, which names a consumer or a consumer group.
-/// Without an offset, it deletes the key. `number` is the request number. A marker is encoded as a
-/// delete for a consumer group that cannot exist, with its argument in `number`.
+/// Builds a request that stores `offset` under `key`, or deletes the key if there is no offset.
+/// `number` is the request number.
 pub(crate) fn frame(
     group: GroupId,
     number: u64,

@@ -31,8 +31,7 @@ pub(crate) struct OwnerRecord {
 }
 
 impl OwnerRecord {
-    /// Compares the owner's cluster history with the one that has this id. The `Kinship` says
-    /// whether they are the same, different, or unknown because an id is missing.
+    /// Compares the owner's cluster history with the one that has this id.
     pub(crate) fn compare_history(self, history_id: Option<u64>) -> Kinship {
         History::with_id(self.history_id).compare(History::with_id(history_id))
     }
@@ -42,7 +41,7 @@ impl OwnerRecord {
             && self.compare_history(other.history_id) != Kinship::Other
     }
 
-    /// Returns a synced write of the file, in the partition folder that `paths` names.
+    /// Returns a synced write of the file.
     pub(crate) fn write(self, paths: &Paths) -> DiskOp {
         paths::write(paths.file(FILE_NAME), 0, self.encode(), true)
     }

@@ -2,10 +2,8 @@
 //! 14.1), and the disk ops on them that several modules need. It keeps the layout of a partition
 //! folder in one place, and performs no I/O.
 //!
-//! The segment manifest has two files: `segments.end` records where the synced segments end, and
-//! `segments.table` lists the segments and the offset files. The file `checkpoints` has the
-//! partition's checkpoints. An "op" that a function returns is a `DiskOp`, and a `revision` is the
-//! one that created the partition.
+//! An "op" that a function returns is a `DiskOp`, and a `revision` is the one that created the
+//! partition.
 
 use std::sync::OnceLock;
 
@@ -133,7 +131,7 @@ impl Paths {
         self.file(&segments::index_name(start))
     }
 
-    /// Returns the file with the consumer offset of `key`, a consumer or a consumer group.
+    /// Returns the file with the consumer offset of `key`.
     pub(crate) fn offset(&self, key: ConsumerKey) -> DiskPath {
         self.file(&key.file())
     }
@@ -171,7 +169,6 @@ impl Paths {
     }
 
     /// Returns the op that records that the purge of this generation begins at the log entry `op`.
-    /// `Floor` is the content of `purge.floor`.
     pub(crate) fn begin_purge(&self, generation: u64, op: Op, revision: u64) -> DiskOp {
         let floor = Floor::at(generation, op).encode(revision);
         replace(self.file(purge_record::FLOOR_NAME), floor)

@@ -37,14 +37,12 @@ pub fn send_request(
         messages_count: u32::try_from(batch.len()).unwrap_or(u32::MAX),
     };
     let body = SendMessages::encode(&destination, &batch.finish()?);
-    // A routed header is a client's request header plus the id of the group.
     let mut header = RoutedRequestHeader::new(Command::Request);
     header.set_group(group);
     header.set_client(client);
     header.set_session(1);
     header.set_request(request);
     header.set_operation(Operation::SendMessages);
-    // `into_unique` converts the shared frame into a mutable one.
     Ok(Message::from_parts(header, &body).into_unique())
 }
 

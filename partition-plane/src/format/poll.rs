@@ -2,8 +2,7 @@
 //! messages of which batches it includes, and how a partly included batch is rewritten.
 //!
 //! It performs no I/O, so that polls from memory and from disk follow the same rules. The caller
-//! *offers* the batches, that is, passes them to a `Selection` one by one in offset order. The
-//! reply's body is a list of `BodyPart`s, which share the batches' bytes instead of copying them.
+//! offers the batches to a [`Selection`] one by one, in offset order.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -169,7 +168,6 @@ impl Selection {
         let (limit, count_min) = self
             .strict_limit
             .filter(|it| self.bytes + batch.len() > it.0)?;
-        // `Verify::Layout` checks lengths and counts, but no checksums.
         let (batch, _) = Batch::decode_prefix(batch, Verify::Layout).ok()?;
         let mut bytes = self.bytes + batch::BATCH_HEADER;
         let fit = batch.frames().skip(skip as usize).position(|frame| {

@@ -11,9 +11,7 @@
 //! a chunk request may name a [`HoleEdge`] as its artifact, and a message offset instead of a byte
 //! position. The chunk that answers it repeats both.
 //!
-//! A `RangeRequest` names the segment, carries the `generation_tag`, and says whether a replica
-//! that is not up to date should answer too. A *chunk* here is the piece of an artifact that one
-//! transfer frame carries.
+//! A *chunk* here is the piece of an artifact that one transfer frame carries.
 
 pub(crate) use biplane_wire::marks::RangeRequest;
 use biplane_wire::xxh3;

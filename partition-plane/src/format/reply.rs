@@ -1,9 +1,6 @@
 //! Builds the reply frames for writes to a partition: for a committed op, a rejected request, and a
 //! retry (spec chapter 06 section 8). Each kind is built only here, so that all code paths answer
 //! clients with the same bytes.
-//!
-//! A `RoutedRequestHeader` is a client's request header plus the id of the group. A `PartitionKey`
-//! has the ids of a stream, a topic and a partition.
 
 use std::collections::VecDeque;
 
@@ -70,7 +67,6 @@ pub(crate) fn committed(
     let mut reply = ReplyHeader::new(Command::Reply);
     reply.frame.set_cluster(prepare.frame.cluster());
     reply.frame.set_view(prepare.frame.view());
-    // `release` is a header field that the prepare has copied from the client's request.
     reply.frame.set_release(prepare.frame.release());
     reply.frame.set_replica(prepare.frame.replica());
     reply.set_request_checksum(prepare.request_checksum());

@@ -9,8 +9,7 @@
 //! the file.
 //!
 //! Here a *word* is a little-endian `u64`, a *position* is a place in a file or in a scrub pass,
-//! and `revision` is the topology revision that created the partition. A segment has the offsets
-//! from its `start` up to `next`.
+//! and `revision` is the topology revision that created the partition.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::Op;
@@ -253,7 +252,6 @@ impl SegmentTable {
 /// segments other than appending and retention.
 pub(crate) fn reset(paths: &Paths) -> [DiskOp; 2] {
     [
-        // `discard` removes a file that contains no messages.
         removal::discard(paths.file(TABLE_NAME)),
         paths::replace(paths.end_file(), Vec::new()),
     ]

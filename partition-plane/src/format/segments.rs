@@ -5,15 +5,6 @@
 //! every write of the plan has completed, so a failed flush is simply planned again and overwrites
 //! in place. When a new segment begins (a *roll*) depends only on committed ops. So every replica
 //! ends its segments at the same batch, however it groups its flushes.
-//!
-//! Each segment has a sparse index from offsets and timestamps to byte positions, with about one
-//! entry for each *stride* of 64 KiB. A segment's *summary* is a copy with only its last index
-//! entry. A `Location` is a segment and a byte position in it at which a read can begin.
-//!
-//! A segment's *log file* has its batches. Its `start` is its first offset, and its `next` is the
-//! offset after its last message. `BatchMeta` describes one batch without its bytes. The `Cursor`
-//! here is a copy of the last segment's fields, on which a plan tries out its appends. `Totals` has
-//! aggregates of the sealed segments, such as their sizes.
 
 mod cursor;
 mod totals;

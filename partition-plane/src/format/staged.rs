@@ -46,9 +46,7 @@ pub(crate) enum RelationToLocal {
 /// A staged segment, up to its last verified batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StagedSegment {
-    /// A summary of the segment: its size, offsets and message count, and the last entry of its
-    /// index, which maps offsets to byte positions. Its `index_size` is that of the staged index
-    /// file.
+    /// The summary of the segment. Its `index_size` is that of the staged index file.
     pub(crate) segment: Segment,
     pub(crate) sum: u64,
     pub(crate) relation: RelationToLocal,
@@ -155,7 +153,7 @@ impl ProgressLog {
         self.bytes
     }
 
-    /// Returns the unsynced write that appends a record. `paths` names the partition's files.
+    /// Returns the unsynced write that appends a record.
     pub(crate) fn append(
         &mut self,
         staged: &StagedSegment,

@@ -171,7 +171,6 @@ impl Name {
     /// Returns the synced length and the encoded records of the batch at `position`, if it
     /// verifies.
     fn batch_at(self, position: usize, file: &[u8]) -> Option<(u64, &[u8])> {
-        // `take` splits a fixed number of bytes off the front of `rest`.
         let rest = &mut file[position..].strip_prefix(MAGIC)?;
         let length = usize::try_from(u64::from_le_bytes(take(rest)?)).ok()?;
         let synced_len = u64::from_le_bytes(take(rest)?);

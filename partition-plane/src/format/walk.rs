@@ -3,10 +3,6 @@
 //!
 //! The walk only says which bytes it needs, and the caller reads them. So recovery, which blocks on
 //! the disk, and the scrub, which does not, can share it.
-//!
-//! A `Segment` describes one file: `start` is its first offset, `next` the offset after its last
-//! message, and `size` its length in bytes. Its sparse index has an `IndexEntry` for some of its
-//! batches, with their offset, timestamp and byte position.
 
 use std::ops::Range;
 
@@ -82,8 +78,8 @@ pub(crate) struct Walk {
     fallback: Option<u64>,
     /// The length of the batch at `at`, if the last read did not contain all of it.
     needed: u64,
-    /// The running hash (`SegmentPrefix`) of all bytes so far, if they were all read and good. It
-    /// becomes the segment's digest.
+    /// The running hash of all bytes so far, if they were all read and good. It becomes the
+    /// segment's digest.
     pub(crate) digest: Option<Box<SegmentPrefix>>,
 }
 
@@ -233,8 +229,8 @@ pub(crate) struct IndexCheck {
     entries: Vec<IndexEntry>,
     /// The number of leading entries that have matched a batch.
     matched: usize,
-    /// Whether some batch begins at least `INDEX_STRIDE` bytes, the intended distance between
-    /// entries, after the entry before it. The files of older builds are that sparse.
+    /// Whether some batch begins at least `INDEX_STRIDE` bytes after the entry before it. The files
+    /// of older builds are that sparse.
     pub(crate) is_too_sparse: bool,
 }
 

@@ -3,15 +3,6 @@
 //!
 //! Their state machines never call each other. This file passes results between them, installs a
 //! fetched state, and decides whether this replica can offer its own state to a peer.
-//!
-//! - `transfer` is the receiving side of state transfer, and `offers` is the serving side. While a
-//!   peer waits for a flush before its offer, `offers` queues the clients' writes.
-//! - `syncer` runs the sync rounds, and `flusher` the flushes.
-//! - `purge.applied()` is the purge generation of the files.
-//! - `committed_next` is the offset after the last committed message.
-//! - A *split* moves the part of a segment after a run of gap batches into a new segment.
-//! - The `current_release` peers are those that have shown that they are not older peers.
-//! - `cx.scratch` has output buffers that are reused between calls.
 
 use biplane_state_transfer::{Flush, PartitionGate};
 use biplane_vsr::{self as vsr, Plane as _};
@@ -42,8 +33,8 @@ impl Group {
         cx.scratch.repair = outputs;
     }
 
-    /// Carries out an `Escalation`, which is what journal repair asks for when it cannot continue:
-    /// a state transfer from a peer, or the handling of a divergence.
+    /// Carries out what journal repair asks for when it cannot continue: a state transfer from a
+    /// peer, or the handling of a divergence.
     pub(super) fn escalate(&mut self, escalation: Option<Escalation>, cx: &mut Context) {
         match escalation {
             Some(Escalation::Transfer(from)) => self.step_transfer(PullCommand::Start(from), cx),
@@ -98,10 +89,6 @@ impl Group {
         while let Some(install) = self.transfer.install()
             && let Some(event) = install.advance(&mut self.part, &mut self.storage, cx)
         {
-            // `OldMessagesDropped` means that the old segments are gone, so the polls that wait to
-            // read them are refused. `Published` means that the new state, of this purge
-            // generation, is visible. `Advanced` means that the consensus core has moved to the
-            // installed op and has outputs.
             match event {
                 InstallEvent::OldMessagesDropped => self.polls.abandon(&self.part, cx),
                 InstallEvent::Published(generation) => {
@@ -168,8 +155,7 @@ impl Group {
             && self.accepts_requests()
         {
             let no_op = Marker::NoOp.request_frame(self.part.id());
-            // `SERVER_REQUEST_TOKEN` marks an own request. If the no-op is refused, it is proposed
-            // again when the peer repeats its request.
+            // If the no-op is refused, it is proposed again when the peer repeats its request.
             let _ = self.part.propose(SERVER_REQUEST_TOKEN, no_op, cx);
         }
         // The offer identifies segments by sums or by digests. Missing sums are computed now.
@@ -212,8 +198,7 @@ impl Group {
             && !replica.log().contains(applied)
     }
 
-    /// Collects the facts (`PartitionGate`) from which the provider decides whether a peer gets an
-    /// offer.
+    /// Collects the facts from which the provider decides whether a peer gets an offer.
     fn offer_conditions(
         &self,
         peer: ReplicaId,
@@ -238,7 +223,6 @@ impl Group {
             // An older peer keeps asking a primary with an empty log until it gets a permanent
             // refusal, which is the answer for a partition without a directory.
             has_directory: !is_empty || cx.peers.current_release().contains(peer),
-            // A "session" here is a journal repair in progress.
             repairing: self.repair.requester().has_session(),
             // The provider refuses for now while a purge, an install or a split uses the files. The
             // next offset (the frontier) is always known here.

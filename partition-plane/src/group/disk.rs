@@ -1,18 +1,6 @@
 //! Coordinates a group's disk work. It routes each disk completion to the state machine that issued
 //! the request, and decides when flushes, retention, purges and installs may touch the files,
 //! because they must not change the same segments at the same time.
-//!
-//! These parts of a group also appear here:
-//!
-//! - `splitter` splits a segment in two, to remove the gap batches in it.
-//! - `flusher` runs the flushes, and `syncer` the sync rounds.
-//! - `offers` provides state transfers to peers, and `transfer` pulls them.
-//! - `membership` tracks whether the registry lists this replica as a member or as amnesic.
-//! - `pending_replies` has the replies that wait for a write to disk.
-//! - `storage.offsets` writes the *offset files*, one for each consumer offset.
-//!
-//! A replica's data is *unreliable* while it is not a member, or needs or installs a state
-//! transfer.
 
 use biplane_journal::{DiskCompletion, DiskPath};
 use biplane_vsr as vsr;
@@ -112,10 +100,8 @@ impl Group {
         }
         storage.checkpoints.complete(&done, part);
         storage.receipts.complete(&done);
-        // `torn_folders` removes the folders of segments that were quarantined after a torn write.
         self.torn_folders.complete(&done);
         storage.retention.remover.complete(&done, part, cx);
-        // `preallocation` allocates disk space for the active segment ahead of its writes.
         storage.preallocation.complete(&done, part);
         if storage
             .syncer
@@ -249,7 +235,6 @@ impl Group {
             return;
         }
         if !self.may_defer(cx) {
-            // `release` ends the deferral, so that a flush starts.
             self.storage.deferred.release();
         }
         self.storage.advance_deferral(&self.part, cx);
@@ -346,7 +331,6 @@ impl Group {
         let (part, storage) = (&mut self.part, &mut self.storage);
         let is_flushing = storage.flusher.is_busy();
         if !is_flushing {
-            // Unfinished segments are those that only failed flushes have written to.
             storage.flusher.remove_unfinished(part, cx);
         }
         let count = part.segments.count() - usize::from(is_flushing);

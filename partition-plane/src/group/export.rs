@@ -1,8 +1,5 @@
 //! What a replica reports to `biplane backup`: its view, the range of its committed messages, and
 //! whether they are synced. The tool needs that to copy a consistent state from a running cluster.
-//!
-//! Here a `Standing` is that report, and an `Extent` is the whole committed content of a partition,
-//! not only its end.
 
 use std::ops::Range;
 
@@ -56,9 +53,7 @@ pub enum SyncProgress {
 }
 
 impl Group {
-    /// Whether the replica has all messages of its applied ops, in this purge generation. Its data
-    /// is *unreliable* if it is not a member, or needs or installs a state transfer. It
-    /// `may_lack_messages` if some from before its log could be missing.
+    /// Whether the replica has all messages of its applied ops, in this purge generation.
     fn has_all_messages(&self, generation: u64) -> bool {
         !self.has_unreliable_data()
             && !self.may_lack_messages()
@@ -80,7 +75,6 @@ impl Group {
             return SyncProgress::Synced;
         }
         let replica = &self.part.replica;
-        // `committed_next` is the offset after the last committed message.
         let has_applied = self.has_all_messages(generation)
             && replica.is_normal()
             && replica.view() == view
@@ -108,7 +102,6 @@ impl Group {
             && part.faults.lost_consumer_offsets.is_empty();
         let segments = &part.segments;
         // A single node acknowledges and serves only what it has written.
-        // `is_replicated` says that the node has peers, whatever the topic's policy.
         let end = if cx.is_replicated() {
             part.state.committed_next
         } else {

@@ -1,8 +1,5 @@
 //! Measures a group's memory by the reason for which it is kept, and frees it on request. The host
 //! uses both to keep all partitions within one memory budget.
-//!
-//! To *evict* here is to drop a cached prepare from memory. `offers.is_queueing_writes` says that
-//! new writes wait while a state transfer offer is prepared.
 
 use biplane_wire::{Message, Operation, PrepareHeader};
 
@@ -72,7 +69,6 @@ impl Group {
     pub(crate) fn poll_source(&self, query: &PollQuery, cx: &Context) -> PollSource {
         let state = &self.part.state;
         let is_encrypted = cx.options.cipher.is_some();
-        // `Start` is where the poll begins: at an offset, at a timestamp, or nowhere.
         match self.part.poll_start(query, state.last_committed_offset()) {
             Start::Nothing => PollSource::Nothing,
             start
@@ -140,8 +136,7 @@ impl Group {
             // Asks the prepare log to checkpoint soon.
             Kept::Logged => self.storage.log.want_memory(),
             Kept::Last if self.may_commit_no_op(cx) => {
-                // If this is refused, it is proposed again when the host asks again. With
-                // `SERVER_REQUEST_TOKEN` it gets no reply.
+                // If this is refused, it is proposed again when the host asks again.
                 let _ = self.part.admit(
                     SERVER_REQUEST_TOKEN,
                     Marker::NoOp.request_frame(self.part.id()),

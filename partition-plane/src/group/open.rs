@@ -4,18 +4,6 @@
 //! view than it has persisted. The op comes from the superblock, the checkpoint or the tail log,
 //! depending on where the partition keeps its log (chapter 03 section 9.3, chapter 04 section 5.3,
 //! chapter 06 section 16.3).
-//!
-//! - `recovered` is what recovery has read, and `Opening` adds the group's spec, disk queues and
-//!   superblock.
-//! - `LogStorage` says whether the log is in a prepare log (`Wal`), in the memory of a cluster
-//!   node, or on a single node.
-//! - `committed_next` is the offset after the last committed message.
-//! - The *end file* is `segments.end`. Bytes are *uncertain* if they lie beyond what it records as
-//!   synced.
-//! - The `syncer` schedules the sync rounds, and `findings.scrub` counts the damage that was found
-//!   and repaired.
-//! - `cx.identity` names the cluster and this replica, and `cx.options` has the options of this
-//!   start.
 
 use std::collections::BTreeMap;
 
@@ -62,8 +50,7 @@ use crate::transfer::offers::Offers;
 use crate::transfer::pull::Transfer;
 
 impl Group {
-    /// Opens a group whose files have been prepared. `opening.start_kind` says whether the
-    /// partition is new or may have run before. The error says why the files cannot be used.
+    /// Opens a group whose files have been prepared. The error says why the files cannot be used.
     pub(crate) fn open(
         opening: Opening,
         registry_row: RegistryRow,
@@ -82,7 +69,6 @@ impl Group {
         };
         let in_memory = log_storage == LogStorage::Memory;
         let mut boot = boot_state(&spec, &recovered, opening.start_kind, cx);
-        // `opening.row` has the views of a dormant group, which a shared file keeps for it.
         let superblock =
             Superblock::new(opening.superblock, opening.row, &recovered, boot.commit_min);
         if let Some(checkpoint) = recovered.checkpoint.as_ref().filter(|_| in_memory) {
@@ -187,17 +173,12 @@ impl Group {
             transfer: Transfer::new(&part, cx).resume(&mut recovered),
             offers: Offers::default(),
             older_primary: OlderPrimaryQuery::new(may_lack_base),
-            // It remembers the committed ops that the next view must contain, to detect that this
-            // replica has diverged (a fork).
             fork_detector: DivergenceDetector::recovered(&recovered, &part),
             membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),
             segment_repair,
             pending_offer: None,
-            // These folders have the segments that were quarantined after a torn write.
             torn_folders: TornFolders::new(recovered.torn_folders, cx),
-            // This is what the replica knows of its lag, for read barriers, and not the result of a
-            // read index.
             freshness: Freshness::Unknown,
             wake_state: WakeState::new(cx.now),
             part,
@@ -250,8 +231,8 @@ fn report_damage(recovered: &Recovered, part: &Partition, cx: &mut Context) {
         (part.faults.lost_consumer_offsets.len() + recovered.lost_files.len()) as u64;
 }
 
-/// Restores the position of a replica whose log is in memory. Each consumer offset has an *offset
-/// file*. Those that differ from the checkpoint are marked as *dirty*, so that they are rewritten.
+/// Restores the position of a replica whose log is in memory. Offset files that differ from the
+/// checkpoint are marked as dirty, so that they are rewritten.
 fn resume(
     part: &mut Partition,
     recovered: &mut Recovered,
@@ -305,12 +286,10 @@ fn boot_state(
     begin: StartKind,
     cx: &Context,
 ) -> vsr::Boot {
-    // `created_view` is the view in which a new partition starts.
     let (view, record) = (spec.created_view, recovered.superblock.record);
     // The shared file may have newer views than the superblock.
     let record = record.map(|record| recovered.views.map_or(record, |it| it.applied_to(record)));
     let record = record.unwrap_or_else(|| opening::first_record(spec, begin, None, cx));
-    // `Single` has no peers, `Fresh` is a new group, and `Used` is one that may have run before.
     let start = match begin {
         _ if !cx.is_replicated() => vsr::Start::Single,
         StartKind::NewPartition => vsr::Start::Fresh { view },
@@ -363,7 +342,7 @@ fn state_of(recovered: &Recovered, applied: Op, log_storage: LogStorage, cx: &Co
             .first()
             .map_or(0, |segment| segment.start),
         // Unless the log is in memory, ops that commit again may repeat batches that the segments
-        // already have. `batch_ids` has the offsets and checksums of the last of those.
+        // already have.
         segment_overlap: if end > 0 && log_storage != LogStorage::Memory {
             SegmentOverlap::Possible(recovered.batch_ids.clone())
         } else {
@@ -372,7 +351,6 @@ fn state_of(recovered: &Recovered, applied: Op, log_storage: LogStorage, cx: &Co
         // An interrupted install leaves the stored messages incomplete.
         stored_messages: StoredMessageStatus::recovered(recovered.is_install_unfinished),
         log_storage,
-        // `jump_lease` is the number of offsets that a jump skips.
         lease: Lease::new(cx.options.jump_lease),
         ..LogState::new(cx.limits.dedup_clients_max, cx.limits.consumer_offsets_max)
     };

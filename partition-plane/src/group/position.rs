@@ -7,19 +7,6 @@
 //! The *base* of a log is the state from which it begins. It need not be empty: a primary that is
 //! an older peer restarts its log at op 0 and keeps its messages, and an election may declare the
 //! winner's files to be a new base.
-//!
-//! These parts of a group appear here:
-//!
-//! - `fork_detector` has the committed ops that the next view must contain.
-//! - `older_primary` queries a primary that is an older peer, to learn its base.
-//! - `stored_messages` records whether the messages in the files match the group's log.
-//! - `committed_next` is the offset after the last committed message.
-//! - `no_effect_through` is the op up to which a purge or a state transfer has already produced the
-//!   state, so that applying those ops changes nothing.
-//!
-//! `Divergence` is the evidence that a replica has diverged. `restart_at_applied_op` makes the
-//! present files the checkpoint of the applied op, under their purge generation
-//! (`purge.applied()`).
 
 use biplane_vsr as vsr;
 use biplane_wire::{Op, ReplicaFrame, StateTransferTargetHeader};
@@ -88,7 +75,6 @@ impl Group {
     /// the divergence has to be detected again.
     fn detach(&mut self, reason: Option<Divergence>, cx: &mut Context) {
         if self.part.state.has_memory_log()
-            // A purge, an install or the splitting of a segment locks the files.
             && !self.are_files_locked()
             && !self.part.replica.is_detached()
         {
@@ -140,7 +126,6 @@ impl Group {
                 .restart_at_applied_op(self.purge.applied(), part);
         }
         if elected.may_have_lost && !is_upgrade {
-            // This cause means that no quorum still had its log in memory.
             part.report_loss(LossCause::QuorumRestarted, cx);
             // Consumer offset files that the crash left empty are part of that loss. No peer has a
             // copy that fits the new base state, and no backup could fetch that state while it
@@ -188,9 +173,8 @@ impl Group {
         true
     }
 
-    /// Treats the local state as the state at op 0, to follow a primary that is an older peer. To
-    /// *attach* is to stop being detached. It acts only once all applied ops are flushed, because
-    /// it drops them from memory.
+    /// Treats the local state as the state at op 0, to follow a primary that is an older peer. It
+    /// acts only once all applied ops are flushed, because it drops them from memory.
     fn attach_at_op_zero(&mut self, cx: &mut Context) {
         if !self.part.is_flushed() || !self.are_files_idle() || self.is_dormant() {
             return;

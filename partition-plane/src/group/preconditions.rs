@@ -1,14 +1,6 @@
 //! Checks the preconditions that the host attaches to a request ([`Terms`]): the partition's
 //! incarnation and purge generation, and whether this node must be the primary. It also computes
 //! what a long poll would find, so that the host knows when to run it.
-//!
-//! The status `HISTORY_UNAVAILABLE` tells a client that the incarnation or purge generation which
-//! it expects is gone. `NOT_ACCEPTED` (`TransientNotAccepted`) tells it to retry, and `NOT_PRIMARY`
-//! to look for the primary. A poll's `Strategy` says where it starts: `Next` is after the
-//! consumer's stored offset.
-//!
-//! A replica's data is *unreliable* while it is not a member, or needs or installs a state
-//! transfer.
 
 use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, NOT_PRIMARY};
 use biplane_wire::{ReplicaId, View};
@@ -51,8 +43,7 @@ impl Group {
     ) -> Result<(), u32> {
         let (spec, purge) = (&self.part.spec, &self.purge);
         // The partition is ahead of this node's metadata if its log has applied a purge, or has
-        // reached the marker of one, that the metadata lacks. `has_unapplied` says that the
-        // metadata has a purge which the files do not.
+        // reached the marker of one, that the metadata lacks.
         let is_ahead = purge.applied() > spec.purge_generation
             || purge.has_reached_marker() && !purge.has_unapplied();
         let own = (spec.created_revision, spec.purge_generation);
@@ -99,7 +90,6 @@ impl Group {
             let last = last.filter(|_| !self.purge.has_unapplied());
             last.map_or(0, |it| it.saturating_add(1))
         };
-        // The last visible message is the last committed one; on a single node, the last written.
         let end = after(self.part.last_visible(cx));
         let start = match query.strategy {
             Strategy::Offset(offset) => offset,
@@ -108,7 +98,6 @@ impl Group {
             // The stored offset is unknown if its file was lost, or until the ops of earlier views
             // are applied.
             Strategy::Next if !self.knows_offset(query.key) => return Err(NOT_ACCEPTED),
-            // The visible offset includes an auto-commit that has not committed yet.
             Strategy::Next => after(self.part.state.offsets.visible(query.key)),
         };
         Ok(Prospect { start, end })

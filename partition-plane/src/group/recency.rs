@@ -4,10 +4,6 @@
 //! primary for its commit point and makes the read wait until the backup has applied it, like
 //! Raft's read index. This file also has the primary's answer to that query;
 //! `plane/read_barriers.rs` tracks the waiting reads.
-//!
-//! A replica `has_applied_view` once it is Normal and has applied every op that its view inherited
-//! from earlier views. It `has_unreliable_data` while its messages may be incomplete or wrong. It
-//! `leads` while it has the primary's role; `is_primary` also requires that it can serve requests.
 
 use biplane_vsr::{ReplicaSet, Status};
 use biplane_wire::{Op, ReplicaId, RequestStateTransferHeader};
@@ -25,8 +21,7 @@ pub enum Recency {
     Arrival,
 }
 
-/// What a partition's replica has learnt of its lag since it opened. This is not the `Freshness` of
-/// the metadata.
+/// What a partition's replica has learnt of its lag since it opened.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Freshness {
     #[default]
@@ -50,9 +45,9 @@ impl Freshness {
 /// Returns the connected peers that understand peer queries. An older peer would mistake each query
 /// for a state transfer request, and build an offer.
 fn answering_peers(cx: &Context) -> ReplicaSet {
-    // Either set is taken as evidence that a peer is not an older peer. The host names the first:
-    // the peers that start a state transfer as soon as repair finds an op gone. The second have
-    // shown on their link that their release keeps checkpoints of partitions.
+    // The host names the peers that start a state transfer as soon as repair finds an op gone.
+    // Others have shown on their link that their release keeps checkpoints. Either is evidence that
+    // a peer is not an older peer.
     let know_queries = cx.peers.quick_to_transfer.union(cx.peers.current_release());
     know_queries.minus(cx.peers.disconnected())
 }
@@ -122,7 +117,6 @@ impl Group {
         } else {
             replica.commit_max()
         };
-        // `scratch.vsr` is a reusable buffer for the replica's outputs.
         replica.broadcast_commit_now(&mut cx.scratch.vsr);
         if let Some(answer) = replica.answer_read_query(request, op) {
             cx.send(&self.part.spec, from, answer);

@@ -1,10 +1,6 @@
 //! Connects segment repair and the scrub to the rest of a group, so that they leave the files alone
 //! while a purge or a state transfer uses them. Segment repair also reads the local segments whose
 //! digests an incoming state transfer needs.
-//!
-//! `pending_offer` is a peer's offer that waits for those digests, and `faults.to_verify` lists the
-//! segments that have yet to be read. The files are *locked* while a purge, an install or the
-//! splitting of a segment has exclusive use of them.
 
 use std::cmp::Ordering;
 
@@ -26,13 +22,11 @@ impl Group {
     fn repair_conditions(&self) -> RepairConditions {
         let (part, purge) = (&self.part, &self.purge);
         RepairConditions {
-            // The tag identifies the incarnation and the files' purge generation.
             generation_tag: range_request::generation_tag(
                 part.spec.created_revision,
                 purge.applied(),
             ),
             is_locked: self.are_files_locked(),
-            // `has_unapplied` means that a purge is committed and not applied yet.
             has_obsolete_messages: part.replica.is_detached() || purge.has_unapplied(),
             is_pulling: self.transfer.puller().stage() == vsr::TransferStage::Fetching,
             // A replica may lack messages from before its log until it has compared its own with
@@ -59,7 +53,6 @@ impl Group {
         if part.faults.to_verify.is_empty()
             && let Some(offer) = self.pending_offer.take()
         {
-            // `Target` passes the peer and its offer to the puller.
             self.step_transfer(PullCommand::Target(offer.0, &offer.1), cx);
         }
     }
@@ -69,13 +62,12 @@ impl Group {
         match &self.segment_repair {
             Some(segment_repair) => segment_repair.wake(&self.part),
             None if self.pending_offer.is_some() => 0,
-            // `while_busy` asks for every tick while its argument is true, and otherwise for none.
             None => while_busy(SegmentRepair::is_needed(&self.part)),
         }
     }
 
     /// Returns the damage, if any, for which the node's readiness check reports the group as not
-    /// ready (`Unready`).
+    /// ready.
     pub(super) fn damage_reason(&self) -> Option<Unready> {
         self.segment_repair.as_ref()?.unready(&self.part)
     }
@@ -90,7 +82,7 @@ impl Group {
             self.repair_conditions(),
             self.segment_repair.get_or_insert_default(),
         );
-        // A peer may ask for messages whose flush is deferred, so `release` lets that flush start.
+        // A peer may ask for messages whose flush is deferred, so start that flush.
         self.storage.deferred.release();
         segment_repair.on_frame(
             (from, frame),
@@ -141,7 +133,6 @@ impl Group {
         from: ReplicaId,
         target: &Typed<StateTransferTargetHeader>,
     ) -> bool {
-        // `target` is the frame that carries the offer, and its body is the transfer manifest.
         let is_awaited = self.transfer.puller().awaits_target(from, target.header());
         let (Ok(manifest), true) = (Manifest::decode(target.body()), is_awaited) else {
             return false;
@@ -152,12 +143,11 @@ impl Group {
         let last = part.stored_segments().next_back().map(|it| it.start);
         // Only the segments that must be read remain. Those that `faults` lists are left out.
         listed.retain(|entry| {
-            // An entry's `frontier` is the start offset of its segment.
             let own = part.segments.get(entry.frontier);
             own.is_some_and(|own| match own.size.cmp(&entry.length) {
                 Ordering::Equal => own.digest.is_none(),
-                // The peer's segment is longer. The local one needs a current digest (its *verified
-                // prefix*), to compare it with the beginning of the peer's.
+                // The peer's segment is longer. The local one needs a current digest, to compare it
+                // with the beginning of the peer's.
                 Ordering::Less => {
                     Some(own.start) == last && part.current_verified_prefix().is_none()
                 }

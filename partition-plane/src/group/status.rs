@@ -1,10 +1,6 @@
 //! The read-only queries by which the plane answers clients and operators about a group: its
 //! statistics, consumer offsets, status and readiness. They hide data that a committed purge is
-//! about to remove (`purge.has_unapplied()`).
-//!
-//! `committed_next` and `flushed_next` are the offsets after the last committed and the last
-//! flushed message. `stored_messages` records whether the messages in the files match the group's
-//! log.
+//! about to remove.
 
 use biplane_vsr::{self as vsr, Unready};
 
@@ -82,7 +78,6 @@ impl Group {
         } else {
             PartitionStats {
                 segments_count,
-                // This is the offset of the last message that a poll may return.
                 current_offset: self.part.last_visible(cx).unwrap_or(0),
                 ..self.part.message_stats()
             }
@@ -98,7 +93,8 @@ impl Group {
         }
     }
 
-    /// Whether the local data may be incomplete or wrong, so that no read is answered from it.
+    /// Whether the local data may be incomplete or wrong, so that no read is answered from it: the
+    /// replica is not a member, or needs or installs a state transfer.
     pub(super) fn has_unreliable_data(&self) -> bool {
         self.transfer.is_installing()
             || self.part.needs_state_transfer()
@@ -164,7 +160,6 @@ impl Group {
     pub(crate) fn is_lagging(&self) -> bool {
         !self.part.replica.is_normal()
             || self.part.replica.commit_min() < self.part.replica.commit_max()
-            // A repair *session* fetches one range of prepares from one peer.
             || self.repair.requester().has_session()
             || self.transfer.is_active()
             || self.storage.log.no_space_error().is_some()

@@ -29,11 +29,6 @@
 //! Elections are rate limited. A group that is about to start one may have to wait in the node's
 //! election queue. Its replica's timers are paused there, but its files are still written.
 //!
-//! A *task* is a state machine of the group other than the replica. `while_busy` returns a wake of
-//! every tick if its condition holds, and none otherwise. `cx.scratch.vsr` has the replica's
-//! outputs, `cx.tick_micros` is the time of the current tick, and `cx.budgets.elections` is the
-//! election queue. The `flusher` writes applied batches to the segments.
-//!
 //! # Invariants
 //!
 //! - Every state machine of the group is asked for its deadline, or is listed as having none.
@@ -111,8 +106,8 @@ impl WakeState {
 }
 
 impl Group {
-    /// Returns the next tick that a state machine other than the replica needs. A tick in the past
-    /// means that one is busy and needs every tick.
+    /// Returns the next tick that a *task*, a state machine other than the replica, needs. A tick
+    /// in the past means that one is busy and needs every tick.
     fn next_task_tick(&self, cx: &Context) -> u64 {
         // This pattern must not have `..`. A new field of `Group` then fails to compile until it
         // is asked for its deadline below, or is listed here as needing none.
@@ -125,16 +120,12 @@ impl Group {
             purge,
             transfer,
             offers,
-            // The query that asks a primary which is an older peer what state it had at op 0.
             older_primary: older,
             repair,
-            // `segment_repair_wake` covers these two. A pending offer is a peer's offer that waits
-            // for the digests of the local segments.
+            // `segment_repair_wake` covers these two.
             segment_repair: _,
             pending_offer: _,
-            // These have no timers. They act only on an input, or in the `settle` after it. In this
-            // order, they detect divergence, update the registry, remove what was quarantined after
-            // a torn write, and track the lag for read barriers.
+            // These have no timers. They act only on an input, or in the `settle` after it.
             fork_detector: _,
             membership: _,
             torn_folders: _,
@@ -177,7 +168,6 @@ impl Group {
 
     /// Whether the replica still needs data or an answer from its peers. Such a group is not idle.
     fn awaits_peers(&self) -> bool {
-        // An older primary may have had messages at op 0 (its base), which this replica may lack.
         self.older_primary.may_lack_base_state() && self.part.replica.is_normal()
             || self.transfer.is_active()
             || !self.part.replica.is_member()
@@ -217,7 +207,6 @@ impl Group {
         self.wake_state.ticked_at = cx.now;
         let replica = &mut self.part.replica;
         debug_assert!(replica.ticks_to_wake() > 1, "a skipped tick has no effect");
-        // The link delays lengthen the replica's timers and choose the route of prepares.
         replica.heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
         let wall_micros = cx.tick_micros;
         self.part.step(vsr::Input::Tick { wall_micros }, cx);
@@ -337,8 +326,6 @@ impl Group {
     /// again.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_ticks_to(cx.now - 1);
-        // Pass on the node's state (`Conditions`), for example that the disk rule withholds
-        // acknowledgements.
         self.apply_node_conditions(cx);
         (self.wake_state.scheduled_at, self.wake_state.ticked_at) = (0, cx.now);
         // The reports of the primary's node count as its heartbeats.
@@ -355,7 +342,6 @@ impl Group {
                 .replica
                 .heed_delays(&cx.peers.delays, &mut cx.scratch.vsr);
         }
-        // `begins` says whether this tick would start an election or a probe.
         if let Some(begins) = self.part.replica.begins_next_tick() {
             if !cx.budgets.elections.admit(
                 self.part.id(),
@@ -397,7 +383,6 @@ impl Group {
     /// Returns to heartbeats per partition. The primary's node last sent a coalesced heartbeat
     /// `age` ticks ago.
     pub(crate) fn resume_heartbeats(&mut self, age: u32) {
-        // `jitter` differs between groups, so that they do not all send a heartbeat at once.
         let seed = self.part.jitter(u64::MAX);
         self.part.replica.resume_heartbeats(age, seed);
     }
@@ -409,7 +394,6 @@ impl Group {
         self.storage.log.tick(&mut self.part, cx);
         self.write_offsets(cx);
         if self.storage.superblock.has_files() {
-            // A purge, an install or a rewrite of a segment locks the files for its own use.
             if !self.are_files_locked() {
                 self.storage.write_checkpoint(&mut self.part, cx);
             }
@@ -440,8 +424,7 @@ impl Group {
             .check_refused_batches(&mut self.part, &self.transfer, cx);
         self.escalate(escalation, cx);
         // If the primary has committed nothing, it may be an older peer, and a detached replica
-        // first asks it what state it had at op 0. One whose install was interrupted (`is_partial`)
-        // need not ask.
+        // first asks it what state it had at op 0. One whose install was interrupted need not ask.
         let replica = &self.part.replica;
         let may_pull = replica.is_partial() || replica.commit_max() > Op::ZERO;
         if self.part.needs_state_transfer() && replica.is_normal() && may_pull {

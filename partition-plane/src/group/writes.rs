@@ -2,18 +2,6 @@
 //!
 //! A write is queued only if load is the sole obstacle, such as a full pipeline or a flush that is
 //! behind. If waiting cannot help, it is refused at once, so that its client can try another node.
-//!
-//! - `offers` prepares state transfer offers for peers. While it waits for a flush, it keeps new
-//!   requests in a queue of its own (`is_queueing_writes`).
-//! - A *store* is a write of a consumer offset. Its `StoreDecision` says whether it becomes an op,
-//!   succeeds without one, is refused, or must `Wait` for an uncommitted store.
-//! - `is_closed_to_writes` says that the node is stopping or frozen.
-//! - `DiskPace::Stalled` says that the write backlog has been too old for so long that the node
-//!   refuses new requests.
-//! - `cx.refused_writes` has the tokens of the latest refusals, so that later sends of the same
-//!   client are refused too and stay in order.
-//! - The status `NOT_ACCEPTED` (`TransientNotAccepted`) tells a client that this attempt did
-//!   nothing.
 
 use biplane_wire::FrameBuffer;
 
@@ -142,10 +130,8 @@ impl Group {
     fn must_wait(&self, write: &QueuedWrite, cx: &Context) -> bool {
         let kind = WriteKind::of(write.request.header());
         let size = write.request.size();
-        // The free space and the size limit of the prepare log, if there is one.
         let space = self.storage.log.space(cx);
         let flusher = &self.storage.flusher;
-        // The flusher is overfull while too many unflushed bytes are in memory.
         let awaits_flush = flusher.is_overfull(cx)
             || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
         let is_busy = !self.clients.has_capacity(kind, &self.part)
@@ -180,9 +166,6 @@ impl Group {
         // anyway.
         let lacks_time =
             cx.clock.awaits_peer_clock() && rule::expiry(&self.part.spec.options).is_some();
-        // `accepts_requests` is true on a primary that has all its messages and no pending purge
-        // that leaves the next offset open. `follows` names an earlier write that must be admitted
-        // before this one.
         let accepts = self.accepts_requests()
             && !lacks_time
             && !cx.is_cut_off
@@ -201,8 +184,6 @@ impl Group {
             refusal: self.refusal(&write.terms, cx).or(overfull),
             space: self.storage.log.space(cx),
             store: self.decide_store(&write),
-            // These two help to tell a new request from a retry: a tick before which no node can
-            // have seen it, and whether no node has admitted an attempt of it.
             created_after: write.terms.created_after,
             was_never_admitted: write.terms.is_unadmitted,
         };

@@ -7,12 +7,6 @@
 //!
 //! - A send's *routing metadata* precedes its batch, and has the stream, the topic, the
 //!   partitioning (how to choose the partition) and the message count.
-//! - A `RoutedRequestHeader` is a request's header with its group filled in.
-//! - An `OffsetRequest` is a decoded request to store or delete a consumer offset, and a
-//!   `ConsumerKey` names the consumer or consumer group of that offset.
-//! - `LogState` is the partition's state in memory.
-//! - `NOT_ACCEPTED` and `NOT_COMMITTED` are `TransientNotAccepted` and `TransientNotCommitted`.
-//! - `AUTO_COMMIT_CLIENT` is the client id of the primary's own requests.
 
 use biplane_wire::{FrameBuffer, HEADER_SIZE, Operation, PartitionKey, RoutedRequestHeader};
 
@@ -150,8 +144,6 @@ pub(crate) fn check(
         return AdmissionCheck::Refuse(status::INVALID_COMMAND);
     }
     let (client, request) = (header.client().0, header.request().0);
-    // The deduplication table knows whether a client's request number has committed, is in the
-    // pipeline, or is new.
     match state.dedup.check(client, header.user_id(), request) {
         Verdict::New => check_new(state, header, body, log_space),
         Verdict::InFlight => AdmissionCheck::Refuse(status::NOT_COMMITTED),

@@ -4,21 +4,6 @@
 //! Every replica applies the same ops in op order, so all reach the same state (chapter 06 section
 //! 7.4). [`Partition::check_committed`] first verifies that an op continues what this replica has.
 //! That catches a replica whose data differs from the group's before it serves any.
-//!
-//! These parts of the partition's `state` are used here:
-//!
-//! - `committed_next` is the offset after the last committed message.
-//! - `no_effect_through` is the op up to which applying changes no messages or consumer offsets,
-//!   because a purge or a state transfer has already produced the result.
-//! - `has_pending_purge` says that the metadata has a purge that this log has not reached yet.
-//! - `segment_overlap` says whether committed batches may repeat those in the segments.
-//! - `offset_mismatch` records a batch that was refused for an unexpected base offset.
-//! - `unapplied` has the offset ranges of the ops that are logged and not yet applied, and
-//!   `forget_through` removes those up to an op.
-//! - `stored_messages.is_incomplete()` says that an interrupted install has left only some
-//!   messages.
-//! - `offsets` has the consumer offsets, and `dedup` is the deduplication table.
-//! - `has_memory_log` says that the partition has no prepare log on disk.
 
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Message, Op, Operation, PrepareHeader, v12};
@@ -246,8 +231,8 @@ impl Partition {
     }
 
     /// Records a client's request for deduplication. A digest of its content is recorded too, so
-    /// that a different request with the same number is not confirmed as a retry. Own requests,
-    /// which all have the client id `AUTO_COMMIT_CLIENT`, are skipped.
+    /// that a different request with the same number is not confirmed as a retry. The primary's own
+    /// requests are skipped.
     fn record_request(
         &mut self,
         header: &PrepareHeader,
@@ -269,8 +254,8 @@ impl Partition {
             Some(fingerprint) => Some(fingerprint.content),
             // The digest is of the plaintext, and this replica has only the encrypted batch.
             None if cx.cipher_for(header.operation()).is_some() => None,
-            // A session of protocol 0.12 (`is_key`) never restarts its request numbers, so hashing
-            // is not needed.
+            // A session of protocol 0.12 never restarts its request numbers, so hashing is not
+            // needed.
             None if v12::is_key(client) => None,
             None => ContentDigest::recomputed(header.operation(), body),
         };
@@ -336,7 +321,6 @@ impl Partition {
         let unread = self.first_unread_offset();
         let drops = &mut self.state.drop_markers;
         drops.applied = drops.applied.max(below.min(unread));
-        // `proposed` is the offset of the drop marker that this primary has in flight, or 0.
         drops.proposed = 0;
     }
 
@@ -344,10 +328,7 @@ impl Partition {
         let Ok(request) = OffsetRequest::decode(header.operation(), body) else {
             unreachable!("a journaled offset request was decoded");
         };
-        // A consumer group has two keys: one for its last read offset, and one that says that it
-        // has read nothing yet. Each is the other's `mutually_exclusive_key`, and changing one
-        // deletes the other. `visible` is the offset that a poll would see, which may not be
-        // committed yet.
+        // Changing one of a consumer group's two mutually exclusive keys deletes the other.
         if let Some(key) = request.key.mutually_exclusive_key()
             && (self.state.offsets.visible(key).is_some()
                 || self.faults.lost_consumer_offsets.contains(&key))
@@ -365,7 +346,7 @@ impl Partition {
         }
         match request.offset {
             Some(offset) if header.client().0 == AUTO_COMMIT_CLIENT => {
-                // An auto-commit never moves the offset backwards: `fold` keeps the higher one.
+                // An auto-commit never moves the offset backwards.
                 offsets.fold(request.key, offset)
             }
             Some(offset) => offsets.store(request.key, offset),
@@ -405,8 +386,6 @@ mod tests {
         let (mut backup, _) = partition(3);
         backup.state.unapplied.batch(Op(3), 20, 30);
         backup.state.recompute_next_offset();
-        // `accept` checks whether a prepare may enter the log. `Live` means that it comes from the
-        // primary as the next op, and not by repair.
         assert_eq!(backup.state.accept(first, Source::Live), Ok(()));
         assert_eq!(backup.state.next_offset, 30);
     }
@@ -425,7 +404,6 @@ mod tests {
             (1, [true, true, true, false]),
             (2 * LEASE + 1, [true; 4]),
         ] {
-            // `renew` records the offset up to which the segments are synced.
             state.lease.renew(synced);
             assert_eq!(
                 [1, 2, 3, 4].map(|op| state.may_acknowledge_op(Op(op))),

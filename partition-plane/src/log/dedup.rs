@@ -5,10 +5,6 @@
 //! that says which of the last 128 numbers have committed. The table changes only when an op
 //! commits, so it is equal on all replicas. The primary separately tracks the requests that are
 //! prepared or queued and not yet committed.
-//!
-//! A client can log in again under the same id. A `login` is the session epoch of one such login,
-//! and a `LoginWindow` has the numbers that the latest one has used. A `ContentDigest` is the hash
-//! of a request's body, and `Fingerprints` is the node's cache of those hashes.
 
 use std::collections::BTreeMap;
 

@@ -3,10 +3,6 @@
 //! A gap is a range of offsets without messages, which an offset jump leaves after a possible loss.
 //! On disk, an empty segment begins each gap. A jump that is not flushed yet is an op in memory. A
 //! gap can also be stored as *gap batches*: placeholders that consumers never see.
-//!
-//! A `Resident` is an applied prepare in memory, with its range of offsets. The *unwritten* ops are
-//! those whose offsets the segments still lack. `committed_next` is the offset after the last
-//! committed message.
 
 use std::ops::Range;
 
@@ -33,11 +29,8 @@ impl Partition {
         stats
     }
 
-    /// Returns where a poll starts, given that it may see the offsets up to `last`. The query's
-    /// `Strategy` is how the client names the start, such as by offset or as the last N messages.
+    /// Returns where a poll starts, given that it may see the offsets up to `last`.
     pub(crate) fn poll_start(&self, query: &PollQuery, last: Option<u64>) -> Start {
-        // The `visible` consumer offset is the one that polls see. It includes an auto-commit that
-        // has not committed yet.
         let stored = self.state.offsets.visible(query.key);
         let start = poll::resolve(query.strategy, query.count, last, stored);
         let (Strategy::Last, Start::Offset(mut first), Some(last)) = (query.strategy, start, last)

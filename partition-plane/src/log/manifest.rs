@@ -4,11 +4,6 @@
 //! and synced, and the *table* (`segments.table`) summarises the sealed segments. With them, a
 //! start need not read the segments, and can distinguish damage from a write that never reached the
 //! disk.
-//!
-//! A *summary* is a segment's totals and its last index entry. `manifest.synced` is the synced part
-//! of one segment; all earlier ones are completely synced. Each consumer offset has an *offset
-//! file*, which is *dirty* while it is out of date. A *tombstone* is a deleted offset file that
-//! remains under another name. `cx.is_replicated()` says that the node has peers.
 
 use std::collections::BTreeSet;
 
@@ -41,15 +36,12 @@ impl Partition {
         manifest.needs_end_sync_at_stop = !cx.is_replicated() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
-            // This id names the operating system's page cache. If a later start finds the same id,
-            // no unsynced write was lost.
             page_cache_id: cx.options.page_cache_id,
             first: self.segments.start(),
             written: manifest.written_end,
             synced: manifest.synced.clone(),
             sum: manifest.synced_sum,
             scrubbed: manifest.scrub_position,
-            // The partition has a synced checkpoint of this op or a later one.
             checkpoint_op: manifest.checkpoint_op,
         };
         end.write(&self.paths, self.spec.created_revision, sync)
@@ -132,9 +124,9 @@ impl Partition {
         keys
     }
 
-    /// Returns the offset of the last message that a poll may return. On a single node a message is
-    /// visible only once it is written, because after a crash its offset could go to another
-    /// message.
+    /// Returns the offset of the last message that a poll may return: the last committed one. On a
+    /// single node a message is visible only once it is written, because after a crash its offset
+    /// could go to another message.
     pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
         if cx.is_replicated() {
             self.last_committed()

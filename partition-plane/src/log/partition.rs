@@ -1,11 +1,6 @@
 //! [`Partition`]: the state that all state machines of a group share. It consists of the consensus
 //! core, the state that results from its log, and the list of its segments. The state machines each
 //! borrow it in turn, and so need no references to each other.
-//!
-//! `state.committed_next` is the offset after the last committed message, and `state.next_offset`
-//! the next one to assign. `state.dedup` has the requests that are committed or in flight, by which
-//! retries are recognised. `cx.scratch` has buffers for outputs that are reused in every step, and
-//! `cx.identity` names the cluster and this replica. To *evict* an op is to drop it from memory.
 
 use biplane_state_transfer::SegmentPrefix;
 use biplane_vsr as vsr;
@@ -147,7 +142,6 @@ impl Partition {
         let header = request.header::<RoutedRequestHeader>();
         let client = header.client().0;
         let number = header.request().0;
-        // This is the key and the value of the consumer offset that the request stores, if any.
         let stored = admission::stored(header.operation(), request.body());
         if let vsr::Admission::Refused { reason, .. } = self.admit(token, request, cx) {
             return Err(reason.code());
@@ -204,14 +198,14 @@ impl Partition {
     /// committed.
     pub(crate) fn only_awaits_commit(&self) -> bool {
         let replica = &self.replica;
-        // A replica `leads` while it has the primary's role, even if it accepts no requests yet.
         !replica.leads()
             && replica.is_normal()
             && replica.commit_min() == replica.commit_max()
             && replica.repair_need().is_none()
     }
 
-    /// Whether `op` is applied, and the segments still lack its offsets or earlier ones.
+    /// Whether `op` is *unwritten*: it is applied, and the segments still lack its offsets or
+    /// earlier ones.
     pub(crate) fn is_unwritten(&self, op: Op) -> bool {
         let later_ops = self.replica.commit_min().0.saturating_sub(op.0);
         let entry = self.state.resident.iter().nth_back(later_ops as usize);
@@ -230,8 +224,7 @@ impl Partition {
         rest.filter(|entry| entry.count() > 0)
     }
 
-    /// Decides into which segments these unflushed batches go. The plan has one *part* for each of
-    /// those segments. A batch `begins_segment` if it follows a roll marker.
+    /// Decides into which segments these unflushed batches go.
     pub(crate) fn plan_flush<'a>(
         &self,
         batches: impl Iterator<Item = &'a Resident> + Clone,
@@ -344,7 +337,7 @@ impl Partition {
     }
 
     /// Whether the state must be replaced by the primary's before any op can be applied: an install
-    /// was interrupted (`is_partial`), or the replica is detached.
+    /// was interrupted, or the replica is detached.
     pub(crate) fn needs_state_transfer(&self) -> bool {
         self.replica.is_partial() || self.replica.is_detached()
     }

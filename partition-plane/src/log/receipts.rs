@@ -7,9 +7,6 @@
 //! transfer, and only a graceful stop [saves](saved) them.
 //!
 //! Producers have ids, epochs and sequence numbers as in Kafka; that epoch is not the session's.
-//! The deduplication table (`Dedup`) keeps a window of each client's latest request numbers. Its
-//! `Verdict` says whether a number is unused, in flight, or a `Duplicate`: committed, or too old to
-//! tell. A `RoutedRequestHeader` is a request header to which the server has added the group.
 
 mod saved;
 
@@ -153,7 +150,6 @@ impl Receipts {
         tick: u64,
     ) {
         let (client, request) = (header.client(), header.request().0);
-        // `is_key` holds for the client ids of 0.12 sessions.
         if !v12::is_key(client) {
             return;
         }

@@ -67,8 +67,7 @@ impl Resident {
     }
 }
 
-/// Lets a poll's reply share the batch in a prepare's body without copying it. A `BodyPart` is one
-/// piece of such a reply: here the whole batch, or a byte range of it.
+/// Lets a poll's reply share the batch in a prepare's body without copying it.
 pub(crate) struct MessageSource<'a>(pub(crate) &'a Message);
 
 impl BatchSource for MessageSource<'_> {

@@ -7,8 +7,7 @@
 //! batch.
 //!
 //! An *unapplied* op is in the log above `commit_min`. A *pending purge* is one that the metadata
-//! has committed and whose marker this log has not reached. A `ConsumerKey` names the consumer or
-//! consumer group that a consumer offset belongs to.
+//! has committed and whose marker this log has not reached.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -99,6 +98,7 @@ pub(crate) struct DropMarkers {
 }
 
 impl DropMarkers {
+    /// Returns the offset below which an applied or proposed marker orders deletion.
     pub(crate) fn highest(self) -> u64 {
         self.applied.max(self.proposed)
     }
@@ -150,6 +150,7 @@ impl LogState {
         }
     }
 
+    /// Whether the partition has peers and no prepare log, so that it restarts from a checkpoint.
     pub(crate) fn has_memory_log(&self) -> bool {
         self.log_storage == LogStorage::Memory
     }
@@ -291,8 +292,7 @@ impl LogState {
         self.readable_from(first)
     }
 
-    /// Adds batches from memory to the messages that a poll has selected for its reply, until the
-    /// poll wants no more (`Taken::Done`). `MessageSource` lets the reply share a prepare's bytes.
+    /// Adds batches from memory to a poll's selection, until the poll wants no more.
     pub(crate) fn select(&self, selection: &mut Selection) {
         for entry in self.batches_from(selection.looking_for()) {
             let source = MessageSource(&entry.message);

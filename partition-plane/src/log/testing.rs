@@ -1,8 +1,5 @@
 //! Test helpers that build a bare [`Partition`] and requests for it, so that unit tests can drive
 //! one state machine without a whole group.
-//!
-//! `PARTITION` is the sample partition of the tests, and `producer_batch` builds an unstamped batch
-//! from sample messages. The `tiny` limits and timers are small ones for tests.
 
 use biplane_journal::{DiskCompletion, DiskError, DiskErrorKind, DiskReply, DiskRequest, DiskVerb};
 use biplane_vsr as vsr;
@@ -43,11 +40,8 @@ pub(crate) fn partition(replica_count: u8) -> (Partition, Context) {
         is_new: true,
         options: TopicOptions::default(),
         purge_generation: 0,
-        // No client has asked to delete segments.
         deleted_up_to: 0,
     };
-    // A `Single` replica has no peers. A `Fresh` one belongs to a group that never ran, and is
-    // Normal at once.
     let boot = vsr::Boot::empty(match replica_count {
         1 => vsr::Start::Single,
         _ => vsr::Start::Fresh { view: View(0) },
@@ -90,15 +84,14 @@ pub(crate) fn batch_request(number: u64) -> FrameBuffer {
     request(Operation::SendMessages, number, &batch)
 }
 
-/// Applies the next committed op. `Applied` has its effects, such as the `new_bytes` to flush.
+/// Applies the next committed op.
 pub(crate) fn apply_next(part: &mut Partition, cx: &mut Context) -> (PrepareHeader, Applied) {
     let prepare = part.replica.next_committed().unwrap().clone();
     let header = *prepare.header::<PrepareHeader>();
     (header, part.apply(&header, prepare, cx))
 }
 
-/// Builds a request of one fixed client. A *routed* request is one whose header can also name its
-/// group.
+/// Builds a request of one fixed client.
 pub(crate) fn request(operation: Operation, number: u64, body: &[u8]) -> FrameBuffer {
     let mut header = RoutedRequestHeader::new(Command::Request);
     header
@@ -114,7 +107,6 @@ pub(crate) fn request(operation: Operation, number: u64, body: &[u8]) -> FrameBu
 
 /// Commits one message on a node without peers, and returns the size of its batch.
 pub(crate) fn commit_batch(part: &mut Partition, cx: &mut Context) -> u64 {
-    // `scratch.vsr` is the buffer for the outputs of the consensus core.
     let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
     let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
     apply_next(part, cx).1.new_bytes

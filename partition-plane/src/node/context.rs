@@ -134,7 +134,7 @@ pub(crate) struct Scratch {
     pub(crate) repair: Vec<repair::RepairOutput>,
     pub(crate) pull: Vec<transfer::PullOutput>,
     pub(crate) disk: Vec<DiskRequest>,
-    /// The buffers for the replies to committed sends.
+    /// The pool of buffers for the replies to committed sends.
     pub(crate) confirmations: SendReplyPool,
 }
 
@@ -238,7 +238,7 @@ impl Context {
         self.clock.stamp(self.wall_micros)
     }
 
-    /// Whether other replicas exist. This is unrelated to the durability policy `replicated`.
+    /// Whether the cluster has other nodes.
     pub(crate) fn is_replicated(&self) -> bool {
         self.identity.replica_count > 1
     }

@@ -2,9 +2,6 @@
 //!
 //! It is one value that comes with every tick, so a host cannot forget a setter or leave a stale
 //! value behind. A *log* here is the replicated log of one partition.
-//!
-//! A *round* is one run of the read index. To *coordinate* is to apply the rules that span a whole
-//! node: comparing clocks with the peers, exchanging barriers, the disk rule and the read index.
 
 use biplane_vsr::{Delays, ReplicaSet};
 
@@ -24,7 +21,7 @@ pub struct Conditions {
     /// while the machine is suspended, such as Linux's `CLOCK_BOOTTIME`. With it, a jump of the
     /// wall clock expires no message early that this plane has stamped.
     pub since_boot_micros: Option<u64>,
-    /// Whether the plane or the host coordinates.
+    /// Whether the plane or the host applies the rules that span a whole node.
     pub coordination: Coordination,
     /// What the other replicas understand.
     pub features: Features,
@@ -104,8 +101,9 @@ impl Conditions {
     }
 }
 
-/// Whether the plane or the host applies the rules that span a whole node. All nodes of a cluster
-/// must make the same choice.
+/// Whether the plane or the host *coordinates*: applies the rules that span a whole node. Those are
+/// comparing clocks with the peers, exchanging barriers, the disk rule and the read index. All
+/// nodes of a cluster must make the same choice.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Coordination {
@@ -134,8 +132,8 @@ pub enum Coordination {
         is_cut_off: bool,
         /// The disconnected peers that may have a link to another node.
         linked_elsewhere: ReplicaSet,
-        /// The next round of the host's read index, by which retention learns that its topic
-        /// options are current. See [`wants_round`](crate::PartitionPlane::wants_round).
+        /// The next round (one run) of the host's read index, by which retention learns that its
+        /// topic options are current. See [`wants_round`](crate::PartitionPlane::wants_round).
         next_round: u64,
         /// The last round whose metadata changes the plane has been given.
         confirmed_round: u64,

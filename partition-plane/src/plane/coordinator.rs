@@ -1,16 +1,11 @@
-//! *Coordination* is the applying of the rules that span a whole node: barriers, the clock, the
-//! disk rule and the read index. The server does that itself. For a host that leaves it to the
-//! plane, this file does it, and feeds the [`PeerRecord`]s (what each peer has announced) and the
-//! [`DiskRule`].
+//! Applies the rules that span a whole node, for a host that leaves them to the plane: barriers,
+//! the clock, the disk rule and the read index. The server applies them itself.
 //!
 //! Once per report interval, the planes send each other a *barrier* frame with their topology
 //! revision. Its body has the sender's clock, and one byte for each peer to which the sender has no
 //! link. From these, a plane learns which logs may use a link and which nodes are down. It also
-//! learns the time (`MajorityClock`: its own clock, unless a majority of the nodes contradicts it),
-//! and whether a peer has a higher revision, in which case its own topic options may be outdated.
-//!
-//! A "log" here is a partition. A link's *shared revision* is the topology revision that both its
-//! ends have reached, and only partitions created up to it may use the link.
+//! learns the time, and whether a peer has a higher revision, in which case its own topic options
+//! may be outdated.
 
 use std::collections::BTreeMap;
 
@@ -115,8 +110,6 @@ impl Coordinator {
         let peers_needed = usize::from(Quorums::new(nodes).view_change) - 1;
         let is_active = |peer: &&Peer| cx.now - peer.active_at <= u64::from(cx.timers.heartbeat);
         let has_quorum = self.peers.values().filter(is_active).count() >= peers_needed;
-        // The pace says whether the disk keeps up. The grant is the number of bytes that the plane
-        // may add to the write backlog in this tick.
         let disk_pace = self
             .disk
             .on_tick(cx.disk.backlog.snapshot(cx.now), cx.disk.is_full);
@@ -134,10 +127,9 @@ impl Coordinator {
             _ if ahead > peers_needed => Some(Unready::Lagging),
             _ => (!has_quorum).then_some(Unready::NoQuorum),
         };
-        // `incarnation_guard` drops a frame with a much higher view, which may belong to a later
-        // incarnation of the partition, until it is told that the metadata is current. Here
-        // barriers keep such frames off every link, so tell it that once per report interval
-        // (`beat`).
+        // The incarnation guard drops frames of much higher views until it is told that the
+        // metadata is current. Here barriers keep the frames of other incarnations off every link,
+        // so tell it that once per report interval.
         if cx.now.is_multiple_of(cx.timers.beat()) {
             cx.incarnation_guard.confirm();
         }
@@ -156,7 +148,6 @@ impl Coordinator {
             clock: MajorityClock::of(nodes, own_micros, clocks, 0).awaiting_peers(),
             disk_pace,
             is_cut_off: cx.is_replicated() && self.unready.is_some(),
-            // The disconnected peers to which another node may have a link.
             linked_elsewhere: PeerRecord::reached(absent, linked.map(|(_, peer)| peer.record)),
             next_round: cx.now + 1,
             confirmed_round: confirmed.max().unwrap_or(0),

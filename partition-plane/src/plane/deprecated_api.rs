@@ -5,8 +5,7 @@
 //! and [`PartitionPlane::tick`] replace it, and enable all rules.
 //!
 //! In the deprecation notes, *logged retention* is retention by drop markers, and *the majority's
-//! clock* is the time that most nodes agree on. A `Log` describes a partition. `create` opens a new
-//! one, and `rejoin` one that may have run before. A *wiped* replica has lost its disk. *Prompt
+//! clock* is the time that most nodes agree on. A *wiped* replica has lost its disk. *Prompt
 //! retention* also rolls segments before they are full, so that messages expire on time.
 
 use biplane_journal::DiskView;
@@ -41,8 +40,7 @@ impl PartitionPlane {
         Self::with_safety_rules_off(config, options)
     }
 
-    /// Reads the partition's folder through `view`, a read-only access to the disk that blocks, and
-    /// opens the group.
+    /// Reads the partition's folder through `view`, which blocks, and opens the group.
     #[doc(hidden)]
     #[deprecated(
         note = "use `create` or `rejoin`, and `recover`: with this a wiped replica votes, \

@@ -5,11 +5,6 @@
 //! elect this node, so nothing scans all groups on a tick. Unless the node is stopping, the primary
 //! first asks its peers whether the successor could lead at once. A partition of a spread topic
 //! goes to its preferred primary instead, while the host allows that.
-//!
-//! A partition's *preferred primary* is the node that its topic and partition ids select. The
-//! *successor* is the node that should lead a group next. An *attempt* is one period of asking the
-//! peers about the successor. `cx.budgets` has this plane's part of the node's limits, such as that
-//! on concurrent elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,8 +102,7 @@ pub(super) struct Handovers {
     backoffs_for: Option<ReplicaId>,
     /// The partitions of spread topics.
     spread: BTreeSet<GroupId>,
-    /// The peers that may currently lead the spread partitions that prefer them. The name does not
-    /// refer to the host, the program that embeds the plane.
+    /// The peers that may currently lead the spread partitions that prefer them.
     hosts: ReplicaSet,
 }
 
@@ -159,7 +153,8 @@ impl PartitionPlane {
         }
     }
 
-    /// The node that should lead a partition of a spread topic; `None` for any other partition.
+    /// The *preferred primary* of a partition of a spread topic: the node that its topic and
+    /// partition ids select. `None` for any other partition.
     pub fn preferred_primary(&self, group: GroupId) -> Option<ReplicaId> {
         let key = self.handovers.spread.get(&group)?.unpack()?;
         let count = u32::from(self.cx.identity.replica_count);
@@ -278,7 +273,6 @@ impl PartitionPlane {
     }
 
     pub(super) fn tick_handovers(&mut self) {
-        // `beat` is the report interval.
         let (now, report_interval) = (self.cx.now, self.cx.timers.beat());
         let moves_groups = self.handovers.moves_groups(self.cx.identity.replica);
         let mut again: Vec<_> = self

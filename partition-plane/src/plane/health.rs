@@ -1,9 +1,6 @@
 //! The health of the node, in both directions. The plane reports unready groups, data loss and its
 //! write backlog to the host. And it passes changes in what the host knows of the peers on to the
-//! groups, because an idle group, which has no work to do, gets no ticks and would not notice them.
-//!
-//! The plane has a `Coordinator` if its host leaves the node-wide rules, such as the disk rule and
-//! barriers, to the plane. Otherwise the host *coordinates*: it applies those rules itself.
+//! groups, because an idle group gets no ticks and would not notice them.
 
 use biplane_vsr::{ReplicaSet, Unready};
 use biplane_wire::{GroupId, ReplicaId};
@@ -22,8 +19,6 @@ impl PartitionPlane {
     pub fn unready(&self) -> impl Iterator<Item = (GroupId, Unready)> + '_ {
         let of_node = self.coordinator.as_ref().and_then(Coordinator::unready);
         let all = of_node.map(|reason| self.groups().map(move |id| (id, reason)));
-        // These groups have unusable files, are opening or closing, or wait for their folders to be
-        // read. `active` has the running groups that are not idle.
         let groups = [
             &self.refused_groups,
             &self.opening_or_closing,

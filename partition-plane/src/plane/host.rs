@@ -1,14 +1,5 @@
-//! The methods that every host (the program that embeds the plane) needs: starting the plane,
-//! giving it logs and inputs, and the tick. A [`Log`] describes one partition. The crate's front
-//! page lists the methods in order.
-//!
-//! *Coordination* is applying the rules that span a whole node: comparing clocks, exchanging
-//! barriers, the disk rule and the read index. Either the host does that (`ByHost`), or the plane
-//! does with its `Coordinator` (`ByPlane`).
-//!
-//! *Recovery* here is reading a partition's folder in order to open it. A *round* is one run of the
-//! read index. `is_replicated` says that the cluster has several nodes, and is unrelated to the
-//! durability policy.
+//! The methods that every host needs: starting the plane, giving it logs and inputs, and the tick.
+//! The crate's front page lists them in order.
 
 use biplane_journal::DiskView;
 use biplane_wire::marks::Mark;
@@ -104,19 +95,14 @@ impl PartitionPlane {
 
     /// Records the settings of a log that its `GroupSpec` does not carry.
     fn record_settings(&mut self, log: &Log) {
-        // The creation time tells this partition's folder from that of another with the same ids.
         self.cx.folder_owners.record_creation(log);
-        // A preallocating log reserves the space of a whole segment when the segment begins.
         self.record_preallocating(log.group, log.is_preallocating);
-        // With prompt retention, segments roll before they are full, so that messages expire on
-        // time.
         self.record_early_rolls(log.group, log.has_prompt_retention);
         self.record_spread(log.group, log.is_spread);
     }
 
-    /// Reads the folders of the logs that wait to be opened. It blocks on `disk`, a read-only
-    /// access, and costs nothing while no log waits. With [`Self::take_recovery_job`], another
-    /// thread can do the reading.
+    /// Reads the folders of the logs that wait to be opened. It blocks on `disk`, and costs nothing
+    /// while no log waits. With [`Self::take_recovery_job`], another thread can do the reading.
     pub fn recover(&mut self, disk: &dyn DiskView, out: &mut Outputs) {
         // Folders that could not be read earlier are tried again from time to time.
         self.retry_unavailable();
@@ -194,38 +180,24 @@ impl PartitionPlane {
         self.change_jumps(features.jumps && self.cx.is_replicated());
         self.cx.fingerprints.are_in_prepares = features.fingerprints;
         self.cx.peers.all_support_sums = features.segment_sums;
-        // `hold_ticks` is how long a flush may be deferred.
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
-        // The plane records which files must exist, so that a restart notices a missing one.
         self.cx.lists_required_files = features.file_records;
-        // A confirmed round of the read index may also prove that no committed purge is missing.
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
-        // Eager peers start a state transfer as soon as they are told that the ops that they need
-        // are gone.
         self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
-        // No log that was created after this revision has run here before this start.
         self.loss_detector.past_revision = conditions.past_revision;
-        // The host may accept no more writes, as during a stop or a freeze.
         self.cx.is_closed_to_writes = conditions.is_closed;
         self.cx.disk.lacks_inodes = conditions.lacks_inodes;
         if matches!(conditions.coordination, Coordination::ByHost { .. }) {
-            // The grant is the number of bytes that the plane may add to the write backlog.
             self.cx.disk.renew_grant(conditions.disk_grant);
         }
         self.scrub.set_others_scrubbing(conditions.others_scrubbing);
-        // These are the delays that the host has measured on the links.
         self.change_delays(&conditions.delays);
         self.change_pipelines(conditions.pipeline_depth);
-        // `vouching` has the nodes that send coalesced heartbeats.
         self.change_coalesced_heartbeats(conditions.vouching, conditions.vouching_age);
-        // `spread_hosts` are the peers that may lead partitions of spread topics, and `lead` says
-        // which node should take over the groups that this node leads.
         self.change_spread_hosts(conditions.spread_hosts);
         self.apply_host_lead(conditions.lead);
         self.change_disk_full(conditions.is_disk_full);
-        // `disk_room` is the free disk space for messages, which excludes the reserve.
         self.cx.disk.has_only_reserve = conditions.is_disk_full && conditions.disk_room == 0;
-        // `holders_max` is the number of partitions that may defer their flushes.
         self.cx.deferrals.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let free_space = if is_full { 0 } else { conditions.disk_room };
@@ -254,8 +226,6 @@ impl PartitionPlane {
                 next_round,
                 confirmed_round,
             } => {
-                // Timestamps and retention use the time of a majority of the nodes' clocks. The
-                // pace says whether the disk rule withholds acknowledgements.
                 cx.wall_micros = clock.correct(own_micros);
                 cx.clock = clock;
                 cx.retention.set_clock(clock.majority_time());
@@ -263,7 +233,6 @@ impl PartitionPlane {
                 if cx.is_replicated() {
                     cx.read_index.update(next_round, confirmed_round);
                 }
-                // These disconnected peers may have a link to another node.
                 self.change_linked_elsewhere(linked_elsewhere);
                 self.change_cut_off(is_cut_off);
             }

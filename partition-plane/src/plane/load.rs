@@ -23,7 +23,6 @@ impl Load {
     /// Counts an input if a client's request has caused it.
     pub(crate) fn record(&mut self, input: &Input) {
         let is_work = match input {
-            // `Submit` is a client's write.
             Input::Submit { .. } | Input::Poll { .. } => true,
             Input::Frame { frame, .. } => matches!(frame, ReplicaFrame::Prepare(_)),
             _ => false,

@@ -2,9 +2,7 @@
 //! and the host chooses which group has to free some.
 //!
 //! *Cached* prepares are flushed ones that stay in memory, so that repair and polls near the end of
-//! the partition need no disk read. They can be *evicted* (dropped from memory) at once. `Kept`
-//! names the kinds of memory that eviction cannot free, such as ops that wait for a checkpoint or a
-//! flush.
+//! the partition need no disk read. They can be *evicted* (dropped from memory) at once.
 
 use std::collections::BTreeMap;
 

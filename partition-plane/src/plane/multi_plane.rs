@@ -82,16 +82,13 @@ impl PartitionPlane {
             return;
         }
         let files = SharedFiles::read(first.cx.identity, view);
-        // The loss detector uses the shared files to find replicas that may have lost data.
         first.loss_detector.load_shared_files(files, &mut first.cx);
-        // The "budgets" are the limits named above.
         first.cx.divide_budgets(count);
         first.cx.files.become_writer();
         for (index, plane) in (1..).zip(others) {
             let is_own = |group| owner(group) == index;
             plane.loss_detector = first.loss_detector.clone();
             plane.cx.divide_budgets(count);
-            // A follower leaves the writes of the shared files to the first plane.
             plane.cx.files.become_follower(&first.cx.files, is_own);
             plane.cx.files.tail_log = first.cx.files.tail_log.split_off(index, is_own);
         }
@@ -113,7 +110,6 @@ impl PartitionPlane {
     #[inline]
     pub fn take_rows(&mut self) -> Option<Rows> {
         let files = &mut self.cx.files;
-        // A change is "relayed" while it waits to be carried to another plane.
         let has_any = files.dormant.has_relayed()
             || files.registry.has_relayed()
             || files.views.has_relayed()

@@ -1,12 +1,6 @@
 //! Works on partitions without a running node, for `biplane backup` and `biplane restore`.
 //! [`StoppedNode`] verifies and reads the partitions in a data folder. [`restored_files`] and
 //! [`summary_files`] build the files with which a restored partition starts.
-//!
-//! `found` is the result of a partition's *recovery*: the reading of its folder, as at a start,
-//! which changes nothing. A `view: &dyn DiskView` is read-only access to the disk. The
-//! `checkpoints` file records which op the files of a partition without a prepare log have reached.
-//! A `Record` is one deferred op in the tail log. `NodeIdentity` has the node's cluster and replica
-//! ids.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -126,7 +120,6 @@ impl<'a> StoppedNode<'a> {
 
     /// Describes the damage in the tail log, which may have the newest ops of any partition.
     pub fn tail_damage(&self) -> impl Iterator<Item = &str> {
-        // These are the records that the tail log had on disk.
         let inherited = &self.shared.tail_log.recovered_records;
         let damage = inherited.damage().iter().map(|(_, text)| text.as_str());
         damage.chain(inherited.unavailable())
@@ -171,7 +164,6 @@ impl<'a> StoppedNode<'a> {
         let is_empty =
             |path: &DiskPath| recovery::scan::list(self.view, path).is_ok_and(|it| it.is_empty());
         let has_no_row = dormant.row(spec.group, spec.created_revision).is_none();
-        // The replacement folder is the one that takes the place of a quarantined one.
         let is_gone = is_empty(paths.dir()) && is_empty(&paths.replacement_dir());
         // The earliest build opens all partitions, and records neither a registry nor a clean stop.
         let registry = DiskPath::new(REGISTRY_FILE).ok()?;
@@ -203,7 +195,6 @@ impl<'a> StoppedNode<'a> {
         self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_log_records(spec, &mut found);
         let mut damage = recovery::verify_found(&found, spec, self.view, progress)?;
-        // A suspect segment has damage that a start would not take for a torn write.
         if !stopped_cleanly && self.may_lose_writes(spec) && found.faults.suspects.is_empty() {
             for it in &mut damage {
                 let first = it.offsets.as_ref().map(|offsets| offsets.start);
@@ -267,7 +258,6 @@ impl<'a> StoppedNode<'a> {
         let logged = found.unapplied(found.applied_op());
         let ops = logged.map(|prepare| prepare.header::<PrepareHeader>().op());
         let head = ops.fold(found.applied_op(), Op::max);
-        // `views` is the shared file with each partition's latest views and commit point.
         let recorded = self.shared.views.row(spec.group, spec.created_revision);
         has_log && recorded.is_some_and(|views| views.commit_max > head)
     }
@@ -329,7 +319,6 @@ impl<'a> StoppedNode<'a> {
         let mut found = recovery::recover_with(self.identity, settings, spec, None, self.view);
         self.shared.mark_leftovers_stale(spec, &mut found);
         let records = self.tail_log_records(spec, &mut found);
-        // The folder is damaged, must not be used, or cannot be read now.
         if let RecoveryOutcome::Quarantine { reason, .. }
         | RecoveryOutcome::Refused { reason }
         | RecoveryOutcome::Unavailable { reason } = found.outcome
@@ -438,8 +427,7 @@ fn replay(
     } else if let Ok(OffsetRequest { key, offset }) =
         OffsetRequest::decode(header.operation(), prepare.body())
     {
-        // A consumer group's offset is stored under one of two keys: one for the last offset that
-        // it has read, and one that says that it has read nothing. Changing one deletes the other.
+        // Changing one of a consumer group's two mutually exclusive keys deletes the other.
         if let Some(other_key) = key.mutually_exclusive_key() {
             contents.offsets.remove(&other_key);
         }
@@ -527,15 +515,12 @@ pub fn summary_files(
     let Some(((active, sum), sealed)) = segments.split_last() else {
         return Vec::new();
     };
-    // This is `segments.end`. `written` is the offset after the last written message.
     let end = EndRecord {
         sequence: 0,
-        // This tells a start whether the operating system's page cache has survived. With 0, it
-        // assumes nothing about unsynced writes.
+        // With 0, a start assumes nothing about unsynced writes.
         page_cache_id: 0,
         first: segments[0].0.start,
         written: active.next,
-        // `summary` copies a segment's description with only its last index entry.
         synced: active.summary(),
         sum: Some(*sum),
         scrubbed: ScrubPosition::finished(verified_at),
@@ -544,7 +529,6 @@ pub fn summary_files(
     let (sealed, sums) = (sealed.iter())
         .map(|(segment, sum)| (segment.summary(), Some(*sum)))
         .unzip();
-    // This is `segments.table`. `keys` are the consumer offsets that have a file.
     let table = SegmentTable {
         sealed,
         sums,

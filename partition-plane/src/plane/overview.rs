@@ -1,9 +1,6 @@
 //! Read-only queries for the host: which groups exist, their status and statistics, which of them
 //! lag, and the progress of journal repair and state transfer. The host builds its metrics, its
 //! readiness and its answers to clients from them.
-//!
-//! The plane's `active` groups are those that were not idle when they last ran. A group that is
-//! opened waits in `reading_folders` until a *recovery job* has read its folder.
 
 use std::ops::RangeInclusive;
 
@@ -48,8 +45,7 @@ impl PartitionPlane {
         Some(&self.running(group)?.part().replica)
     }
 
-    /// Returns the committed consumer offsets of a group, ascending by key. A key names a consumer
-    /// or a consumer group.
+    /// Returns the committed consumer offsets of a group, ascending by key.
     pub fn stored_offsets(&self, group: GroupId) -> Vec<(ConsumerKey, u64)> {
         self.running(group).map_or(Vec::new(), |running| {
             running.part().state.offsets.committed_all()
@@ -81,7 +77,7 @@ impl PartitionPlane {
             None if running.status().caught_up => SealedEnd::Nothing,
             // The request comes to the metadata primary, which may never lead a partition of a
             // spread topic. So a backup of such a partition answers too, if it has applied its
-            // whole log, and lacks neither data nor a primary (`unready`).
+            // whole log, and lacks neither data nor a primary.
             None if self.preferred_primary(group).is_some()
                 && running.part().has_applied_whole_log()
                 && running.unready().is_none() =>
@@ -171,7 +167,6 @@ impl PartitionPlane {
                     self.active.contains(id) || !group.is_lagging(),
                     "a group that lags is known to"
                 );
-                // The node limits concurrent elections, and further groups wait in a queue.
                 assert!(
                     group.is_in_election_queue() == self.cx.budgets.elections.is_queued(*id),
                     "a group that waits for its turn is queued"

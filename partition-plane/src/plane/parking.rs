@@ -3,8 +3,7 @@
 //!
 //! Nodes apply the creation of a partition at different times, so a primary may send a prepare
 //! before a backup has the group. The buffers are limited. A prepare that does not fit is dropped
-//! and later repaired. A request that does not fit, or waits too long, gets `NOT_ACCEPTED`
-//! (`TransientNotAccepted`).
+//! and later repaired. A request that does not fit, or waits too long, gets `NOT_ACCEPTED`.
 
 use std::collections::BTreeMap;
 
@@ -131,8 +130,8 @@ impl Parking {
         let (count, bytes) = buffer.map_or((0, 0), |buffer| (buffer.frames, buffer.bytes));
         let group_is_full = count >= limits.park_frames || bytes >= limits.park_bytes_group;
         let is_full = count > 0 && group_is_full || self.bytes >= limits.park_bytes;
-        // A write with `wait_ticks` may wait that long for capacity if its group's request queue is
-        // full. The host itself limits the memory of such writes, also while they are parked.
+        // The host itself limits the memory of writes with `wait_ticks`, also while they are
+        // parked.
         let is_bounded_by_host =
             matches!(&parked, Parked::Request(request, _) if request.terms.wait_ticks > 0);
         if is_full && parked.footprint() > 0 && !is_bounded_by_host {
@@ -194,7 +193,6 @@ mod tests {
     use super::*;
 
     fn request(token: u64, size: usize) -> Parked {
-        // A "routed" request has the id of its group in the header.
         let header = biplane_wire::RoutedRequestHeader::new(biplane_wire::Command::Request);
         let frame = biplane_wire::Message::from_parts(header, &vec![0; size - 256]);
         let (kind, terms) = (Kind::Write(frame.into_unique()), Terms::default());

@@ -6,10 +6,6 @@
 //! share the next query. A barrier reserves no memory for a reply, because the host submits the
 //! read only after the barrier has ended.
 //!
-//! A *barrier* in this file is always a read barrier. `Freshness` here is what a replica remembers
-//! of its lag: whether its last barrier ended with the replica up to date (`CaughtUp`) or ran out
-//! of time (`TimedOut`).
-//!
 //! The query is a peer query, whose answer arrives in a `StateTransferTarget` frame.
 
 use std::collections::BTreeMap;

@@ -3,10 +3,6 @@
 //!
 //! A job reads only the folders of groups that are not running, so no write can race with it. The
 //! plane starts no disk work on such a folder until the result is back, not even its removal.
-//!
-//! A group's slot is `Reading` until then, and `Recovered` is what the job has found in its folder.
-//! A group is *refused* if that folder cannot be used. The plane's random `seed` differs at every
-//! boot, and so identifies the plane that made a job.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -68,12 +64,9 @@ impl RecoveryJob {
         let read = |(spec, owner): (GroupSpec, _)| {
             let settings = (&self.limits, &self.options);
             let mut recovered = recovery::recover_with(self.identity, settings, &spec, owner, view);
-            // `unpack` returns the stream, topic and partition ids, if the group is a partition.
             if let Some(key) = spec.group.unpack()
                 && recovered.outcome == RecoveryOutcome::Usable
             {
-                // These folders have the data that was quarantined after a torn write, and that is
-                // yet to be removed.
                 recovered.torn_folders = scanner.torn_folders(key, &recovered, view);
             }
             (spec, recovered)
@@ -116,7 +109,6 @@ impl PartitionPlane {
         let reading = Reading {
             spec: Some(spec.clone()),
             is_closed: false,
-            // A partition is new if it is being created right now.
             is_new: spec.is_new,
             began: self.cx.now,
             // Partitions created up to this revision may have run here before a loss of data.
@@ -171,7 +163,6 @@ impl PartitionPlane {
 
     fn finish_reading(&mut self, spec: GroupSpec, mut recovered: Recovered) {
         let group = spec.group;
-        // `rereading` has the groups whose folder was refused, and has now been read again.
         if self.rereading.remove(&group) {
             return self.finish_retry(&spec, recovered);
         }
@@ -181,8 +172,7 @@ impl PartitionPlane {
         };
         if reading.is_closed {
             // The partition was closed during the job. A folder that the registry lacks may be left
-            // from an interrupted removal, and is then marked as *stale*: it is not this
-            // partition's. Its `disposal` says whether it is removed or quarantined.
+            // from an interrupted removal, and is then marked as stale.
             self.cx.files.mark_leftovers_stale(&spec, &mut recovered);
             self.cx.files.remove_rows(group, spec.created_revision);
             let is_absent = recovered.outcome == RecoveryOutcome::Absent;

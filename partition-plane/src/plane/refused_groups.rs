@@ -5,10 +5,7 @@
 //! unreadable folder is read again periodically. A missing one is refilled from the peers once the
 //! group has a primary, because that shows that the data exists elsewhere.
 //!
-//! An unreadable folder is called *unavailable*. A *recovery job* is the host's blocking read of
-//! partition folders, whose result is `Recovered`. `awaiting_job` has the groups that no job has
-//! taken yet, and `rereading` the refused groups that are being read again. `Disposal` says whether
-//! a folder is removed or quarantined when its group is closed.
+//! An unreadable folder is called *unavailable*.
 
 use biplane_vsr::PeerQuery;
 use biplane_vsr::constants::ticks_from_secs;
@@ -74,8 +71,6 @@ impl PartitionPlane {
                 // The refill waits, because the same operator error may be about to restart the
                 // primary without its folder too.
                 let timeout = u64::from(cx.timers.heartbeat);
-                // `primary_heard` has the first and the last tick of an uninterrupted series of
-                // frames from a primary.
                 let unbroken = refused
                     .primary_heard
                     .filter(|(_, last)| cx.now - last < timeout);

@@ -73,8 +73,7 @@ impl PartitionPlane {
         let mut holds = Vec::new();
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
-            // A group *rolls early* if it seals a segment that is not full, by age or by its
-            // topic's size limit. Retention may then remove even its only segment.
+            // If the group rolls early, retention may remove even its only segment.
             if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
                 add_pinning_offsets(part, &self.cx, &mut holds);
             }
@@ -86,19 +85,16 @@ impl PartitionPlane {
 fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
     let due = count_due(part, cx);
     for (key, offset) in part.state.offsets.committed_all() {
-        // `holds_from` returns the first offset that this consumer has not read, if it pins
-        // anything.
         let Some(first) = key.holds_from(offset) else {
             continue;
         };
         let read = part.segments.count_below(first).min(due);
-        // These are the bytes that count towards retention's size limit, so without gap batches.
         let bytes = part.segments.bytes_toward_limit(due) - part.segments.bytes_toward_limit(read);
         if bytes > 0 {
             holds.push(Hold {
                 group: part.id(),
                 // A consumer group has one key for its consumer offset and one for its external
-                // offset. `owner` gives the group itself for both.
+                // offset. Both have the same owner.
                 key: key.owner(),
                 offset,
                 bytes,
@@ -110,12 +106,9 @@ fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 /// Returns how many of the oldest segments would be deleted if no consumer offset were stored.
 fn count_due(part: &Partition, cx: &Context) -> usize {
     let expired = if cx.limits.retention_enabled {
-        // A `RetentionPass` is one run of retention. It would now delete the segments below this
-        // offset, by age or size.
         RetentionPass::of(part, cx).due_below(&part.segments)
     } else {
         0
     };
-    // `requested_below` is the offset below which a client has asked to delete segments.
     rule::count_below(&part.segments, expired.max(rule::requested_below(part)))
 }

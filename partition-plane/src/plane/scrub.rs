@@ -6,11 +6,6 @@
 //! nor postpone the work. The first pass after a start covers the partitions that are unfinished or
 //! due. The second begins when the earliest of the others is due.
 //!
-//! A `ScrubMode` says how a group is visited: `From` a recorded position (a `ScrubPosition`, not
-//! that of a log), or as an `Extra` check of a small group that is not due, which records no
-//! progress. A `ScrubStep` is the result of one visit: bytes were read, the group must wait, or it
-//! is done.
-//!
 //! A node may have several planes (shards). Those that scrub at the same time share the rate.
 
 use std::cmp::Reverse;
@@ -91,8 +86,6 @@ impl Scrub {
 
     /// Decides where the scrub of a group starts. Returns `None` to skip the group.
     fn mode_for(&mut self, part: &Partition, cx: &Context) -> Option<ScrubMode> {
-        // A `ScrubPosition` has the time at which a pass began, and the offset below which that
-        // pass has verified the segments.
         let from_start = ScrubPosition {
             began: self.began,
             below: 0,
@@ -151,7 +144,6 @@ impl PartitionPlane {
     /// Returns the damage that is known and not repaired yet. This method does not visit idle
     /// groups.
     pub fn damage(&self) -> impl Iterator<Item = Damage> + '_ {
-        // `active` has the running groups that were not idle at their last call.
         let groups = self.active.iter().filter_map(|id| self.running(*id));
         groups.flat_map(|group| group.part().faults.damage(group.part().id()))
     }
@@ -216,7 +208,6 @@ impl PartitionPlane {
         let due = self.scrub.due.unwrap_or(FIRST_TICK);
         let is_opening =
             !self.opening_or_closing.is_empty() && now < due.saturating_add(OPENING_TICKS);
-        // `reading_folders` has the groups whose folders recovery has yet to read.
         if now < due || is_opening || !self.reading_folders.is_empty() || self.slots.is_empty() {
             return None;
         }

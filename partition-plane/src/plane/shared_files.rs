@@ -298,7 +298,6 @@ impl PartitionPlane {
     pub fn check_shared_files(view: &dyn DiskView) -> Result<(), DiskError> {
         let of_rows = [DormantViews::NAME, RegistryRow::NAME, Views::NAME].map(row_file::path);
         for path in of_rows.into_iter().chain(tail_log::paths(view)?) {
-            // A medium error means damaged storage, and not a lack of permissions or resources.
             match view.read(&path, 0, &mut [0]) {
                 Err(error) if error.kind != DiskErrorKind::NotFound && !is_medium_error(&error) => {
                     return Err(error);

@@ -3,9 +3,6 @@
 //! There are three such files: the registry of the partitions that have run on this node, the views
 //! of partitions with files, and the views of dormant ones. A group may open, vote or create its
 //! own files only once its *row*, its entry in such a file, is durable.
-//!
-//! A `Change` reports that a partition's row has become durable. Its `row` is `None` if the row was
-//! removed.
 
 use biplane_journal::DiskCompletion;
 use biplane_vsr as vsr;
@@ -59,7 +56,6 @@ impl PartitionPlane {
 
     /// Continues the group that waited for this row of the registry.
     pub(super) fn on_registry_written(&mut self, change: Change<RegistryRow>) {
-        // The loss detector finds the replicas that may have lost data.
         self.loss_detector.on_registered(&change, &mut self.cx);
         let group = change.group;
         match (self.slot_of(&change), change.row.map(|it| it.is_amnesic)) {
@@ -70,8 +66,8 @@ impl PartitionPlane {
                     self.begin_opening(marking.0, marking.1);
                 }
             }
-            // The group was refused, and so kept closed, because its folder was missing. Now that
-            // it is amnesic, it can open and refill.
+            // The group was refused because its folder was missing. Now that it is amnesic, it can
+            // open and refill.
             (Some(Slot::Refused(_)), Some(true)) => self.on_marked_for_refill(group),
             // The group's files are ready, and it waited only for its row.
             (Some(Slot::Registering(_)), Some(_)) => self.start_running(group),

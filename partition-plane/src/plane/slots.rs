@@ -9,14 +9,6 @@
 //! A group that closes may still have disk requests in flight. Its folder is moved or removed only
 //! after the last of them completes, so that a late write cannot land in the folder of the next
 //! incarnation.
-//!
-//! A *recovery job* reads a group's folder on another thread, and `Recovered` is what it found. A
-//! folder is `Stale` if it belongs to another partition with the same id. A *row* is a group's
-//! entry in a shared file; a dormant group keeps its views in a row of `files.dormant`.
-//!
-//! A `Disposal` says whether an unwanted folder is removed or quarantined, and a `RemovalReason`
-//! says why, for the server's log. An `IoSequence` runs disk operations in order, and retries each
-//! until it succeeds. `Unready` tells operators why a group cannot serve.
 
 use biplane_journal::{DiskCompletion, DiskOp, DiskPath};
 use biplane_vsr::Unready;
@@ -124,7 +116,7 @@ pub(super) struct Closing {
     /// The incarnation that is opened afterwards, if any.
     next: Option<GroupSpec>,
     /// If set, the group opens again with this recovery result, which keeps or quarantines the
-    /// folder. Otherwise `disposal` says whether the folder is removed or quarantined.
+    /// folder. Otherwise `disposal` applies.
     reopens: Option<Recovered>,
     disposal: Disposal,
     /// The segments that were quarantined after a torn write. A deletion covers them too.
@@ -155,7 +147,6 @@ impl Closing {
                         .recovered_records
                         .copy_to_folder(group, paths),
                 );
-                // `Foreign`: the folder is of a partition that this node's metadata does not know.
                 steps.push(RemovalReason::Foreign.move_away(dir, paths.quarantine_dir(number)));
                 steps.push(paths::sync_dir(paths.parent()));
             }
@@ -267,7 +258,6 @@ impl PartitionPlane {
             cx.files.remove_rows(group, spec.created_revision);
             cx.files.submit_requested(cx.now, &mut cx.out);
         }
-        // The check finds out whether the replica may have lost data.
         match self.loss_detector.check(&spec, &mut recovered, cx) {
             FolderCheck::MayOpen => {}
             FolderCheck::MarkingAmnesic => {
@@ -284,7 +274,6 @@ impl PartitionPlane {
                         "the directory is of another history or partition".to_owned()
                     }
                 };
-                // `Fenced` tells the host that the partition's files are unusable.
                 cx.out.push(Output::Fenced { group, reason });
                 self.refuse(spec, Refusal::DirectoryMissing);
                 return self.set_disposal(group, recovered.disposal);
@@ -397,15 +386,12 @@ impl PartitionPlane {
         // Parked items may belong to either incarnation, so drop them. Clients retry their
         // requests, and repair fetches the prepares.
         self.refuse_waiting(group);
-        // The guard detects frames of another incarnation from peers that send no barriers.
         self.cx.incarnation_guard.forget(group);
         self.cx.barriers.forget(group);
         if next.is_none() {
-            // `folder_owners` says which partition and history each folder must belong to.
             self.cx.folder_owners.forget(group);
             self.cx.disk.set_preallocating(group, false);
-            // Forget the topic's settings, such as whether segments roll before they are full, and
-            // whether it is a spread topic.
+            // Forget the topic's settings.
             self.cx.retention.set_rolls_early(group, false);
             self.record_spread(group, false);
         }
@@ -464,8 +450,7 @@ impl PartitionPlane {
             torn_folders: torn_folders.unwrap_or_default(),
             removal: None,
         };
-        // The group no longer counts towards the limit on concurrent elections, nor as `active`,
-        // that is, running and not idle.
+        // The group no longer counts towards the limit on concurrent elections, nor as active.
         self.cx.budgets.elections.forget(group);
         self.active.remove(&group);
         self.closing.insert(group);
@@ -511,7 +496,6 @@ impl PartitionPlane {
     /// tick and not in the step that found the divergence, whose frames were correct when it sent
     /// them.
     pub(super) fn reopen_diverged_groups(&mut self) {
-        // A reset is a group that was found to have diverged, with the reason.
         for (group, reason) in self.cx.findings.take_resets() {
             if let Some(Slot::Running(running)) = self.slots.get(&group) {
                 running

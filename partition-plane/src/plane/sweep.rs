@@ -3,8 +3,7 @@
 //! and so does a start from an old copy of the data folder.
 //!
 //! Only a folder of this cluster's history may be removed, so this file also writes the history id
-//! into the folders that lack it. The public API calls the description of a partition a `Log`, and
-//! a `DiskView` is read-only access to the disk.
+//! into the folders that lack it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,9 +27,8 @@ use crate::recovery::torn_folders;
 /// The maximum number of folders into which the history id is written in one tick.
 const HISTORY_IDS_PER_TICK: usize = 4;
 
-/// The search for orphaned folders. It runs in a recovery job, which reads folders on a thread that
-/// may block. `known` has the plane's groups at the topology revision `revision`. A node may have
-/// several planes (shards), and `is_own` selects the ids that belong to this one.
+/// The search for orphaned folders, which runs in a recovery job. `known` has the plane's groups at
+/// the topology revision `revision`, and `is_own` selects the ids that belong to this plane.
 pub(super) struct Sweep {
     history_id: Option<u64>,
     revision: u64,
@@ -59,7 +57,6 @@ impl Sweep {
             // The recovery of a partition has already dealt with its quarantined directories.
             let is_handled = self.known.contains(group) && listing.groups.contains(group);
             if (self.is_own)(*group) && !is_handled {
-                // This warns the operator that the node will not delete the quarantined folder.
                 torn_folders::log_kept(path);
             }
         }
@@ -100,14 +97,11 @@ impl PartitionPlane {
             match self.slots.get(&group) {
                 Some(Slot::Running(running)) if running.storage().superblock.has_files() => {
                     let part = running.part();
-                    // The `owner` file of a folder names its partition's creation and the history
-                    // id.
                     if let Some(owner) = cx.folder_owners.owner(&part.spec) {
                         cx.submit(part.queues.files(), owner.write_unsynced(&part.paths));
                     }
                 }
                 Some(Slot::Running(running)) if running.storage().superblock.is_dormant() => {}
-                // A `Registering` group waits for its row in the registry to be durable.
                 Some(Slot::Running(_) | Slot::Opening(_) | Slot::Registering(_)) => {
                     cx.folder_owners.awaiting_owner_file.push_back(group);
                 }
@@ -191,7 +185,6 @@ impl PartitionPlane {
         if let Some(revision) = orphan.revision {
             self.cx.files.remove_rows(group, revision);
         }
-        // The folder gets a closing slot, which removes or quarantines it as its `Disposal` says.
         self.begin_closing(group, (None, false), None, None);
         self.set_disposal(group, orphan.disposal);
     }

@@ -1,9 +1,6 @@
 //! Connects the node's tail log to the plane's groups. When that log fails, the groups flush the
 //! ops that they had deferred. When a partition is deleted, its records are released so that the
 //! log can drop them.
-//!
-//! `recovered_records` has the records that were found in the log at this start, and so are
-//! *inherited* from the previous process.
 
 use biplane_vsr::mutated;
 
@@ -15,13 +12,11 @@ use crate::node::shared_files::tail_log::{Intake, Relayed, TailContext, TailLog}
 
 impl PartitionPlane {
     /// Runs a step of the tail log. Every step must go through here, so that the groups with
-    /// deferred ops flush if the log fails. The step gets the parts of the plane's context that the
-    /// log needs (`TailContext`), and the write backlog of all groups (`PlaneBacklog`).
+    /// deferred ops flush if the log fails.
     pub(super) fn step_tail_log(
         &mut self,
         step: impl FnOnce(&mut TailLog, &mut TailContext<'_>, &mut PlaneBacklog),
     ) {
-        // The intake says whether the log accepts records.
         let before = self.cx.files.tail_log.intake();
         self.cx.with_tail_log(step);
         if before != Intake::Failed && self.cx.files.tail_log.intake() == Intake::Failed {
@@ -55,14 +50,12 @@ impl PartitionPlane {
     }
 
     /// Marks the inherited records of deleted partitions. It runs after the [sweep](Self::sweep),
-    /// the search for folders that belong to no partition, when every existing partition has a
-    /// slot.
+    /// when every existing partition has a slot.
     pub(super) fn sweep_tail_log(&mut self) {
         let inherited = &mut self.cx.files.tail_log.recovered_records;
         for incarnation @ (group, revision) in inherited.incarnations() {
             let is_kept = match self.slots.get(&group) {
-                // A refused group stays closed because its files are unusable. The deliberate bug
-                // `UnopenedRecordsVoided` drops its records.
+                // The deliberate bug `UnopenedRecordsVoided` drops its records.
                 Some(Slot::Refused(_)) if mutated!(UnopenedRecordsVoided) => false,
                 // The records may belong to the refused folder, although another partition now has
                 // its name.

@@ -1,8 +1,5 @@
 //! Tests the scheduling of groups. A partition with ten sends a second must be visited on few
 //! ticks, and must still meet its flush deadline.
-//!
-//! `group_ticks` counts those visits. `World::settle` delivers all frames and disk completions, and
-//! `host::REVISION` is the fixed topology revision of the test's host.
 
 #[path = "../../tests/support/mod.rs"]
 mod support;
@@ -18,7 +15,7 @@ use crate::format::consumer_offsets::ConsumerKey;
 const TICKS_PER_SEND: u64 = 10;
 const SENDS: u64 = 50;
 
-/// Returns a simulated cluster (`World`) whose partition has its files, and nothing left to write.
+/// Returns a cluster whose partition has its files, and nothing left to write.
 fn idle_cluster(nodes: usize) -> World {
     let spec = spec(TopicOptions::default());
     let mut world = World::with_timers(
@@ -104,7 +101,6 @@ fn deferred_ops_take_no_ticks() {
     let before = group_ticks(&world)[2];
     world.tick(1_000);
     let status = world.status(2).unwrap();
-    // These are the offsets after the last committed message, and after the last one on disk.
     assert_eq!((status.committed_next, status.flushed_next), (2, 1));
     assert!(group_ticks(&world)[2] - before < 20);
 }

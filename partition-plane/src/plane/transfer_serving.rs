@@ -50,8 +50,7 @@ impl PartitionPlane {
     /// Runs one tick of the state transfer provider, and of hashing in advance.
     pub(super) fn tick_transfer_provider(&mut self) {
         let mut effects = Vec::new();
-        // `load` measures whether the node has other work. The provider pauses its hashing in
-        // advance if its tick gets `Some`, whatever the number.
+        // The provider pauses its hashing in advance if its tick gets `Some`, whatever the number.
         let is_busy = self.load.sample(self.cx.now);
         self.cx
             .transfer_provider
@@ -63,8 +62,7 @@ impl PartitionPlane {
                 ProvideOutput::Send { to, message } => {
                     self.cx.out.push(Output::Send { to, message })
                 }
-                // The provider needs data from the disk. The group's `offers`, its serving side of
-                // state transfer, read it.
+                // The provider needs data from the disk, which the group reads.
                 ProvideOutput::Read { group, .. } => {
                     self.call_group(group, |group, cx| {
                         group.with_offers(|offers, part| offers.carry_out(vec![effect], part, cx));

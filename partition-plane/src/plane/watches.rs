@@ -3,9 +3,6 @@
 //!
 //! A watch is checked again only after its group has handled an input or a tick, so it never keeps
 //! an idle group ticking.
-//!
-//! A `PollQuery` says what a poll asks for, and a `Prospect` is the range of offsets that it would
-//! find now.
 
 use std::collections::BTreeMap;
 

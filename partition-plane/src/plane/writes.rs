@@ -25,7 +25,6 @@ impl PartitionPlane {
                 running.refusal(&Terms::default(), &self.cx).is_some()
                     || !running.expects_capacity(WriteKind::Sends, &self.cx)
             }
-            // A refused slot is a group whose folder cannot be used.
             slot => matches!(slot, Some(Slot::Refused(_))),
         }
     }

@@ -2,11 +2,6 @@
 //! which ops of the prepare log are already in the segments, and whether the replica has diverged.
 //!
 //! Only the end of the newest segments is read, from the last entry of the index on.
-//!
-//! `Folder` reads a partition's folder at startup, `Recovered` is what it has found, and
-//! `Unreadable` is its error. An index entry gives the offset and the byte position of a batch, and
-//! `INDEX_STRIDE` is the usual distance in bytes between two entries. A segment's `start` is its
-//! first offset, and `next` the offset after its last message.
 
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};

@@ -9,11 +9,6 @@
 //! records as synced. A file that lacks one of those is damaged. Using its intact entries would
 //! roll the messages and consumer offsets back to an earlier op, so the replica keeps its files and
 //! has no position.
-//!
-//! `Folder` has the inputs of one partition's recovery, `found` is its result so far, and
-//! `Unreadable` is its error. A `RemovalReason` labels each removal of messages for the server's
-//! log. A segment covers the offsets from `start` up to `next`. In the segment manifest, `synced`
-//! is the synced part of a segment; all earlier segments are completely synced.
 
 use biplane_journal::{Chunk, DiskOp};
 
@@ -64,8 +59,6 @@ impl Folder<'_> {
     ) -> Result<(), Unreadable> {
         let (len, mut entries) = (checkpoints.len, checkpoints.entries);
         (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
-        // The segment manifest's `checkpoint_op` says that an entry for this op, or a later one,
-        // was synced.
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
         let lacks_synced = ops.max().unwrap_or_default() < found.manifest.checkpoint_op;
         // If the operating system's page cache has survived the last process, no write can have
@@ -73,8 +66,7 @@ impl Folder<'_> {
         let is_corrupt = checkpoints.has_bad_entry && found.page_cache_survived;
         if !found.is_install_unfinished && (lacks_synced || is_corrupt) {
             // A clean stop has written every applied op to the segments and the offset files, so
-            // the damage is reported as costing no data (`redundant_files`). Otherwise it may have
-            // cost some (`lost_files`).
+            // the damage is reported as costing no data. Otherwise it may have cost some.
             if self.options.stopped_cleanly {
                 found.redundant_files.push(CHECKPOINTS_FILE);
             } else {
@@ -122,8 +114,8 @@ impl Folder<'_> {
         }
         found.fixups.extend(truncations);
         self.undo_early_roll(found);
-        // `is_member` says that the replica has acknowledged no op that the checkpoint lacks. After
-        // a clean stop the file is empty only if the partition's files were still being created.
+        // After a clean stop the file is empty only if the partition's files were still being
+        // created.
         checkpoint.is_member =
             (checkpoint.is_member || is_empty) && len == Some(kept) && self.options.stopped_cleanly;
         (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), Some(kept));

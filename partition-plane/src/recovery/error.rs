@@ -26,8 +26,7 @@ pub(super) enum Unreadable {
 
 impl Unreadable {
     /// Whether the data itself is bad, as opposed to a problem with a permission, a mount or a
-    /// limit of the process. A failed read counts only if it is a *medium error*, which means that
-    /// the storage is damaged.
+    /// limit of the process. A failed read counts only if it is a medium error.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             Self::Disk(error)

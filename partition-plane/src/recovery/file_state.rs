@@ -1,10 +1,6 @@
 //! What a replica knows about its files: how far they are synced (the segment manifest), and where
 //! they are damaged (the faults). Recovery computes both, and the running replica keeps them
 //! current.
-//!
-//! A `Segment` describes a segment, or a prefix of one: `start` is its first offset, and `size` its
-//! length in bytes. A `ConsumerKey` names a consumer or consumer group, which has one *offset file*
-//! for its consumer offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

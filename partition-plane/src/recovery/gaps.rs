@@ -1,9 +1,5 @@
 //! Restores, at startup, the list of gap batches in a partition's segments. Retention needs it,
 //! because gap batches do not count towards a size limit.
-//!
-//! `Folder` has the inputs for the recovery of one partition folder, `found` collects the result,
-//! and `Unreadable` is its error. A segment is identified by `start`, its first offset. A full gap
-//! batch stands for `GapSegment::COUNT` offsets.
 
 use super::error::Unreadable;
 use super::{Folder, Recovered, scan};

@@ -10,8 +10,7 @@
 //!
 //! Each file has a *flag file* at the top of the data folder, which contains the path of one of the
 //! partition's prepare logs. The flag file is written after the file and removed before it, so that
-//! startup notices a missing file. In the names of methods and variables, `marker` means this flag
-//! file and not an op.
+//! startup notices a missing file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -177,7 +176,6 @@ fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     plan.remove_marker(&file);
     plan.steps.extend([
         match DiskPath::new(&name) {
-            // The `RemovalReason` labels the rename for the server's log.
             Ok(fenced) => RemovalReason::Damaged.move_away(file, fenced),
             // The name is too long, so no node can have written this file.
             Err(_) => removal::discard(file),

@@ -2,10 +2,6 @@
 //! `segments.table` to detect missing files. A damaged or missing offset is recorded as lost, so
 //! that the running replica can fetch it from a peer. A deleted file stays under another name, as a
 //! *tombstone*, until the table no longer lists it.
-//!
-//! `Folder` has the inputs for the recovery of one partition folder, `found` collects the result,
-//! and `Unreadable` is its error. A `ConsumerKey` names a consumer or a consumer group, whose files
-//! are in the folders `CONSUMERS` and `GROUPS`. In this file, `Group` means a consumer group.
 
 use std::collections::BTreeSet;
 
@@ -33,8 +29,7 @@ impl Folder<'_> {
         for key in &files {
             self.read_offset(*key, listed.contains(key), found)?;
         }
-        // `offset_files_must_exist` says that deletions leave tombstones. Without them, a crash may
-        // leave a table that still lists a deleted offset.
+        // Without tombstones, a crash may leave a table that still lists a deleted offset.
         if self.options.stopped_cleanly
             || table.offset_files_must_exist && !found.is_install_unfinished
         {

@@ -3,11 +3,7 @@
 //! are reused.
 //!
 //! A folder is removed only if metadata or a removal marker proves that its partition was deleted,
-//! or if it has no data. The folder's `owner` file (`OwnerRecord`) names its *owner*: it has the
-//! revision and time at which the partition was created, and the history id.
-//!
-//! `Folder` has the inputs for the recovery of one partition's folder, and `Recovered` is the
-//! result. A `DiskView` is read-only access to the disk.
+//! or if it has no data.
 
 use biplane_journal::{
     DiskError, DiskErrorKind, DiskPath, DiskView, SuperblockRecord, load_superblock,
@@ -48,8 +44,6 @@ impl OrphanFolder {
         node: NodeIdentity,
         disk: &dyn DiskView,
     ) -> Option<Self> {
-        // `unpack` returns the stream, topic and partition ids, and `node.journal()` the node's
-        // identity as its superblocks record it.
         let paths = Paths::new(group.unpack()?);
         let owner = read_owner(&paths, disk).ok()?;
         let superblock = load_superblock(disk, paths.dir(), &node.journal());
@@ -73,8 +67,7 @@ impl OrphanFolder {
 }
 
 /// Whether metadata at `revision`, which lacks the owner, proves that the owner was deleted. The
-/// metadata must be newer than the owner's creation, and of the same history. `Kinship` is the
-/// result of comparing two histories.
+/// metadata must be newer than the owner's creation, and of the same history.
 fn was_deleted(owner: Option<OwnerRecord>, history_id: Option<u64>, revision: u64) -> bool {
     owner.is_some_and(|owner| {
         owner.revision < revision && owner.compare_history(history_id) == Kinship::Same
@@ -184,8 +177,6 @@ pub(crate) fn list(disk: &dyn DiskView) -> Listing {
                 };
                 listing
                     .quarantined
-                    // `partition_of` returns the partition id if the name is that of a quarantine
-                    // folder, whether or not a torn write caused it.
                     .extend(entry(torn_folders::partition_of(&name)));
                 let deleted = entry(removal::deleted_partition(&name));
                 let deleted = deleted.filter(|(group, path)| !is_marker_in_use(*group, path, disk));

@@ -287,9 +287,8 @@ impl Recovered {
             None => {
                 let has_messages = self.segments.last().is_some_and(|segment| segment.next > 0);
                 let mut offsets = self.offsets.clone();
-                // A partition that has never had a message cannot have a last-read offset.
-                // `clamp_to_end` returns `None` for those, and keeps the other kinds, such as
-                // external offsets.
+                // A partition that has never had a message cannot have a last-read offset. Other
+                // kinds, such as external offsets, stay.
                 offsets
                     .retain(|(key, offset)| has_messages || key.clamp_to_end(*offset, 0).is_some());
                 offsets

@@ -2,9 +2,6 @@
 //! with a `persisted` policy has one: a replica writes each prepare there before it acknowledges
 //! the op (spec chapter 06 section 3.3). The journal crate implements the log itself, as `Wal`
 //! (write-ahead log).
-//!
-//! A `DiskView` gives read-only access to the disk, and `RecoveryOptions` is what the host tells
-//! the recovery about its setup and the last stop.
 
 use biplane_journal::{
     self as journal, DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView, Entry,
@@ -91,9 +88,8 @@ impl RecoveredLog {
     }
 }
 
-/// Returns how the log syncs its witness. `has_group_commit` says that the node uses redo files. A
-/// record and its entry in the witness then share one sync (`Paired`). Otherwise the entry has a
-/// sync of its own (`Strict`).
+/// Returns how the log syncs its witness. With redo files, a record and its entry in the witness
+/// share one sync. Otherwise the entry has a sync of its own.
 fn witnessing(options: &RecoveryOptions) -> Witnessing {
     if options.has_group_commit {
         Witnessing::Paired
@@ -109,7 +105,6 @@ pub(crate) fn directory(spec: &GroupSpec) -> String {
 }
 
 /// Returns the location and the size limits of a partition's log, whose writes run in `queue`.
-/// `node` has the ids of the cluster and of this replica.
 pub(crate) fn config(
     node: NodeIdentity,
     limits: &Limits,
@@ -122,7 +117,6 @@ pub(crate) fn config(
         group: spec.group,
     };
     let frame_max = u32::try_from(limits.wal_prepare_bytes_max).unwrap_or(u32::MAX);
-    // `unpack` splits a group id into the ids of stream, topic and partition.
     let paths = Paths::new(spec.group.unpack().expect("only partitions have one"));
     let (dir, revision, bytes_max) = (paths.dir(), spec.created_revision, limits.wal_bytes_max);
     let config = WalConfig::partition(dir, revision, queue, scope, bytes_max, frame_max)?;
@@ -138,7 +132,6 @@ impl DiskView for NoFiles {
     }
 
     fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
-        // The `verb` is the kind of operation that has failed.
         let (verb, path) = (DiskVerb::Read, path.clone());
         Err(DiskError {
             verb,

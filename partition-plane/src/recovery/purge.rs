@@ -7,15 +7,8 @@
 //! damaged file, and other files have to decide. Messages are removed only if those files show that
 //! nothing was written after the purge began, or that a log still has what was written.
 //!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. Its `redundant_files` are damaged or missing files whose content other files have too,
-//! while its `lost_files` may have cost data. A generation is *unverified* if it is above the one
-//! in metadata and no checksum confirms it. A `RemovalReason` says why messages may be removed, and
-//! builds the disk ops that do so.
-//!
-//! `Floor` is the content of `purge.floor`, and the *proof* of a generation is a write of that
-//! file. The *committed* generation is the one in metadata. `Unreadable` is the error that the
-//! partition's files cannot be used.
+//! The *proof* of a generation is a write of `purge.floor`. The *committed* generation is the one
+//! in metadata.
 
 use biplane_wire::{Op, PrepareHeader};
 

@@ -2,10 +2,6 @@
 //! inspect it. The data is moved or copied into a quarantine folder beside the partition's own,
 //! `{partition}.fenced.{n}`. Recovery writes nothing itself, so each step is added to the planned
 //! disk ops in `found.fixups`.
-//!
-//! `Folder` has the inputs for the recovery of one partition folder, among them read-only access to
-//! the disk (`DiskView`). `found` collects the result. A `RemovalReason` says why messages may be
-//! removed, and builds the disk ops that do so; `move_away` is a rename.
 
 use std::ops::Range;
 
@@ -70,7 +66,6 @@ impl Folder<'_> {
                 file,
                 bytes.start,
             );
-            // `replace` creates the file atomically.
             found.fixups.push(paths::replace(path, copy));
         }
         Ok(())

@@ -5,11 +5,6 @@
 //! and a consumer offset can still be written to its file. Recovery does both, which keeps the data
 //! and lets the messages count in an election that compares their number. The replica still has no
 //! position.
-//!
-//! `Recovered` is what recovery has found in the partition's folder. Its `manifest` is the segment
-//! manifest, and `checkpoints` is the file that has the checkpoint. A *store* is an op that sets a
-//! consumer offset (`OffsetRequest`). A segment's `next` is the offset after its last message, and
-//! a batch's `meta` has its offsets, timestamp and size.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +23,7 @@ use crate::format::tail_log::Record;
 impl Recovered {
     /// Returns, in order, those `records` whose effect the files may lack, if the replica has no
     /// position. Any such record shows that `checkpoints` is damaged, so this also adds that file
-    /// to `lost_files`, the damaged files that may have cost data.
+    /// to `lost_files`.
     pub(crate) fn stranded(&mut self, records: &[Record]) -> Vec<Record> {
         let has_lost_position = self.checkpoint.is_none() && !self.is_install_unfinished;
         let Some(last) = self.segments.last().filter(|_| has_lost_position) else {
@@ -53,7 +48,7 @@ impl Recovered {
             }
         }
         if !stranded.is_empty() && !self.lost_files.contains(&CHECKPOINTS_FILE) {
-            // `redundant_files` are damaged files that cost no data, so this one is not among them.
+            // This damage may have cost data, so the file is not among the redundant ones.
             self.redundant_files
                 .retain(|name| *name != CHECKPOINTS_FILE);
             self.lost_files.push(CHECKPOINTS_FILE);
@@ -69,7 +64,7 @@ impl Recovered {
         for record in &stranded {
             if let Some((index, offset)) = self.file_of_store(record) {
                 let (key, stored) = &mut self.offsets[index];
-                // An auto-commit, which has a reserved client id, never moves an offset back.
+                // An auto-commit never moves an offset back.
                 let is_automatic = record.header().client().0 == AUTO_COMMIT_CLIENT;
                 *stored = if is_automatic {
                     offset.max(*stored)
@@ -79,7 +74,6 @@ impl Recovered {
                 changed.insert(*key, *stored);
             }
         }
-        // `true` makes each write an atomic, synced replacement.
         let write = |(key, offset)| paths.write_offset(key, offset, true);
         self.fixups.extend(changed.into_iter().map(write));
     }
@@ -131,7 +125,6 @@ impl Recovered {
         let index_position = segment.index_size;
         segment.index_size += entries.len() as u64;
         let [log, index] = paths.segment(segment.start);
-        // The last argument says whether the write is synced.
         self.fixups.extend([
             paths::write(log, position, bodies, true),
             paths::write(index, index_position, vec![Chunk::from(entries)], false),

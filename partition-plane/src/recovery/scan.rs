@@ -1,7 +1,7 @@
 //! Blocking reads for a partition's crash recovery. They tolerate missing files and bad disk
-//! blocks, so that damage costs only the data that it has hit. A `DiskView` gives read-only access
-//! to the disk. This file also has the test for a torn write, and the bounded list of recent batch
-//! ids with which a restarted replica detects that it has diverged.
+//! blocks, so that damage costs only the data that it has hit. This file also has the test for a
+//! torn write, and the bounded list of recent batch ids with which a restarted replica detects that
+//! it has diverged.
 
 use std::ops::Range;
 
@@ -87,7 +87,7 @@ pub(super) fn read(
 }
 
 /// Runs a segment walk to its end, and calls `on_batch` with the byte position and header of each
-/// good batch. The `Walk` does no I/O: it names the bytes to read, and verifies what it is fed.
+/// good batch.
 pub(super) fn run_walk(
     disk: &dyn DiskView,
     path: &DiskPath,

@@ -5,20 +5,8 @@
 //! truncates there and fetches the rest again, and a single node keeps the good batches after it.
 //! Anything else is *damage*, which stays in place until the running replica repairs it.
 //!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. Nothing is written here. Each change is planned as a disk op in `found.fixups`.
-//!
-//! - The *table* is `segments.table`, and the *end file* (`EndRecord`) is `segments.end`. The
-//!   latter has the `first` retained offset, and the offset after the last `written` message.
-//! - A `Segment` has the offsets from `start` to just below `next`. Its *index* file maps some of
-//!   them to byte positions; `INDEX_STRIDE` is the distance in bytes between two rebuilt entries.
-//! - A segment has a *lost end* if synced messages are missing between it and the next segment.
-//! - A `BatchId` is a batch's base offset and checksum. The replica compares the last ones with its
-//!   log, to detect divergence.
-//! - A `RemovalReason` says why messages may be removed, and builds the disk ops that do so.
-//! - `OutOfPlace` is the error for a segment that does not continue the one before it.
-//! - On a single node, `lost_messages_end` is an offset up to which messages were written and are
-//!   gone, and `skipped_from` is the first offset that polls skip for a loss.
+//! Nothing is written here: each change is planned as a fixup. A segment has a *lost end* if synced
+//! messages are missing between it and the next segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -166,13 +154,9 @@ impl Folder<'_> {
         {
             found.manifest.synced = last.clone();
         }
-        // The segments below this offset have a synced index.
         found.manifest.indexed_below = sealed.values().next_back().map_or(0, |last| last.next);
         found.manifest.synced_sum = found.sums.of(&found.manifest.synced);
-        // The sequence number counts the writes of the end file.
         found.manifest.sequence = end.as_ref().map_or(0, |end| end.sequence);
-        // This identifies the operating system's page cache, and is 0 if unknown. If the end file
-        // has the same id, no unsynced write was lost.
         let id = self.options.page_cache_id;
         let skipped_runs = table
             .gap_runs
@@ -312,8 +296,7 @@ impl Folder<'_> {
                 action = NextAction::Stop;
             }
         }
-        // A split, which moves what follows a run of gap batches into a new segment, had created
-        // the following segments but not yet truncated this one. `Shed` is that truncation.
+        // A split had created the following segments, but not yet truncated this one.
         if following == Some(next)
             && !rest.1.is_empty()
             && evidence.skipped_run_starts.contains(&next)
@@ -418,7 +401,6 @@ impl Folder<'_> {
             // anything. So a defect before the last segment is damage.
             return Ok(false);
         }
-        // Bytes look unwritten if the file ends within the batch, or if a sector is all zeros.
         let path = self.paths.log(*start);
         Ok(evidence.exists && !evidence.page_cache_survived
             || scan::looks_unwritten(self.disk, &path, bytes, false)?)

@@ -1,11 +1,6 @@
 //! Cleans up a partition's temporary files at startup. A state transfer records in a *progress log*
 //! how much of each staged segment is synced. Those segments are kept, so that the transfer can
 //! resume. All other temporary files are removed, by the disk ops (fixups) that this step plans.
-//!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` is its result.
-//! `removal::discard` plans the deletion of a file, and `removal::trim` its truncation.
-//! `scan::read` reads a missing file as empty, and `Unreadable` is the error for a folder that
-//! recovery cannot read.
 
 use std::collections::BTreeSet;
 

@@ -3,14 +3,6 @@
 //! Nothing is written to invalidate a record. It is obsolete once it does not continue the
 //! partition's checkpoint, and a purge, an install and a new incarnation each produce a different
 //! checkpoint.
-//!
-//! A checkpoint has `invalidates_tail_log` set if the replica had diverged, so that no record may
-//! continue it. The `views` of a checkpoint or a record (`OpViews`) are the view and log view at
-//! its op.
-//!
-//! The tail log consists of several files, each identified by a `Name`. Its own *manifest* lists
-//! them with their synced lengths, so that a missing or shortened file is noticed. `Recovered` is
-//! what recovery has found in one partition's folder.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +27,7 @@ pub(crate) struct Found {
 }
 
 /// Returns the paths of the files that [`read`] reads. The manifest is among them even if it does
-/// not exist. `view` is read-only access to the disk.
+/// not exist.
 pub(crate) fn paths(view: &dyn DiskView) -> Result<Vec<DiskPath>, DiskError> {
     let entries = view.list(&tail_log::folder())?;
     let names = entries.iter().filter_map(|entry| Name::parse(&entry.name));
@@ -106,7 +98,6 @@ pub(crate) fn stranded(
     let obsolete_view = next.map(|record| record.views.log_view);
     let purged = found.purge_floor.map(|floor| floor.op);
     let is_stranded = |record: &&Record| {
-        // `found.manifest` is the segment manifest, and `synced.next` its synced end offset.
         let is_in_segments = BatchHeader::of_prepare(&record.prepare)
             .is_some_and(|batch| batch.base_offset < found.manifest.synced.next);
         Some(record.header().op()) > purged.max(Some(op))
@@ -168,7 +159,6 @@ mod tests {
         header.frame.set_checksum(Checksum(identity));
         Record {
             revision: 1,
-            // The serial number orders a partition's records, and does not matter here.
             serial: 0,
             views: OpViews {
                 view: View(view),

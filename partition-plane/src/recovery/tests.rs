@@ -4,9 +4,6 @@
 //! `two_batch_segment` is a segment of two batches: offsets 0 and 1 in 363 bytes, and offset 2 up
 //! to byte 672. `stamped` builds one batch from the indexes of sample messages, the producer's
 //! timestamp, the partition, the base offset and the base timestamp. `T` is a timestamp.
-//!
-//! A folder is `Stale` if it belongs to another incarnation, and `Refused` if it can be neither
-//! used nor changed. `refusal()` says why a folder's data is unusable.
 
 use biplane_journal::{Disk, DiskRequest, MemoryDisk, QueueId};
 use biplane_wire::{GroupId, View};
@@ -271,7 +268,6 @@ fn an_index_reveals_lost_synced_data() {
             &index(&entries[..count]),
         );
         let recover = |count| recover(node(count), &Limits::tiny(), &spec, &disk);
-        // On a single node: the offset up to which messages were written and are gone.
         assert_eq!(recover(1).lost_messages_end, Some(count as u64 + 1));
         assert_eq!(recover(3).is_amnesic, is_amnesic);
     }

@@ -91,7 +91,6 @@ impl QuarantineScanner {
 
 /// Returns the names of the files that `fixups` put into `folder`.
 fn planned_names<'a>(folder: &DiskPath, fixups: &'a [DiskOp]) -> Vec<&'a str> {
-    // `target` is the path that an operation acts on; for a rename, the new path.
     let targets = fixups.iter().map(removal::target);
     let inside = targets.filter(|path| path.parent().as_ref() == Some(folder));
     inside.map(DiskPath::name).collect()

@@ -5,11 +5,6 @@
 //! or contain zeros. Recovery keeps only its good entries, and flushes append after them. The index
 //! is then correct but lacks entries (it is *sparse*). It is rebuilt from the segment when the
 //! scrub gets there, or when a poll first needs it.
-//!
-//! `Folder` has the inputs for the recovery of one partition folder, and `found` collects the
-//! result. `manifest.synced` describes the last segment as far as it is recorded as synced: its
-//! `start` offset, its `size`, and the size of its index. If the operating system's page cache has
-//! survived since the last process, no unsynced write was lost.
 
 use biplane_journal::Chunk;
 
@@ -23,7 +18,7 @@ const SMALL_BYTES: u64 = 4096;
 
 impl Folder<'_> {
     /// Drops the bad entries from the index of the last synced segment, and corrects its size in
-    /// the segment manifest. It fails with `Unreadable` if the disk cannot be read.
+    /// the segment manifest.
     pub(super) fn shorten_torn_index(
         &self,
         page_cache_survived: bool,
@@ -77,8 +72,7 @@ impl Folder<'_> {
         // Memory has only the end of this index, so polls depend on the sparse file.
         if synced.has_index_entries_only_on_disk() {
             found.faults.sparse_indexes.insert(synced.start);
-            // Move the scrub back to this segment. `below` is the offset up to which it has
-            // verified.
+            // Move the scrub back to this segment.
             found.manifest.scrub_position.below =
                 found.manifest.scrub_position.below.min(synced.start);
         }

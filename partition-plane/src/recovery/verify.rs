@@ -1,13 +1,5 @@
 //! The offline check behind `biplane verify`. Unlike recovery, it reads every byte of a stopped
 //! partition, and lists what is damaged.
-//!
-//! `Recovered` is what the recovery of a normal start finds in a folder. It has three lists of
-//! damaged or missing files: a start replaces the `damaged_files`, the `lost_files` may have cost
-//! data, and the `redundant_files` have content that other files have too.
-//!
-//! A segment's `start` is its first offset, and `next` the offset after its last message. Its index
-//! file maps offsets to byte positions, and an `IndexCheck` compares those entries with the batches
-//! that a segment walk (`Walk`) finds.
 
 use biplane_journal::{DiskError, DiskOp, DiskView};
 
@@ -19,9 +11,9 @@ use crate::format::paths::Paths;
 use crate::format::segments::{self, INDEX_BYTES_MAX, Segment};
 use crate::format::walk::{Hole, IndexCheck, Walk};
 
-/// Lists the damage in the folder of a partition, without writing anything. `node` has the ids of
-/// the cluster and the replica, and `disk` gives read-only access. `progress` receives the number
-/// of segment bytes checked since its last call. Gaps and torn writes do not count as damage.
+/// Lists the damage in the folder of a partition, without writing anything. `progress` receives the
+/// number of segment bytes checked since its last call. Gaps and torn writes do not count as
+/// damage.
 ///
 /// # Errors
 ///
@@ -43,7 +35,6 @@ pub(crate) fn verify_found(
     disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, String> {
-    // The folder is too damaged to keep, cannot be used, or cannot be read now.
     if let RecoveryOutcome::Quarantine { reason, .. }
     | RecoveryOutcome::Refused { reason }
     | RecoveryOutcome::Unavailable { reason } = &found.outcome
@@ -88,7 +79,6 @@ fn verify_segment(
     disk: &dyn DiskView,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Vec<Damage>, DiskError> {
-    // `unpack` splits a group id into the ids of stream, topic and partition.
     let key = spec.group.unpack().expect("only partitions have segments");
     let [log, index] = Paths::new(key).segment(segment.start);
     // If recovery rebuilds this index, it has planned a disk op (a fixup) for the file.
@@ -111,15 +101,13 @@ fn verify_segment(
         .map(|it| Damage::of_hole(spec.group, it))
         .collect();
     // An index is synced only once its segment is sealed, so an incomplete (*torn*) one is not
-    // damage before that. `manifest.synced` is the last segment that the segment manifest records
-    // as synced, and all earlier ones are complete.
+    // damage before that.
     let is_torn = segment.start >= found.manifest.synced.start
         && check.is_good_as_far_as_written()
         && disk.len(&index)?.is_some();
     // Recovery has found entries in that segment's index that are wrong, not merely unwritten.
     let has_wrong_entries =
         found.has_wrong_index_entries && segment.start == found.manifest.synced.start;
-    // `good_bytes` is the size of the entries, if each of them matches a batch.
     let is_unusable = !is_torn
         && check.good_bytes() != Some(entries.len().max(segment.index_size as usize) as u64)
         && !found.fixups.iter().any(is_rebuilt);

@@ -9,9 +9,6 @@
 //! With a prepare log, divergence needs a quorum restored from old copies, or a forced lead. The
 //! consensus core merely ignores a `StartView` that contradicts such a log, so
 //! [`DivergenceDetector`] checks it.
-//!
-//! A `Divergence` is the evidence that a check has found. `Recovered` is what crash recovery found
-//! in the partition's folder, and `Typed` is a frame whose header has been validated.
 
 use biplane_vsr::Status;
 use biplane_wire::{Op, PrepareHeader, ReplicaId, StartViewHeader, Suffix, Typed};
@@ -33,7 +30,6 @@ impl DivergenceDetector {
     /// were committed, but their presence in a segment proves it.
     pub(crate) fn recovered(found: &Recovered, part: &Partition) -> Self {
         let recorded = part.replica.commit_max();
-        // `batch_ids` has the base offsets and checksums of the last batches in the segments.
         let is_stored = |batch: BatchHeader| {
             found
                 .batch_ids
@@ -90,7 +86,6 @@ impl DivergenceDetector {
         if header.op() < applied {
             return Some(Divergence::OtherLog { view, applied });
         }
-        // `check_hash_chain` finds a header that contradicts the identity of the applied op.
         let checked_ops = [replica.commit_min(), replica.commit_min().next()];
         checked_ops
             .into_iter()

@@ -60,8 +60,7 @@ impl Membership {
         part: &Partition,
         cx: &mut Context,
     ) {
-        // `unapplied` has the ops above the applied one, including the purge marker. `highest_next`
-        // is the highest next offset after any of them, even if a purge follows.
+        // Take the highest next offset of any unapplied op, even if a purge marker follows it.
         let next_offset = match is_purging {
             _ if cx.is_replicated() => None,
             true => Some(
@@ -75,9 +74,9 @@ impl Membership {
         self.0 = match self.0 {
             Stage::Amnesic if is_refilled => {
                 // All replicas are empty, and too few are members to prove that nothing was
-                // committed. Report the possible loss now (`QuorumRestarted`: no quorum still has
-                // its log in memory). If the node restarts before the next election, the replica
-                // may count as one that has lost nothing, and that election would report no loss.
+                // committed. Report the possible loss now. If the node restarts before the next
+                // election, the replica may count as one that has lost nothing, and that election
+                // would report no loss.
                 if part.state.has_memory_log() && part.replica.may_have_lost_all() {
                     part.report_loss(LossCause::QuorumRestarted, cx);
                 }
@@ -88,9 +87,6 @@ impl Membership {
                 wanted.reserved_until = row.map_or(0, RegistryRow::folder_replacements);
                 Stage::Refilled
             }
-            // A row is outdated once half of its reserved offsets are used, or a purge has reset
-            // the offsets. It is also outdated after a reboot, because it names the page cache that
-            // has the unsynced writes.
             Stage::Member(row, None)
                 if row.is_outdated(next_offset, &cx.options)
                     && (!is_purging || wanted.reserved_until > row.reserved_until) =>

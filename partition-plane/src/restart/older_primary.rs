@@ -6,10 +6,6 @@
 //! log begins. When the backup or its primary is at op 0, the backup sends the primary a peer
 //! query, and compares how many messages each of them has. The consensus core has corresponding
 //! rules for elections.
-//!
-//! A *current* release is one that is not older. `has_shown_release` says whether a peer is known
-//! to run either kind. A purge is *pending* if metadata has committed it and the log has not
-//! reached it. `committed_next` is the offset after the last committed message.
 
 use biplane_vsr::constants::ticks_from_secs;
 use biplane_vsr::{PeerQuery, Standing};
@@ -95,8 +91,6 @@ impl OlderPrimaryQuery {
         };
         self.due = cx.now + RETRY_TICKS;
         if is_needed {
-            // The query asks for the primary's position, and `random` becomes part of its nonce.
-            // `token` returns a number that the plane has not used before.
             let random = (replica.config().seed ^ cx.token()).rotate_right(24);
             // A retry keeps its nonce, since the answer may take longer than the interval.
             let query = self

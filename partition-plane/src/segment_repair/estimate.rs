@@ -4,9 +4,6 @@
 //! between two segments, and has to estimate their size in bytes. They may be the end of the first
 //! segment, whole further segments, or offsets that a jump skipped. An empty segment marks such a
 //! gap, and may have been lost. Segment repair writes in place, so it needs the true sizes.
-//!
-//! A segment is identified by its `start` offset, and `next` is the offset after its last message.
-//! A `Hole` has the range of its damaged `bytes`, and that of their `offsets`.
 
 use crate::format::gap;
 use crate::format::segments::Segment;

@@ -2,9 +2,6 @@
 //! front edge of the peer's hole, or end at its back edge. Byte positions are of no use when the
 //! two replicas began their segments at different offsets. The owner of a `Lookup` performs the
 //! reads.
-//!
-//! A segment's batches are in its `log` file, and its index file maps some offsets to byte
-//! positions.
 
 use std::ops::Range;
 
@@ -71,7 +68,6 @@ impl Lookup {
             // continue.
             return LookupStep::Answer(range_request::encode_skip(end).into());
         }
-        // `locate` finds the segment, and a byte position at or before the wanted batch.
         let Some(location) = part
             .segments
             .locate(wanted)
@@ -84,7 +80,7 @@ impl Lookup {
             .search
             .take()
             .filter(|search| search.segment == self.segment);
-        // The index file may have a closer entry than memory. `Start::Offset` is the search key.
+        // The index file may have a closer entry than memory.
         self.search = search.or_else(|| {
             IndexSearch::new(
                 part.segments.get(self.segment)?,

@@ -1,12 +1,6 @@
 //! Verifies only the range of a large segment in which a poll has found damage, and the same range
 //! after its repair. That avoids reading the whole segment. If the result does not explain the
 //! failure, the whole segment is verified after all.
-//!
-//! A `Walk` is a segment walk, and its `segment` is the part that it has verified, while `whole` is
-//! the entire segment. `IndexCheck` has the entries of the segment's index file, which map offsets
-//! to byte positions. A `SuspectRange` is the only part of a segment that needs to be verified; it
-//! `is_unexplained` if a read has failed there and no known hole accounts for that. A segment's
-//! `start` is its first offset, and `next` the offset after its last message.
 
 use crate::format::segments::Segment;
 use crate::format::walk::{Hole, IndexCheck, Walk};

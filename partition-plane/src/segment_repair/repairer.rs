@@ -3,12 +3,6 @@
 //! It works in rounds, each of which requests every hole from every connected peer. So replicas
 //! that are all damaged, in different places, repair each other. If no good copy turns up and an
 //! operator accepts the loss, gap batches fill the hole.
-//!
-//! A `Fetch` is one exchange with a peer, which begins with the peer's transfer manifest. An
-//! `IoSequence` runs disk requests in order. `RepairConditions` is the state of the group's other
-//! state machines. `part.manifest` is the segment manifest. A segment is identified by its start
-//! offset, and `next` is the offset after its last message. A `Hole` has the range of its damaged
-//! `bytes`, and that of their `offsets`. A `ConsumerKey` names a consumer or a consumer group.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskReply};
 use biplane_state_transfer::ConsumerOffsets;
@@ -172,7 +166,6 @@ impl Repairer {
         }
         let is_next = |hole: &&Hole| (hole.segment, hole.bytes.start) >= from;
         let hole = part.faults.holes.iter().find(is_next).cloned();
-        // A request for the consumer offsets has `CONSUMER_OFFSETS_REQUEST` in place of a segment.
         let wants_offsets = from <= (CONSUMER_OFFSETS_REQUEST, 0)
             && !part.faults.lost_consumer_offsets.is_empty()
             && part.replica.is_normal();
@@ -182,12 +175,10 @@ impl Repairer {
         {
             return self.cursor = (peer.0 + 1, (0, 0));
         }
-        // A `RangeRequest` tells the peer which segment the exchange is about.
         let mut request = RangeRequest::default();
         request.segment = hole
             .as_ref()
             .map_or(CONSUMER_OFFSETS_REQUEST, |hole| hole.segment);
-        // `lineage` names the incarnation and purge generation, which the peer must share.
         request.lineage = conditions.generation_tag;
         request.insists = self.rounds >= ROUNDS_BEFORE_ANY_SOURCE;
         self.cursor.1 = (request.segment, hole.as_ref().map_or(1, |it| it.bytes.end));
@@ -216,7 +207,7 @@ impl Repairer {
         (self.cursor, self.fetch) = ((0, (0, 0)), None);
         self.has_asked_all = cx.peers.disconnected().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
-        // `is_replicated` says that the node has peers. Without any, further rounds are useless.
+        // Without peers, further rounds are useless.
         self.rounds = if cx.is_replicated() {
             self.rounds.saturating_add(part.replica.is_normal().into())
         } else {
@@ -326,8 +317,7 @@ impl Repairer {
         true
     }
 
-    /// Overwrites a part of a hole, after the given `steps`. Every disk op that may destroy
-    /// messages has to state a `RemovalReason`.
+    /// Overwrites a part of a hole, after the given `steps`.
     fn write(
         &mut self,
         (filled, bytes): (Hole, Vec<u8>),
@@ -364,7 +354,6 @@ impl Repairer {
                     && old.as_bytes().iter().any(|byte| *byte != 0)
                 {
                     let number = cx.wall_micros.max(cx.now);
-                    // `fenced` names a quarantine folder.
                     let fenced = self
                         .quarantine_folder
                         .get_or_insert(part.paths.quarantine_dir(number));
@@ -417,7 +406,7 @@ impl Repairer {
 /// Returns the part at the start of a hole that one gap batch fills, and that batch.
 fn gap_batch(hole: &Hole, part: &Partition) -> Option<(Hole, Vec<u8>)> {
     let batch = hole.gap_batches(part.key.partition).next()?;
-    // This returns the part of the hole that the batch fills. `true` accepts gap batches.
+    // `true` accepts gap batches.
     let filled = fetch::verify_for_hole(hole, (hole.bytes.start, &batch), true, part).ok()?;
     Some((filled, batch))
 }
@@ -436,7 +425,6 @@ fn is_in_skipped_run(hole: &Hole, part: &Partition) -> bool {
 /// Whether retention has dropped the hole's messages. They remain on this replica if their segment
 /// ends later than the primary's did.
 fn is_dropped(hole: &Hole, part: &Partition) -> bool {
-    // This is the offset below which the applied drop markers remove messages.
     let below = part.state.drop_markers.applied;
     let segment = part.segments.get(hole.segment);
     hole.offsets.end <= below && segment.is_some_and(|segment| segment.next > below)

@@ -1,13 +1,7 @@
 //! Serves a peer that is repairing a damaged segment, or lost consumer offsets. The exchange uses
 //! the frames of a state transfer: this replica sends a transfer manifest of what it has, and the
-//! peer requests chunks by byte position, or by the offset at one end of its hole (a `HoleEdge`).
-//! Each batch is verified after it is read, so that local damage never spreads to the peer.
-//!
-//! The nonce of a request is a `RangeRequest`, which names a segment or `CONSUMER_OFFSETS_REQUEST`.
-//! A `Lookup` does the reads that answer a request by offset. `RepairConditions` says whether a
-//! purge, an install or a restart is changing the files (`is_locked`), whether the local messages
-//! are not the group's or are about to be purged (`has_obsolete_messages`), and whether the replica
-//! is Normal and has compared its messages with the group's (`is_up_to_date`).
+//! peer requests chunks by byte position, or by the offset at one end of its hole. Each batch is
+//! verified after it is read, so that local damage never spreads to the peer.
 
 use std::collections::BTreeMap;
 
@@ -68,9 +62,7 @@ fn decode_if_allowed(
     conditions: RepairConditions,
     part: &Partition,
 ) -> Option<RangeRequest> {
-    // `lineage` and `generation_tag` name the incarnation and purge generation, of the peer and of
-    // this replica. A peer `insists` once no up-to-date replica had the data. A segment is not
-    // served if its end is lost and was not recorded, so that its size is only an estimate.
+    // A segment is not served if its size is only an estimate.
     RangeRequest::decode(nonce).filter(|request| {
         request.lineage == conditions.generation_tag
             && !(conditions.is_locked || conditions.has_obsolete_messages)

@@ -2,19 +2,7 @@
 //! sign of damage (a suspect) is read at once; the scrub reads the others at its own rate.
 //!
 //! The result replaces what was known about the segment's holes, index, digest and sum. A bad index
-//! file, which maps offsets to byte positions, is rebuilt. A segment is identified by its `start`
-//! offset, and `next` is the offset after its last message.
-//!
-//! - A *job* here is the verification of one segment, and a token is the number by which a disk
-//!   completion is matched to its request.
-//! - A *pass* is one run of the scrub over all segments. A `ScrubPosition` has the time at which
-//!   the pass began, and the offset below which it has verified the segments.
-//! - A `Walk` is a segment walk, and `IndexCheck` compares the index file with the batches that it
-//!   finds.
-//! - A *medium error* is a failed read that means a damaged disk. Reads fail in units of `BLOCK`
-//!   bytes.
-//! - In `Storage`, the `flusher` writes batches to the segments, and the `syncer` schedules the
-//!   sync rounds, which also write the segment manifest.
+//! file, which maps offsets to byte positions, is rebuilt.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -168,8 +156,6 @@ impl Verifier {
             is_new = job.finish(&mut self.rebuilding, part, storage, cx);
         }
         let faults = &part.faults;
-        // The segments in `to_verify` show no damage, but must be read now, for example for their
-        // sums.
         let urgent = faults.suspects.first().or(faults.to_verify.last());
         if let Some(segment) = urgent.and_then(|start| part.segments.get(*start)) {
             // An urgent job displaces that of the scrub, which repeats its segment later.
@@ -252,7 +238,6 @@ impl Verifier {
                 job.on_data(&vec![0; asked as usize], asked, cx);
             }
             Err(error) => {
-                // `disk_pause` gives the backoff between the retries of a disk request.
                 job.backoff.fail(cx.now, cx.limits.disk_pause());
                 if job.backoff.failures().is_power_of_two() {
                     tracing::warn!(%error, "verifying a segment failed, will retry");
@@ -267,7 +252,6 @@ impl Job {
     fn new(segment: &Segment, is_paced: bool, part: &Partition) -> Self {
         let empty = Segment::empty(segment.start);
         Self {
-            // A `summary` is a copy of the segment with only its last index entry.
             whole: Segment {
                 sealed: segment.sealed,
                 ..segment.summary()
@@ -387,7 +371,6 @@ impl Job {
         let is_whole = holes.is_empty();
         let found = faults.set_holes(group, whole.start, holes);
         faults.to_verify.remove(&whole.start);
-        // An index that lacks entries (a *sparse* one) is rebuilt below.
         faults.sparse_indexes.remove(&whole.start);
         if is_whole {
             part.segments.gap_runs.set(&whole, &gap_runs);
@@ -399,13 +382,11 @@ impl Job {
         let before = segment.summary();
         segment.index.retain(|entry| entry.position >= whole.size);
         segment.index.splice(..0, good.index);
-        // This tells the host how much memory the loaded index takes.
         cx.record_loaded(group, size_of_val(&segment.index[..]));
         if is_whole && segment.size == whole.size {
             (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
             faults.estimated_sizes.remove(&whole.start);
         }
-        // `good_bytes` is the size of the index file's entries, if each of them matches a batch.
         let good_bytes = self
             .index
             .filter(|index| !index.is_too_sparse)
@@ -419,7 +400,6 @@ impl Job {
         if has_new_sum || !segment.sealed && segment.summary() != before {
             storage.syncer.on_written(None, part, cx);
         }
-        // An index is pinned in memory while its file cannot be used.
         if has_index {
             part.segments.unpin_index(whole.start)
         } else {

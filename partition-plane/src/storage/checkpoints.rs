@@ -7,8 +7,7 @@
 //!
 //! Appends are not synced, and no reply waits for them. A sync round makes them durable before it
 //! records the end of the segments. It also replaces a file that is too long, or *broken* because a
-//! write has failed. The new file begins with a full entry, its *base*. `Condition` here is the
-//! state of the file.
+//! write has failed. The new file begins with a full entry, its *base*.
 
 mod file;
 
@@ -81,9 +80,8 @@ impl Checkpoints {
         self.file.is(Condition::Absent)
     }
 
-    /// Returns the next tick that the checkpoint needs: `while_busy` asks for every tick, or for
-    /// none. It needs none while it waits for an unwritten batch, because the completion of that
-    /// flush advances it.
+    /// Returns the next tick that the checkpoint needs. It needs none while it waits for an
+    /// unwritten batch, because the completion of that flush advances it.
     pub(super) fn wake(&self, part: &Partition, expects_flush: bool) -> u64 {
         let is_behind = |state: &Checkpoint| {
             state.op < part.replica.commit_min()
@@ -100,8 +98,8 @@ impl Checkpoints {
 
     /// Returns the op that `segments.end` should record once the entries are synced, if it has
     /// changed. Nothing is recorded until the feature level allows the tail log, or records of
-    /// which files must exist (`lists_required_files`). Before that, an older build may delete the
-    /// checkpoints, which would then appear to be lost.
+    /// which files must exist. Before that, an older build may delete the checkpoints, which would
+    /// then appear to be lost.
     pub(super) fn op_to_record(&self, part: &Partition, cx: &Context) -> Option<Op> {
         let op = self.state.as_ref()?.op;
         ((cx.lists_required_files || cx.has_tail_log) && op != part.manifest.checkpoint_op)
@@ -142,9 +140,8 @@ impl Checkpoints {
     }
 
     /// Sets `uses_tail_log` in the checkpoint once the group's ops may go to the tail log, so that
-    /// a copy of the folder shows that it is incomplete. A stopping or frozen node
-    /// (`is_closed_to_writes`) does not. An op that is not deferred gets an entry anyway, so only a
-    /// deferred one costs an extra write.
+    /// a copy of the folder shows that it is incomplete. A stopping or frozen node does not. An op
+    /// that is not deferred gets an entry anyway, so only a deferred one costs an extra write.
     pub(super) fn on_tail_log_use(
         &mut self,
         is_deferred: bool,
@@ -212,7 +209,6 @@ impl Checkpoints {
     /// Advances the checkpoint to the last op whose messages are in the segments. Returns whether
     /// it appended an entry.
     pub(super) fn advance(&mut self, part: &mut Partition, cx: &mut Context) -> bool {
-        // `flushed_resident_count` counts the ops in memory whose messages are in the segments.
         let written = part.flushed_resident_count().checked_sub(1);
         let newest = written.map(|at| &part.state.resident[at]);
         if let (Some(state), Some(newest)) = (&mut self.state, newest)
@@ -286,7 +282,6 @@ impl Checkpoints {
     pub(super) fn stop(&mut self, part: &mut Partition, cx: &mut Context) {
         self.needs_stop_entry = false;
         self.advance(part, cx);
-        // `suspend` returns the views and the prepares that the replica needs to resume from here.
         let (Some(state), mut log) = (&mut self.state, part.replica.suspend()) else {
             return;
         };
@@ -405,7 +400,7 @@ impl Checkpoints {
     pub(super) fn may_grow(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.backlog.groups() >= BUSY_GROUPS
             && !self.is_broken()
-            // `jitter` differs between groups, so that they do not all replace their files at once.
+            // The jitter keeps groups from all replacing their files at once.
             && (1..BUSY_GROWTH_BYTES + part.jitter(BUSY_GROWTH_BYTES)).contains(&self.excess())
     }
 
@@ -427,7 +422,6 @@ impl Checkpoints {
                 (self.unwritten, self.written_ahead) = (None, None);
                 self.file.replace(entries, part, cx)
             }
-            // A draft is a new file under a temporary name. The old file stays valid meanwhile.
             (Some(_), Some(base)) => self.file.draft(base, part, cx),
         }
     }
@@ -512,8 +506,6 @@ fn applied_drop_marker(entry: &Resident, part: &Partition) -> Option<u64> {
     let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
         return None;
     };
-    // `no_effect_through` is the op of the last purge or install, which cancels the ops up to it.
-    // `drop_markers.applied` stays lower than `below` if a consumer has not read that far.
     (entry.op > part.state.no_effect_through && below <= part.state.drop_markers.applied)
         .then_some(below)
 }

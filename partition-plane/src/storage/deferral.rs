@@ -170,13 +170,10 @@ fn additional_files(prepare: &Message, part: &Partition) -> Option<usize> {
         // A batch that follows a roll marker creates a segment.
         Operation::SendMessages => (!part.is_after_roll_marker()).then_some(0),
         store @ Operation::StoreConsumerOffset => {
-            // The key names the consumer or consumer group whose offset is stored.
             let key = admission::stored_key(store, prepare.body())?;
             let offsets = &part.state.offsets;
             // A consumer's first offset creates a file.
             offsets.committed(key)?;
-            // `is_dirty` says that some offset file is out of date, and `is_behind` that this key's
-            // file is.
             Some(usize::from(offsets.is_dirty() && !offsets.is_behind(key)))
         }
         // A marker, or the deletion of a consumer offset.
@@ -199,7 +196,6 @@ impl DeferredOps {
     /// Whether the segments lack deferred messages.
     pub(crate) fn has_messages(&self, part: &Partition) -> bool {
         self.0.as_ref().is_some_and(|deferral| {
-            // The *unwritten* ops are the applied ones from the first that the segments lack.
             let oldest = part.unwritten_ops().next();
             oldest.is_some_and(|entry| entry.op <= deferral.newest.op)
         })
@@ -262,10 +258,10 @@ impl DeferredOps {
             return false;
         };
         // Prepares are evicted in order, so every op from the first unflushed batch on stays in
-        // memory. A batch is *new* unless the segments have it already.
+        // memory.
         let is_kept = part.is_new_batch(prepare) || !part.is_flushed();
         let bytes = if is_kept { prepare.size() } else { 0 };
-        // A partition with a *memory log* has no prepare log, and so uses the tail log.
+        // A partition without a prepare log uses the tail log.
         let tail_log_bytes = if part.state.has_memory_log() {
             prepare.size() - bytes
         } else {
@@ -291,8 +287,6 @@ impl DeferredOps {
             op: header.op(),
             tick: cx.now,
         };
-        // If the budget allows one more deferral, `join` returns the tick at which the group must
-        // flush.
         if self.is_empty()
             && part.is_flushed()
             && !part.state.offsets.is_dirty()

@@ -26,19 +26,15 @@ pub(super) enum SyncBeforeRoll {
     EarlySync,
     /// All of it must be synced. A single node could not fetch missing bytes between two segments
     /// from a peer. A replica also does not rely on an earlier sync if a sync has failed or startup
-    /// has found unsynced bytes (`has_uncertain_bytes`), or until `segments.end` is durable
-    /// (`lacks_end_file`).
+    /// has found unsynced bytes, or until `segments.end` is durable.
     WholeSync,
 }
 
 impl SyncBeforeRoll {
     /// Returns what the segment with the start offset `start` needs.
     pub(super) fn of(start: u64, part: &Partition) -> Self {
-        // In the segment manifest, `synced` is the segment and size that syncs have reached, and
-        // `early_synced` the last segment that has had its early sync.
         let manifest = &part.manifest;
         let has_synced_batch = manifest.synced.start == start && manifest.synced.size > 0;
-        // `has_memory_log`: the replica has peers, and no prepare log.
         if !part.state.has_memory_log() || manifest.has_uncertain_bytes || manifest.lacks_end_file {
             Self::WholeSync
         } else if has_synced_batch || manifest.early_synced == Some(start) {

@@ -6,13 +6,6 @@
 //! prepares in memory. The end of the segments advances only when all its writes have completed.
 //! After a failure, the same bytes are written again at the same positions. If the disk lacked
 //! space, they are written in smaller flushes, so that those which fit can complete.
-//!
-//! `part.manifest` is the state of the segment manifest, whose *end file*, `segments.end`, records
-//! how far the segments reach. The manifest `has_uncertain_bytes` if bytes beyond its synced end
-//! were found at startup or failed to sync, and so may not be on the disk. `SyncBeforeRoll` says
-//! what a segment must sync before its successor may exist: nothing, its first batch (`EarlySync`),
-//! or all. A `Resident` is an applied prepare in memory, and is *unwritten* until its flush. A
-//! segment consists of a `log` file with the batches, and an `index` file.
 
 mod requests;
 
@@ -191,7 +184,6 @@ impl Flusher {
     /// Whether the disk is so far behind that the group must accept nothing more into memory. While
     /// all groups together exceed the memory limit, each may keep only a small amount.
     pub(crate) fn is_overfull(&self, cx: &Context) -> bool {
-        // `resident_total` is the bytes of the prepares that all groups keep in memory.
         let is_memory_short = cx.resident_total > cx.limits.resident_bytes_max;
         let most = cx.limits.unflushed_bytes_max;
         self.bytes > most
@@ -205,7 +197,6 @@ impl Flusher {
         if !has_work || self.is_busy() || !self.backoff.is_over(cx.now) {
             return false;
         }
-        // `committed_next` is the offset after the last committed message.
         let waiting = (part.state.committed_next).saturating_sub(part.segments.next_offset());
         let options = &part.spec.options;
         self.is_forced
@@ -259,9 +250,7 @@ impl Flusher {
     /// Starts to write the committed batches that the segments lack.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
         let batches = self.next_batches(part, &cx.limits);
-        // `jump` has the offsets to skip, if an offset jump comes next.
         let jump = part.next_jump();
-        // A part of the plan `creates` its segment if that does not exist yet.
         let mut plan = match &jump {
             Some(skipped) => part.segments.plan_jump(skipped.end),
             None if batches.is_empty() && !self.may_roll(part) => return,
@@ -339,8 +328,7 @@ impl Flusher {
             submit(paths::write(index, offset, data, false));
         }
         let last = plan.parts.last().map(|piece| piece.start);
-        // A synced message is durable only if the name of its segment is too. `dir_synced_for` is
-        // the segment that was active at the last sync of the folder.
+        // A synced message is durable only if the name of its segment is too.
         if sync && part.manifest.dir_synced_for != last {
             requests.push(part.paths.sync_dir(), part, cx);
         }
@@ -478,8 +466,7 @@ fn sync_end_file(
     part: &mut Partition,
     cx: &mut Context,
 ) {
-    // A *summary* is a copy of a segment with only its last index entry. This one shows where the
-    // active segment will end after the flush.
+    // This summary shows where the active segment will end after the flush.
     let (end, sum) = part.segments.summary_and_sum_after(plan);
     part.manifest.written_end = end.next;
     if !part.manifest.has_uncertain_bytes {

@@ -90,7 +90,6 @@ impl OffsetWriter {
         let op = match value {
             Some(offset) => part.paths.write_offset(key, offset, sync),
             None if part.manifest.keeps_tombstones => {
-                // A `RemovalReason` names why files may be removed, for the diagnostic log.
                 RemovalReason::Deleted.move_away(part.paths.offset(key), part.paths.tombstone(key))
             }
             None => removal::discard(part.paths.offset(key)),
@@ -176,8 +175,7 @@ impl OffsetWriter {
         cx: &mut Context,
     ) {
         // A partition whose log is in memory needs no tombstones: a restart writes its offset files
-        // again from its checkpoint. `lists_required_files` says that the feature level lets the
-        // table list which files must exist.
+        // again from its checkpoint.
         if !part.manifest.keeps_tombstones
             && cx.lists_required_files
             && !part.state.has_memory_log()

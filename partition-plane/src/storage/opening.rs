@@ -4,14 +4,6 @@
 //! That includes creating missing files, and quarantining damaged or stale folders. A group sends
 //! nothing before its folder, its first segment and its superblock are durable, because a restart
 //! must be able to tell that it has run. A dormant group has no files, and skips this work.
-//!
-//! Recovery reports a folder as `Usable` after its fixups, `Absent`, `Stale` if it belongs to
-//! another incarnation, `Quarantine` if it is damaged, `Unavailable` if it cannot be read now, and
-//! `Refused` if it can be neither used nor changed. A `Disposal` says whether a stale folder is
-//! removed or quarantined, and a `RemovalReason` says why files are removed, for the server's log.
-//!
-//! The shared file `dormant.superblocks` has a row with the views of each dormant group. An
-//! `IoSequence` runs disk operations in order, and retries each until it succeeds.
 
 use biplane_journal::{
     DiskCompletion, DiskOp, DiskPath, LoadedSuperblock, SuperblockFile, SuperblockRecord,
@@ -141,7 +133,6 @@ impl Opening {
     /// Retries the failed disk operations.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.sequence.tick(cx);
-        // `scratch.disk` collects the superblock's disk requests until they are forwarded.
         self.superblock.tick(&mut cx.scratch.disk);
         cx.forward_disk_requests();
     }
@@ -264,7 +255,6 @@ fn replacement_steps(paths: &Paths, folder_replacements: u64) -> [DiskOp; 6] {
         DiskOp::CreateDirs {
             path: paths::kept_writes_dir(),
         },
-        // `Installed`: the state of a peer replaces them.
         RemovalReason::Installed.remove_file(paths.kept_writes()),
         paths::sync_dir(paths::kept_writes_dir()),
         paths::replace(

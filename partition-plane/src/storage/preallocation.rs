@@ -3,9 +3,6 @@
 //!
 //! The space of a whole segment is allocated when the segment begins. If the segment is sealed
 //! before it is full, the unused part is freed.
-//!
-//! `part.manifest` is the state of the segment manifest, and its `synced` is the newest segment
-//! that a sync has reached. `paths.log` is a segment's file of batches.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind};
 
@@ -59,12 +56,10 @@ impl Preallocation {
     /// Truncates sealed segments to their size. A truncation includes a sync, which could consume
     /// an error that a sync round must see. So it waits until the segment is synced.
     fn free_unused(&mut self, part: &Partition, cx: &mut Context) {
-        // Bytes are uncertain if their sync has failed, or startup has found them unsynced.
         if part.manifest.has_uncertain_bytes || part.faults.is_damaged() {
             return;
         }
-        // Only a partition with a *memory log* (it has peers, and no prepare log) has to wait for a
-        // sync round.
+        // Only a partition whose log is in memory has to wait for a sync round.
         let is_synced =
             |start: &mut u64| !part.state.has_memory_log() || *start < part.manifest.synced.start;
         for segment in self
@@ -75,7 +70,6 @@ impl Preallocation {
             if segment.start < part.segments.active().start
                 && segment.size < part.spec.options.segment_size
             {
-                // Every truncation of a segment names its reason. `Unused` affects no messages.
                 let truncate =
                     RemovalReason::Unused.truncate(part.paths.log(segment.start), segment.size);
                 self.truncations
@@ -104,7 +98,6 @@ mod tests {
     fn a_truncation_waits_for_unsynced_bytes_and_its_failure_is_a_failed_sync() {
         let ((mut part, mut cx), mut preallocation) = (partition(3), Preallocation::default());
         part.segments.begin_at(9);
-        // A summary is a copy of a segment with only its last index entry.
         part.manifest.synced = part.segments.active().summary();
         for has_unsynced in [true, false] {
             part.manifest.has_uncertain_bytes = has_unsynced;

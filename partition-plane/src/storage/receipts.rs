@@ -29,7 +29,7 @@ impl ReceiptWriter {
         // the receipts only if it finds the same messages.
         let file = part.state.receipts.save(part.messages_hash());
         *self = file.map_or(Self::Idle, |bytes| {
-            // The write begins at position 0, and `false` means that it is not synced.
+            // The write is not synced.
             let write = paths::write(
                 part.paths.file(RECEIPTS),
                 0,

@@ -9,14 +9,6 @@
 //! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
 //! understand it, or on a full disk, where the marker may wait for the very write that needs the
 //! space.
-//!
-//! The module `rule` computes which segments are due, and the `Remover` runs the disk operations of
-//! a removal. `spec.deleted_up_to` is the offset up to which a client has asked to delete segments,
-//! or 0. *Unwritten* batches are applied and not yet flushed. A segment's `next` is the offset
-//! after its last message. Each removal is logged with a `RemovalReason`: `Dropped` stands for a
-//! removal by a drop marker, and `DueUnlogged` for one by the replica's own pass. Under the
-//! mutation `RetentionUnconfirmed`, each replica removes segments by whatever options it has,
-//! without a read index.
 
 mod remover;
 pub(crate) mod rule;
@@ -115,7 +107,6 @@ impl Retention {
         if is_pass {
             self.due = cx.now + cx.limits.retention_ticks;
         }
-        // `drop_markers` has the offsets of the last applied drop marker, and of the one in flight.
         let dropped = part.state.drop_markers.applied;
         let mut awaits_sync = dropped > 0
             && remove_below(dropped, RemovalReason::Dropped, &mut self.remover, part, cx);
@@ -192,9 +183,8 @@ impl Retention {
         let mut pass = RetentionPass::of(part, cx);
         pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
         let mut below = unretained_below(pass.due_below(&part.segments), part);
-        // A group *rolls early* if it also rolls by age and by the topic's size limit. On a full
-        // disk, such a group removes even the active segment once its unwritten batches have all
-        // expired.
+        // On a full disk, a group that rolls early removes even the active segment once its
+        // unwritten batches have all expired.
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
@@ -242,7 +232,6 @@ impl Retention {
         }
         let below = below.max(drops.applied);
         let marker = Marker::Drop { below }.request_frame(part.id());
-        // No client waits for the marker, so it has the token of the plane's own requests.
         match part.admit(SERVER_REQUEST_TOKEN, marker, cx) {
             // The refusal may be due to a handover, which can end with this replica still the
             // primary.
@@ -324,9 +313,8 @@ fn remove_below(
     if wanted == part.segments.count() && !rule::ends_active_segment(part) && !is_rest_due {
         wanted -= 1;
     }
-    // A partition with a *memory log* (it has peers, and no prepare log) restarts from a
-    // checkpoint, and could not go back to one whose messages are gone. So it removes only synced
-    // segments.
+    // A partition whose log is in memory restarts from a checkpoint, and could not go back to one
+    // whose messages are gone. So it removes only synced segments.
     let is_synced = |segment: &&Segment| {
         !part.state.has_memory_log() || segment.next <= part.manifest.synced.next
     };

@@ -13,11 +13,9 @@
 //! manifest. A restart takes an unlisted segment to end where the next one begins. So a crash at
 //! any step leaves a valid chain of segments, also for older builds.
 //!
-//! Here the *head* and the *tail* are the messages before and after the gap batches. `Split` builds
-//! the disk operations, and copies the tail to temporary files, which it calls "staged" as a state
-//! transfer does. `Job` here is one split in progress, not a job of the server's core. Only one
-//! group of a plane splits at a time: it holds the *split lock* in `cx.budgets`, which expires
-//! unless it is extended.
+//! Here the *head* and the *tail* are the messages before and after the gap batches. Only one group
+//! of a plane splits at a time: it holds the *split lock* in `cx.budgets`, which expires unless it
+//! is extended.
 
 mod split;
 
@@ -72,7 +70,7 @@ struct Job {
     waiting: Option<u64>,
 }
 
-/// The phase of a split. An `IoSequence` runs a list of disk operations in order.
+/// The phase of a split.
 enum Stage {
     /// The tail is copied in the background.
     Copying,
@@ -116,8 +114,7 @@ impl SegmentSplitter {
         part: &mut Partition,
         cx: &mut Context,
     ) -> bool {
-        // `all_support_jumps` says that every replica understands offset jumps, and so accepts a
-        // gap between segments.
+        // A replica accepts a gap between segments only if it understands offset jumps.
         let may_copy =
             cx.peers.all_support_jumps && !cx.disk.is_full && files != FileActivity::Unavailable;
         if self.job.is_none() {

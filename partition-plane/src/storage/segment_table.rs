@@ -61,7 +61,6 @@ impl TableWriter {
         // The rest of the table lists the gap batches, the damaged segments and the files of
         // consumer offsets.
         let rest_hash = xxh3(&part.table_without_segments().encode(revision));
-        // `manifest.table_checksum` is the checksum of the table on disk.
         if self.inputs == Some([part.manifest.table_checksum, part.manifest.epoch, rest_hash]) {
             if self.changes == part.segments.change_count() {
                 return TableAction::Current;

@@ -10,10 +10,6 @@
 //! the folder, the first segment and the superblock exist and the row is removed. Once their
 //! creation has begun, no view is written to the row, so the superblock is never older than the
 //! row.
-//!
-//! `Views` is a group's row in `views.superblocks`: its view, log view and commit point. `cx.files`
-//! has the shared files, and `Recovered` is what recovery found in the group's folder. An
-//! `IoSequence` runs disk operations in order, and retries each until it succeeds.
 
 use biplane_journal::{
     DiskCompletion, LoadedSuperblock, Persist, SuperblockFile, SuperblockRecord,
@@ -218,9 +214,9 @@ impl Superblock {
     /// Copies the views in the shared file to the group's own superblock.
     pub(crate) fn write_shared_views(&mut self, part: &mut Partition, cx: &mut Context) {
         // A stop changes the view of every group that it hands over, and two syncs for each could
-        // exceed its timeout. So a stop skips the copy for a group with a *memory log* (no prepare
-        // log). A prepare log is complete without the shared file only if the superblock has its
-        // log view and commit point.
+        // exceed its timeout. So a stop skips the copy for a group with no prepare log. A prepare
+        // log is complete without the shared file only if the superblock has its log view and
+        // commit point.
         let written = self.file.newest().map(|it| (it.log_view, it.commit_max));
         let may_lag = |views: Views| {
             part.state.has_memory_log() || written == Some((views.log_view, views.commit_max))
@@ -252,8 +248,6 @@ impl Superblock {
             }
             Location::Creating(_) | Location::RemovingRow => self.pending = Some(record),
             Location::Own => {
-                // The file puts its disk requests in a scratch buffer, from which they are
-                // forwarded to the host.
                 let persist = self.file.persist(record, &mut cx.scratch.disk);
                 cx.forward_disk_requests();
                 if persist == Persist::AlreadyDurable {
@@ -282,7 +276,6 @@ impl Superblock {
         };
         let record = self.record((row.view, row.log_view, Op::ZERO), part, cx);
         let mut steps = Vec::from(opening::folder_steps(&part.paths));
-        // The `owner` file names the partition's creation and the cluster's history.
         let owner = cx.folder_owners.owner(&part.spec);
         steps.extend(owner.map(|owner| owner.write(&part.paths)));
         // Record the purge generation, so that a restart does not purge the new messages.

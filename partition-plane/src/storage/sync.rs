@@ -4,10 +4,6 @@
 //! No reply waits for a round. Rounds bound what a `replicated` topic loses if all nodes lose
 //! power, and how much the next start has to read. Their syncs use background queues: a flush
 //! queued behind them would be late, and a late flush stops the acknowledgements of the whole node.
-//!
-//! `part.manifest` is the state of the segment manifest, and the *end file* is `segments.end`.
-//! `Checkpoints` appends a partition's checkpoints to a file. A round replaces that file if it is
-//! too long, or *broken* by a failed write. A segment's `log` is its file of batches.
 
 use std::collections::BTreeSet;
 
@@ -104,8 +100,7 @@ struct Round {
     /// The tokens of the disk requests that the current stage waits for.
     waiting: Vec<u64>,
     has_failed: bool,
-    /// The active segment when the round began, if `segments.end` is out of date. It is a
-    /// `summary`: a copy with only the last index entry.
+    /// The summary of the active segment when the round began, if `segments.end` is out of date.
     end: Option<Segment>,
     end_sum: Option<u64>,
     /// The encoded `segments.table` at that time and its checksum, if that file is out of date.
@@ -278,7 +273,6 @@ impl Syncer {
         cx: &mut Context,
     ) -> bool {
         self.early_sync.start_if_needed(part, cx);
-        // `needs_rewrite` says that a sync has failed, so that its bytes must be written again.
         if part.manifest.needs_rewrite {
             self.schedule_now(cx);
         }
@@ -504,11 +498,8 @@ impl Round {
         let mut folders: BTreeSet<_> = files.iter().filter_map(|path| path.parent()).collect();
         if let Some(end) = &self.end {
             let manifest = &part.manifest;
-            // Bytes are uncertain if they were found unsynced at startup, or their sync has failed.
             let is_dirty = manifest.has_uncertain_bytes || !part.spec.options.needs_prepare_log();
             let recent = part.segments.iter().rev();
-            // The segments below `indexed_below` have a synced index, and `dir_synced_for` is the
-            // segment that was active at the last sync of the folder.
             let first = manifest.synced.start.min(manifest.indexed_below);
             for segment in recent.take_while(|segment| segment.start >= first) {
                 let [log, index] = part.paths.segment(segment.start);
@@ -568,8 +559,8 @@ impl Round {
             manifest.synced_sum = self.end_sum;
         }
         // `segments.end` has two copies of its record. Where flushes sync one, an unsynced write of
-        // the other would leave no durable record. A single node (`!is_replicated`) otherwise syncs
-        // the file only to record a newly sealed segment, or the length with which the node stops.
+        // the other would leave no durable record. A single node otherwise syncs the file only to
+        // record a newly sealed segment, or the length with which the node stops.
         let is_due = !cx.is_replicated() && (self.table.is_some() || cx.is_stopping);
         let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_due, cx);
         self.stage = Stage::Recording(Some(part.manifest.sequence));

@@ -2,12 +2,7 @@
 //!
 //! `Traffic` decides whether the group is *quiet*: it writes so little that it may use the tail
 //! log. `TailRecords` tells the log when a record is *covered*: a sync round has made the group's
-//! own files durable, so the record may be removed. Each record has a rising serial number, and the
-//! view and log view of its op (`OpViews`). The `deferral` module has an example.
-//!
-//! The `Syncer` runs the partition's sync rounds, which are numbered. The tail log's `Intake` says
-//! whether it accepts records. It is `Open` only if enough quiet partitions share the log, and
-//! `Failed` after a write or a sync of the log has failed.
+//! own files durable, so the record may be removed. The `deferral` module has an example.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,8 @@
 //! Removes quarantined segments that peers have made redundant.
 //!
-//! When a restart finds a torn write, it moves the later segments into a quarantine folder. A
-//! `TornFolder` is the path of such a folder and the offsets of its messages. Once the replica has
-//! fetched and synced a message at each of those offsets again, the folder is removed. It is also
-//! removed with its partition.
+//! When a restart finds a torn write, it moves the later segments into a quarantine folder. Once
+//! the replica has fetched and synced a message at each of their offsets again, the folder is
+//! removed. It is also removed with its partition.
 
 use std::ops::Range;
 
@@ -26,8 +25,7 @@ pub(crate) struct TornFolders {
 impl TornFolders {
     pub(crate) fn new(mut waiting: Vec<TornFolder>, cx: &Context) -> Self {
         if !cx.is_replicated() {
-            // A single node has no peer that could send these messages again. `log_kept` warns that
-            // the folder is left to the operator.
+            // A single node has no peer that could send these messages again.
             for folder in waiting.drain(..) {
                 torn_folders::log_kept(&folder.path);
             }
@@ -60,7 +58,6 @@ impl TornFolders {
         }
         let is_passed = |folder: &mut TornFolder| {
             let last = folder.offsets.last();
-            // `synced.next` is the offset after the last synced message.
             last.is_none_or(|offsets| offsets.end <= part.manifest.synced.next)
         };
         for TornFolder { path, offsets } in self.waiting.extract_if(.., is_passed) {
@@ -90,7 +87,6 @@ impl TornFolders {
 
 /// Whether the partition has a message at each of these offsets, with no gap among them.
 fn has_messages(offsets: &Range<u64>, part: &Partition) -> bool {
-    // A gap is a range of offsets without messages, with or without gap batches.
     let filled = part.segments.gap_runs.iter().map(|run| run.offsets.clone());
     let mut gaps = part.gaps().chain(filled);
     part.segments.start() <= offsets.start

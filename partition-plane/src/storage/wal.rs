@@ -7,9 +7,6 @@
 //!
 //! A checkpoint is taken when the log is half full. *Compaction* takes one earlier, to free memory,
 //! to shrink the file, or to remove messages that retention or a purge has deleted.
-//!
-//! `Syncer` runs the partition's sync rounds, and `OffsetWriter` writes its consumer offset files.
-//! To *halt* is to tell the host that the process must stop.
 
 mod compaction;
 
@@ -65,7 +62,6 @@ impl PrepareLog {
     }
 
     pub(crate) fn wake(&self) -> u64 {
-        // `while_busy` asks for every tick if its argument is true, and otherwise for none.
         while_busy(self.needs_tick()).min(self.compaction.wake())
     }
 
@@ -86,7 +82,6 @@ impl PrepareLog {
 
     /// Returns the failed request while the log waits for free disk space.
     pub(crate) fn no_space_error(&self) -> Option<&DiskError> {
-        // `no_room` is the journal crate's name for a full disk.
         self.wal.as_deref().and_then(Wal::no_room)
     }
 
@@ -213,9 +208,8 @@ impl PrepareLog {
             for (op, checksum) in unfinished {
                 part.step(vsr::Input::Appended { op, checksum }, cx);
             }
-            // Prepares normally leave memory through `resident`, the list of applied ops. The
-            // prepare from which the replica restarted was never in that list, so it is dropped
-            // here.
+            // Prepares normally leave memory through `resident`. The prepare from which the replica
+            // restarted was never in that list, so it is dropped here.
             if let Some(oldest) = part.state.resident.front()
                 && let Some(below) = oldest.op.min(checkpoint).previous()
             {
@@ -309,8 +303,6 @@ impl PrepareLog {
                 superblock.write(superblock.frontier(), part, cx);
             }
         }
-        // `has_uncertain_bytes` says that the end of the segments may not be on disk: it was found
-        // unsynced at startup, or its sync failed.
         if self.drained >= checkpoint
             && through > checkpoint
             && offsets.has_written(through, part)
@@ -339,8 +331,7 @@ mod tests {
     use crate::log::testing::{batch_request, complete, partition};
     use crate::recovery::prepare_log::{self, RecoveredLog};
 
-    /// Returns a primary's new log, whose files are still being created. `has_group_commit` says
-    /// that the node has redo files, so that a prepare and its witness row share one sync.
+    /// Returns a primary's new log, whose files are still being created.
     fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
         part.state.log_storage = LogStorage::PrepareLog;
@@ -368,7 +359,6 @@ mod tests {
     fn appending(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let (mut log, mut part, mut cx) = opened(has_group_commit);
         while answer(&mut log, None, &mut part, &mut cx) > 0 {}
-        // `scratch.vsr` is a reusable buffer for the replica's outputs.
         let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
         let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
         let prepare = part.replica.log().get(Op(1)).unwrap().clone();

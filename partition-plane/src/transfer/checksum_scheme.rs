@@ -74,7 +74,7 @@ impl ChecksumScheme {
         }
     }
 
-    /// Returns the nonempty ("stored") segments that have to be read to get their checksum.
+    /// Returns the nonempty segments that have to be read to get their checksum.
     fn without_checksum(self, part: &Partition) -> impl Iterator<Item = &Segment> {
         part.stored_segments()
             .filter(move |segment| self.checksum(segment, part).is_none())
@@ -82,7 +82,7 @@ impl ChecksumScheme {
 
     /// Whether all segments can be offered. Leaving one out would look like retention to the peer.
     /// The provider computes missing digests itself, but not those of segments that are damaged or
-    /// suspect (`faults.affects`).
+    /// suspect.
     pub(crate) fn can_offer(self, part: &Partition) -> bool {
         self.without_checksum(part)
             .all(|segment| self == Self::Digests && !part.faults.affects(segment.start))

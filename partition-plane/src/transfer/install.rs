@@ -6,15 +6,7 @@
 //! A step that fails is retried, because there is no way back once the old segments are being
 //! removed.
 //!
-//! The artifact `ConsumerOffsets` also has the deduplication table (`dedup`: each client's recent
-//! request numbers), and a `checkpoint`: what the peer knows about the prepare at the installed op.
-//! The state is *published* when clients see its offsets and statistics. `stored_messages` records
-//! whether the messages in the files match the group's log. A `RemovalReason` says in the server's
-//! log why files are removed.
-//!
-//! A partition with a *memory log* has no prepare log, and restarts from a checkpoint. A segment's
-//! `next` is the offset after its last message, and the *stored* segments are the nonempty ones. A
-//! *tail* is the pulled rest of a segment whose first bytes the replica already has.
+//! A *tail* is the pulled rest of a segment whose first bytes the replica already has.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -122,7 +114,6 @@ impl Install {
                     sums.set(own, part.segments.sums.of(own));
                     kept.insert(own.start);
                     batch_ids.clear();
-                    // A summary is a copy of a segment with only its last index entry.
                     segments.push(own.summary());
                     continue;
                 }
@@ -535,7 +526,6 @@ impl Install {
         }
         let empty = list.iter().filter(|segment| segment.size == 0);
         let finish_renames = [
-            // The progress log records how much of each staged segment is verified and synced.
             removal::discard(part.paths.file(PROGRESS_LOG_NAME)),
             part.paths.sync_dir(),
         ];

@@ -30,8 +30,6 @@ impl LastBatch {
                 timestamp: batch.timestamp,
             });
         }
-        // The stored segments are the nonempty ones. `next` is the offset after a segment's last
-        // batch, and `messages_end` the offset after its last real message.
         let segment = part.stored_segments().rfind(|segment| {
             !part.faults.affects(segment.start)
                 && part.segments.gap_runs.messages_end(segment) == Some(segment.next)

@@ -1,11 +1,6 @@
 //! Reuses the replica's own segments in a state transfer, so that catching up costs only what was
 //! missed. It decides which offered segments need not be pulled, and keeps them in the segment
 //! manifest during the install.
-//!
-//! A `Segment` has the offsets `start..next`, and an *index* that maps some of them to byte
-//! positions. Its `summary()` is a copy with only its last index entry. The *stored* segments are
-//! the nonempty ones. A `ManifestEntry` describes one offered segment, and its `frontier` is that
-//! segment's start offset. A `StagedSegment` describes the bytes that a pull already has.
 
 use std::collections::BTreeSet;
 
@@ -91,7 +86,6 @@ pub(super) fn last(part: &Partition) -> Option<StagedSegment> {
 /// Schedules a read of each local segment that may match the offer, but has no sum yet. Returns
 /// whether the offer has to wait for such a read.
 pub(super) fn awaits_sums(offer: &Offer, part: &mut Partition) -> bool {
-    // The segments in `to_verify` are read in the background, which computes their sums.
     if !part.faults.to_verify.is_empty() {
         return true;
     }
@@ -138,7 +132,6 @@ pub(super) fn rewrite_manifest(
         .collect();
     let table = SegmentTable {
         gap_runs: gap_runs.all_if_known().filter(Vec::is_empty),
-        // `keys` lists the consumer offsets that have a file.
         keys: Vec::new(),
         ..part.segment_table_of(|start| {
             (first..synced.start).contains(&start) && ends.contains(&start)
@@ -150,14 +143,9 @@ pub(super) fn rewrite_manifest(
     manifest.table_checksum = table.content_checksum(&bytes);
     manifest.synced = synced.clone();
     manifest.synced_sum = sum;
-    // The segments that start below this offset have a synced index.
     manifest.indexed_below = before.indexed_below.min(synced.start);
-    // `segments.end` says how far the segments are written and synced. Its `sequence` counts the
-    // writes of that file, and `scrubbed` is how far the scrub has come.
     let end = EndRecord {
         sequence: manifest.sequence,
-        // If this id is the same at the next start, the operating system has lost no unsynced
-        // write.
         page_cache_id: cx.options.page_cache_id,
         first,
         written: synced.next,

@@ -6,12 +6,7 @@
 //! that is not, so no offer would ever be made. New client requests are therefore queued for a
 //! short, bounded time, until the flush has caught up.
 //!
-//! The provider, `cx.transfer_provider`, speaks the protocol for all partitions of the plane. It
-//! issues a *ticket* for a request that may get an offer. A `ChecksumScheme` says whether an offer
-//! lists digests or sums. A `Checkpoint` here is what is known about the prepare of the offered op.
-//!
-//! The *deduplication table* (`dedup`) has the committed request numbers of each producer, by which
-//! a replica recognises a retry. An offer includes it with the consumer offsets.
+//! The provider, `cx.transfer_provider`, speaks the protocol for all partitions of the plane.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -94,7 +89,6 @@ pub(crate) struct Queued {
 
 impl Offers {
     pub(crate) fn wake(&self) -> u64 {
-        // This asks for every tick while requests are queued, and for none otherwise.
         while_busy(self.is_queueing_writes())
     }
 
@@ -148,15 +142,14 @@ impl Offers {
         self.behind_until = cx.now + cx.limits.peer_behind_ticks;
     }
 
-    /// Whether a peer was behind within the last `peer_behind_ticks`. It adds `catch_up`, the time
-    /// that a request and its answer may take, because the peer asks again only once the last
-    /// answer has arrived.
+    /// Whether a peer was behind within the last `peer_behind_ticks`. It adds the time that a
+    /// request and its answer may take, because the peer asks again only once the last answer has
+    /// arrived.
     pub(crate) fn is_peer_behind(&self, cx: &Context) -> bool {
         self.behind_until > 0 && cx.now < self.behind_until + u64::from(cx.peers.delays.catch_up)
     }
 
-    /// Sends a peer an offer, or a refusal. `gate` has the facts about the replica by which the
-    /// provider decides whether it may make an offer.
+    /// Sends a peer an offer, or a refusal.
     pub(crate) fn answer(
         &mut self,
         (from, request): (ReplicaId, &RequestStateTransferHeader),

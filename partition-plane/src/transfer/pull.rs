@@ -4,11 +4,6 @@
 //! The state transfer crate's `Puller` runs the protocol. This file passes the chunks to the spool,
 //! which writes them to staging files and verifies them. This file then checks the state as a
 //! whole, and [`super::install`] makes it current.
-//!
-//! An *attempt* is one try to pull one offer. An offer identifies its segments either by their
-//! digests or by their sums (`is_summed`); that choice is the *checksum scheme*. A partition with a
-//! *memory log* has no prepare log. A *fork* is the part of a diverged log that the group's log
-//! lacks.
 
 use std::collections::VecDeque;
 
@@ -45,7 +40,7 @@ pub(crate) enum PullCommand<'a> {
     Cancel,
     Tick,
     /// A peer has answered the request with an offer or a refusal, in a `StateTransferTarget`
-    /// frame. `Typed` is a frame whose header has been checked to be of that kind.
+    /// frame.
     Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
     Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
     /// A disk request of the spool has completed.
@@ -137,7 +132,6 @@ impl Transfer {
     /// Takes over the staged segments that recovery has `found` in the partition's folder, so that
     /// a transfer can continue them.
     pub(crate) fn resume(mut self, found: &mut Recovered) -> Self {
-        // The progress log records how much of each staged segment is verified and synced.
         let progress_log = std::mem::take(&mut found.progress_log);
         self.spool = Spool::recovered(std::mem::take(&mut found.staged), progress_log);
         self
@@ -200,7 +194,6 @@ impl Transfer {
         part: &mut Partition,
         cx: &mut Context,
     ) {
-        // The scratch buffer is reused to avoid an allocation.
         let mut out = std::mem::take(&mut cx.scratch.pull);
         self.command(command, part, &mut out, cx);
         self.carry_out(out, part, cx);
@@ -241,7 +234,6 @@ impl Transfer {
         out: &mut Vec<PullOutput>,
         cx: &mut Context,
     ) {
-        // `PullView` is what the puller must know about the replica, not only its view number.
         let mut view = PullView {
             view: part.replica.view(),
             commit_min: part.replica.commit_min(),
@@ -255,7 +247,6 @@ impl Transfer {
         match command {
             PullCommand::Start(from) => {
                 self.choose_checksum_scheme(part, cx);
-                // `transfer_pulls` limits how many groups pull at once.
                 self.puller.start(from, &mut cx.budgets.transfer_pulls, out);
             }
             PullCommand::Cancel => self.puller.cancel(out),
@@ -270,7 +261,7 @@ impl Transfer {
                     self.known_at_offer = known_committed(&part.replica);
                     // Tell the puller which segments are here already, for an offer with digests.
                     self.spool.announce_digests(&mut self.puller, part);
-                    // A peer that is "quick to transfer" can serve several segments at once.
+                    // Such a peer can serve several segments at once.
                     let is_eager = cx.peers.quick_to_transfer.contains(from);
                     self.puller.allow_several_artifacts(is_eager);
                 }
@@ -438,8 +429,6 @@ impl Transfer {
             .spool
             .listed(offer, part)
             .ok_or(OfferRefusal::SegmentGone)?;
-        // Each segment is either local or pulled. `walked` returns what a segment walk finds: its
-        // offsets, size and last timestamp.
         let mut walked: Vec<_> = listed.iter().map(SegmentSource::walked).collect();
         // Allow gaps between segments only if all replicas understand offset jumps. At an older
         // peer, a gap would be messages that it has lost.

@@ -2,15 +2,7 @@
 //! writes, verifies each batch after it is written, builds the index, and notices batches that
 //! contradict the replica's own.
 //!
-//! A pull may fetch a whole segment, or only the end of one whose first bytes the replica has. A
-//! `Prefix` identifies those bytes by their size and sum. `RelationToLocal` says whether the staged
-//! bytes continue that local segment, replace it, or are fetched whole because its first bytes did
-//! not match (`Contradicts`).
-//!
-//! A `Segment` has the offsets `start..next`, and its *index* maps some of them to byte positions.
-//! A `StagedSegment` describes the staged bytes up to the last verified batch. `LastBatch` is the
-//! end offset and timestamp of the last batch that the replica has applied. A `ManifestEntry`
-//! describes one artifact in the transfer manifest.
+//! A pull may fetch a whole segment, or only the end of one whose first bytes the replica has.
 
 use biplane_journal::{Chunk, DiskOp};
 use biplane_state_transfer::{SegmentWalk, WalkedBatch};
@@ -199,7 +191,6 @@ impl PulledSegment {
             .as_mut()
             .filter(|work| !work.gathered.is_empty())?;
         let chunks = std::mem::take(&mut work.gathered);
-        // `local_bytes` are in the local segment, and so not in the staging file.
         let position =
             std::mem::replace(&mut work.written, work.received) - self.staged.local_bytes();
         work.unverified_writes += 1;
@@ -254,7 +245,7 @@ impl PulledSegment {
                 .feed(chunk.body(), on_batch)
                 .map_err(|_| work.mismatch_error())?;
         }
-        // `summary` keeps only the last index entry, so that the index does not grow in memory.
+        // Keep only the last index entry, so that the index does not grow in memory.
         self.staged.segment = self.staged.segment.summary();
         self.staged.gap_runs = work.gaps.runs_in(&self.staged.segment);
         Ok(())
@@ -270,7 +261,6 @@ impl PulledSegment {
             if work.ending == Some(Ending::Interrupted) {
                 return Ok(PullNeed::Save(Ending::Interrupted));
             }
-            // An entry identifies its segment either by the sum or by the digest.
             if !checksum_scheme::is_summed(&work.entry) {
                 // The puller has already verified the digest.
                 self.staged.segment.digest = Some(work.entry.checksum);

@@ -10,13 +10,6 @@
 //! Verified bytes survive a failed attempt and a restart: the *progress log* records them. Any
 //! later offer that identifies its segments by sums continues them. If only the end of a local
 //! segment is missing, its local bytes are the *prefix*, and the pulled bytes the *tail*.
-//!
-//! An offer identifies its segments by their digests or by their sums (`is_summed`). The `frontier`
-//! of its entry is the segment's start offset. *Batch ids* are the base offsets and checksums of
-//! batches. A `PulledSegment` gathers the chunks of one segment for a write, and verifies them
-//! (`walk`). Its `contradicted_batch` is the last local batch, if the pulled segment has another
-//! one at that offset. A `StagedSegment` describes the part that is verified so far, and a
-//! segment's *log file* is its file of batches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -222,8 +215,7 @@ impl Spool {
         Some(&self.prefix.as_ref()?.segment).filter(|own| self.mismatch != Some(own.start))
     }
 
-    /// Whether a staged segment can be reused or continued. It `is_usable` if no pull of it is
-    /// running, and the local segment that it continues, if any, is unchanged.
+    /// Whether a staged segment can be reused or continued.
     fn is_reusable(pulled: &PulledSegment, part: &Partition) -> bool {
         let own = part.segments.get(pulled.staged.segment.start);
         pulled.is_usable(part)
@@ -262,7 +254,6 @@ impl Spool {
             .chain(staged.map(|pulled| &pulled.staged.segment))
             .filter_map(entry)
             .collect();
-        // `hold` reports the artifacts that are here already, and `hold_prefix` the prefix.
         puller.hold(self.known_digests.iter().copied());
     }
 
@@ -302,7 +293,6 @@ impl Spool {
     }
 
     /// Handles the next chunk of an artifact. Returns `None` if it continues no known bytes.
-    /// `Typed` is a frame whose header has been checked to be of that kind.
     pub(super) fn on_chunk(
         &mut self,
         entry: &ManifestEntry,

@@ -3,10 +3,6 @@
 //! The poll is answered before that store commits, so the consumer's next poll must see the new
 //! offset at once. The primary keeps at most one such op in flight for each consumer, so a fast
 //! consumer cannot fill the pipeline.
-//!
-//! A `ConsumerKey` names a consumer or a consumer group. `Clients` has the open requests of one
-//! partition. Its `auto_commits` has the keys with such an op in flight, each with the offset to
-//! store next, if any.
 
 use biplane_vsr as vsr;
 use biplane_wire::PrepareHeader;
@@ -21,8 +17,7 @@ use crate::node::context::Context;
 impl Clients {
     /// Makes an own request that stores the offset which an auto-commit poll has reached.
     /// `may_propose` is false while a pending purge forbids that. The error is the status that
-    /// refuses the poll, such as `NOT_ACCEPTED` (`TransientNotAccepted`). The consumer then gets no
-    /// messages, so its offset must not move.
+    /// refuses the poll. The consumer then gets no messages, so its offset must not move.
     pub(crate) fn auto_commit(
         &mut self,
         (key, offset): (ConsumerKey, u64),
@@ -34,13 +29,11 @@ impl Clients {
         if offsets.committed(key) >= Some(offset) {
             return Ok(());
         }
-        // `has_room` checks the limit on the number of consumer offsets that a partition stores.
         if !offsets.has_room(key) {
             return Err(status::TOO_MANY_OFFSETS);
         }
         // This deliberate bug advances the offset although the poll is refused.
         if vsr::mutated!(OffsetRaisedBeforeRefusal) {
-            // `raise_eager` lets polls see an offset before its op commits.
             part.state.offsets.raise_eager(key, offset);
             // The real refusals below are too rare for the simulator to hit, so add one.
             if part.replica.status().requests_queued > 0 {
@@ -48,7 +41,6 @@ impl Clients {
             }
         }
         if part.replica.is_primary() {
-            // `lacks_file`: the offset needs a new file, and the disk has no inode for it.
             if !may_propose || lacks_file(key, part, cx) {
                 return Err(status::NOT_ACCEPTED);
             }
@@ -56,8 +48,6 @@ impl Clients {
             if let Some(next) = self.auto_commits.get_mut(&key) {
                 *next = Some(offset).max(*next);
             } else {
-                // `SERVER_REQUEST_TOKEN` marks an own request, which has no client and gets no
-                // reply. `propose` hands it to the replica, which makes it an op.
                 let request = own_request::frame(part.id(), 1, key, Some(offset));
                 part.propose(SERVER_REQUEST_TOKEN, request, cx)?;
                 self.auto_commits.insert(key, None);

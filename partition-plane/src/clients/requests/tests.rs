@@ -1,17 +1,7 @@
 //! Tests when a write gets its reply and with which status, above all while the disk is slow or
 //! full and when the group closes.
 //!
-//! `Clients` handles the client requests of one partition. `partition(n)` returns the primary of an
-//! empty partition with `n` replicas, `batch_request` a send of one message, and `apply_next`
-//! applies the next committed op. The number before a request is its token, and `on_flushed(n)`
-//! reports that the first `n` messages are written.
-//!
-//! Status 0 is success. `NOT_ACCEPTED` (`TransientNotAccepted`) says that the request had no
-//! effect, and `NOT_COMMITTED` (`TransientNotCommitted`) that its outcome is not known yet.
-//!
-//! Without peers no other copy of a message exists, so the reply to a send waits for the flush. A
-//! reply is *withheld* while the write backlog is over its limit. To *confirm* a write is to reply
-//! with success.
+//! Without peers no other copy of a message exists, so the reply to a send waits for the flush.
 
 use super::*;
 use crate::config::cipher::Cipher;
@@ -157,8 +147,6 @@ fn a_close_distinguishes_rejected_requests_from_undecided_ones() {
     let ((mut part, mut cx), mut clients) = (partition(3), Clients::default());
     let submitted = [false, true]
         .map(|accepts| clients.submit((5, batch_request(1)), inputs(accepts), &mut part, &mut cx));
-    // `Answered`: the request got its reply before the replica saw it. `Proposed`: it was passed to
-    // the replica.
     assert!(matches!(
         submitted[..],
         [Submitted::Answered, Submitted::Proposed]

@@ -1,12 +1,10 @@
 //! Checks batch verification, stamping and slicing against the test vectors of spec chapter 06
 //! section 23, and that each kind of corruption is rejected (chapter 01 section 12.4).
 //!
-//! A *frame* here is one encoded message. The batch builders take indexes into the four sample
-//! messages `FRAMES`, and `T` is the base time of the vectors.
+//! The batch builders take indexes into the four sample messages `FRAMES`, and `T` is the base time
+//! of the vectors.
 //!
-//! `producer_batch` builds a batch as a client sends it. `stamped` also takes the partition id,
-//! base offset and base timestamp that the primary writes. A *slice* is a batch cut down to some of
-//! its messages, with a new header. The *golden* segment is a reference file in the repository.
+//! The *golden* segment is a reference file in the repository.
 
 use biplane_wire::xxh3;
 

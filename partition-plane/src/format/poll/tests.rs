@@ -2,13 +2,7 @@
 //! and 23.8, and at the highest committed offset (the ceiling).
 //!
 //! `two_batch_segment` has the offsets 0 and 1 at the time `T + 100`, and offset 2 at `T + 200`,
-//! where `T` is the base time of the vectors. `stamped` builds a batch from the sample messages
-//! with the given indexes; its last two arguments are the base offset and the base timestamp. The
-//! *prefix* of a reply has the partition id, the highest committed offset and the message count.
-//!
-//! A `Strategy` is the client's choice of where a poll begins, and `resolve` turns it into an
-//! offset or a timestamp (a `Start`). A `Selection` collects the reply: `offer` passes it the next
-//! batch, and returns `Taken::Done` once it wants no more.
+//! where `T` is the base time of the vectors.
 
 use biplane_wire::xxh3;
 

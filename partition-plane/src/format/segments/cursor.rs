@@ -1,16 +1,12 @@
 //! Tracks the end of a partition's segments while the plane plans a flush, that is, works out which
 //! batch goes where in which file. The plan must not change the `Segment`s in memory, because its
 //! writes may fail.
-//!
-//! `Cursor` here is that write position, and has nothing to do with consumers. A `BatchMeta` has
-//! the offsets, the timestamp and the length of a batch.
 
 use std::ops::Range;
 
 use super::{BatchMeta, FlushPart, INDEX_ENTRY_BYTES, IndexEntry, Segment};
 
-/// A copy of the fields of the last segment that appending changes: its first offset, its size, the
-/// offset after its last message, and the size of its index file.
+/// The write position of a plan: a copy of the fields of the last segment that appending changes.
 pub(super) struct Cursor {
     start: u64,
     size: u64,
@@ -61,10 +57,9 @@ impl Cursor {
         batches.len()
     }
 
-    /// Returns the `FlushPart`, the part of a flush that goes into one segment, for the batches
-    /// `range`, which `fill` has just appended. The part adds one entry to the segment's sparse
-    /// index, for its first batch. `creates` says whether the flush must create the segment's
-    /// files.
+    /// Returns the part for the batches `range`, which `fill` has just appended. It adds one entry
+    /// to the segment's sparse index, for its first batch. `creates` says whether the flush must
+    /// create the segment's files.
     pub(super) fn part(
         &mut self,
         batches: &[BatchMeta],

@@ -1,9 +1,5 @@
 //! Tests of the segment list: when a new segment begins (a *roll*), which index entries a flush
 //! writes, and where a read starts.
-//!
-//! `BatchMeta` has a batch's first offset, timestamp, message count and size. A `FlushPlan` has one
-//! *part* for each segment that a flush writes. A part's `creates` says that the segment is new,
-//! and its `index` is the entry to write, with its byte position in the index file.
 
 use super::*;
 

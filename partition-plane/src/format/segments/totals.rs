@@ -1,5 +1,5 @@
 //! Running totals over a partition's segments. Retention and metrics read them often, and would
-//! otherwise have to visit every segment. A segment covers the offsets from `start` up to `next`.
+//! otherwise have to visit every segment.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -72,7 +72,6 @@ mod tests {
                 count: 2,
                 len: 70_000 + step,
             };
-            // A plan describes an offset jump or a flush, and `apply` carries it out in memory.
             match step % 11 {
                 0 | 1 => segments.apply(segments.plan_jump(next + 9)),
                 4 | 8 => drop(segments.remove_oldest()),
@@ -80,13 +79,11 @@ mod tests {
             }
             // Drops all but the last index entry of each sealed segment from memory.
             segments.trim_indexes();
-            // `recovered` computes the totals from scratch, as a restart does.
             let anew = Segments::recovered(segments.iter().cloned().collect(), 1);
             assert!(segments.gaps().eq(anew.gaps()));
             assert_eq!(segments.max_timestamp(), anew.max_timestamp());
             for count in 0..=segments.count() {
                 let sizes = segments.iter().take(count).map(|segment| segment.size);
-                // These are the bytes that count towards a topic's size limit.
                 assert_eq!(segments.bytes_toward_limit(count), sizes.sum::<u64>());
             }
             assert!(

@@ -6,8 +6,7 @@
 //! entry  number of the file 8 | its salt 8 | synced length 8 | XXH3 8
 //! ```
 //!
-//! The numbers are sizes in bytes. The `Name` of a tail log file is its number and its *salt*, the
-//! seed of its checksums.
+//! The numbers are sizes in bytes.
 //!
 //! Zeros follow the entries, so appending an entry does not change the file's length. Each entry is
 //! valid by itself, and a reader skips one that does not verify. So a torn or damaged manifest has
@@ -60,7 +59,6 @@ pub(crate) fn decode(file: &[u8]) -> Lengths {
 
 fn decode_entry(entry: &[u8]) -> Option<(Name, u64)> {
     let rest = &mut &*entry;
-    // `take` splits the next 8 bytes off `rest`.
     let mut word = || take(rest).map(u64::from_le_bytes);
     let (number, salt, len, checksum) = (word()?, word()?, word()?, word()?);
     let is_intact = checksum == xxh3_64_with_seed(&entry[..ENTRY_BYTES - 8], SEED);

@@ -4,12 +4,9 @@
 //!
 //! The statuses are 3 `INVALID_COMMAND`, 57 `NOT_COMMITTED`, 58 `NOT_ACCEPTED`, 3021
 //! `OFFSET_NOT_FOUND`, 3024 `TOO_MANY_OFFSETS`, 4027 `INVALID_MESSAGE_CHECKSUM`, 4036
-//! `INVALID_MESSAGES_SIZE`, 4039 `INVALID_BATCH_CHECKSUM` and 4100 `INVALID_OFFSET`. `T` is a fixed
-//! timestamp.
+//! `INVALID_MESSAGES_SIZE`, 4039 `INVALID_BATCH_CHECKSUM` and 4100 `INVALID_OFFSET`.
 //!
-//! `producer_batch` builds a batch as a client sends it, and `stamped` one with a partition, base
-//! offset and base timestamp. `LogSpace` has the limits of the prepare log. `request` builds a
-//! request of client 0x77 with the given request number.
+//! `request` builds a request of client 0x77 with the given request number.
 
 use biplane_wire::ClientId;
 
@@ -154,7 +151,7 @@ fn checks_run_in_the_order_of_the_specification() {
         checked(&state, &store(1, key, 10), Some(full)),
         AdmissionCheck::Refuse(58)
     );
-    // `dedup` is the table that recognises retries. Request 1 is now in flight, and then commits.
+    // Request 1 is now in flight, and then commits.
     state.dedup.began(0x77, 1);
     assert_eq!(
         checked(&state, &store(1, key, 10), Some(full)),

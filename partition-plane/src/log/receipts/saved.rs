@@ -15,8 +15,7 @@
 //!
 //! A producer is an idempotent producer, and `packed` is its id, producer epoch and sequence
 //! number, as in Kafka. A *content* identifies a batch: `first` is that of the batch with sequence
-//! number 0, and `last` that of the newest. An op and a base offset say where a batch is stored (a
-//! `BatchLocation`).
+//! number 0, and `last` that of the newest. An op and a base offset say where a batch is stored.
 //!
 //! An appendix follows, which releases up to 0.4.0 neither write nor read. It has each producer's
 //! latest batches (`recent`, at most `BATCHES_MAX`), whose retries are still recognised. "Stored

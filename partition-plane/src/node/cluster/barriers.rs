@@ -1,10 +1,11 @@
 //! Lets frames pass only between replicas of the same incarnation of a partition.
 //!
-//! A partition's id can be reused, and a frame does not name its incarnation. So nodes send each
-//! other barriers, and the host reports for each peer the *shared* revision: the topology revision
-//! that both ends of the link have reached. A group exchanges frames with a peer only if it was
-//! created at or before that revision. The peer then neither runs the group's predecessor nor sends
-//! frames for its successor.
+//! A partition's id can be reused, and a frame does not name its incarnation. So each node sends
+//! its peers a *barrier*: a frame with the topology revision that it has reached, after which it
+//! sends no frame of a partition that was deleted by then. The host reports for each peer the
+//! *shared* revision: the topology revision that both ends of the link have reached. A group
+//! exchanges frames with a peer only if it was created at or before that revision. The peer then
+//! neither runs the group's predecessor nor sends frames for its successor.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +32,8 @@ pub(crate) struct Barriers {
 }
 
 impl Barriers {
-    /// Whether frames may pass between `peer` and a group, which is all that "admit" means here.
-    /// `spec` is `None` if this node does not know the group.
+    /// Whether frames may pass between `peer` and a group. `spec` is `None` if this node does not
+    /// know the group.
     pub(crate) fn admits(&self, peer: ReplicaId, spec: Option<&GroupSpec>) -> bool {
         let shared = self.shared.get(&peer);
         shared.is_none_or(|shared| spec.is_some_and(|spec| spec.created_revision <= *shared))
@@ -127,7 +128,6 @@ mod tests {
             is_new: true,
             options: Default::default(),
             purge_generation: 0,
-            // No deletion of old segments is requested.
             deleted_up_to: 0,
         }
     }

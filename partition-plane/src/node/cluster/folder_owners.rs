@@ -1,9 +1,9 @@
 //! Determines what the `owner` file of each partition folder must contain.
 //!
-//! That file, an `OwnerRecord`, has the revision and time of the partition's creation, and the
-//! cluster's history id. It keeps a node from opening a folder of another cluster, or of an earlier
-//! partition with the same id. The host supplies these values, and may learn the history id only
-//! after folders have opened.
+//! That file has the revision and time of the partition's creation, and the cluster's history id.
+//! It keeps a node from opening a folder of another cluster, or of an earlier partition with the
+//! same id. The host supplies these values, and may learn the history id only after folders have
+//! opened.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -40,7 +40,7 @@ impl FolderOwners {
         self.history_id = id;
     }
 
-    /// Records when a partition was created. A `Log` is the host's description of one partition.
+    /// Records when a partition was created.
     pub(crate) fn record_creation(&mut self, log: &Log) {
         if let Some(time) = log.created_at {
             (self.creations).insert(log.group, (log.created_revision, time));

@@ -16,8 +16,7 @@
 //! all, a primary in the low view would commit writes that the higher view discards.
 //!
 //! A prepare that repair brings from an older incarnation (a `RepairPrepare` frame) is refused at
-//! once: a group never prepared anything in a view below its first one. To *admit* a frame here is
-//! to let it pass to the group.
+//! once: a group never prepared anything in a view below its first one.
 
 use std::collections::BTreeMap;
 

@@ -65,6 +65,7 @@ impl Peers {
         self.older
     }
 
+    /// Whether the peer is known to run either a current or an older release.
     pub(crate) fn has_shown_release(&self, peer: ReplicaId) -> bool {
         self.current_release.union(self.older).contains(peer)
     }

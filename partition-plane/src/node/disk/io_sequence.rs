@@ -79,7 +79,6 @@ impl IoSequence {
 
     /// Submits the next step, unless one is in flight or a backoff is running.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
-        // The token is a unique number by which the completion is matched to the request.
         let request = self.steps.submit(self.queue, cx.now, || cx.token());
         cx.out.extend(request.map(Output::Disk));
     }
@@ -107,7 +106,6 @@ impl IoSequence {
             && !(self.is_removal && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");
-            // `disk_pause` is the backoff before the retry.
             self.steps.fail(cx.now, cx.limits.disk_pause());
             return Progress::Running;
         }

@@ -4,10 +4,6 @@
 //! producers, they would write many seconds of work at once and then wait just as long. So this is
 //! a token bucket. Each tick grants bytes: any number while the write backlog is short, the disk's
 //! rate when the backlog is at its target, and less beyond that.
-//!
-//! `Arrears` is the write backlog. Its `unsynced_bytes` include the `syncing_bytes`, whose sync is
-//! in flight, and its `groups` counts the groups with unsynced bytes. `synced_bytes` and
-//! `accepted_bytes` are running totals of what has left and entered the backlog.
 
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 

@@ -1,13 +1,9 @@
-//! Detects a slow, hung or failing disk by one measure: the age of the oldest acknowledged data
-//! that is not written, or not synced.
+//! The *disk rule* detects a slow, hung or failing disk by one measure: the age of the oldest
+//! acknowledged data that is not written, or not synced.
 //!
 //! When that age exceeds its bound, the node stops acknowledging from memory. So the
 //! acknowledgements that a crash can lose span at most that bound, whatever the disk does. Under
-//! overload, the producer throttle keeps the node away from the bounds: it is a token bucket that
-//! grants producers a number of bytes in each tick (`DiskGrant`).
-//!
-//! The verdict is a `DiskPace`. The disk `KeepsUp` within the bounds, and is `Behind` beyond them.
-//! After a heartbeat timeout beyond them it is `Stalled`, and the node also refuses new requests.
+//! overload, the producer throttle keeps the node away from the bounds.
 
 use biplane_vsr::Timers;
 use biplane_vsr::constants::{TICK_MICROS, ticks_from_millis};
@@ -21,8 +17,8 @@ use crate::config::options::RecoveryOptions;
 /// during every flush.
 const WRITE_TICKS_MIN: u64 = ticks_from_millis(50);
 
-/// The least number of syncs in a group's sync round: its segment, the file `checkpoints`, which
-/// records its checkpoint, and `segments.end` of the segment manifest.
+/// The least number of syncs in a group's sync round: its segment, `checkpoints` and
+/// `segments.end`.
 const ROUND_SYNCS: u64 = 3;
 /// The number of groups that may wait for a sync round on any disk. The measured rate of a lightly
 /// loaded disk is too low, and must not slow down a node with few partitions.

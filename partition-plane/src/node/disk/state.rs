@@ -26,8 +26,7 @@ pub(crate) struct DiskState {
     pub(crate) pace: DiskPace,
     /// This plane's part of the node's write backlog.
     pub(crate) backlog: PlaneBacklog,
-    /// The host's allowance for this tick: the `bytes` that producers may add to the backlog, and
-    /// the size of the backlog from which groups sync at once (`sync_from`).
+    /// The host's grant for this tick.
     grant: DiskGrant,
     /// The total bytes that had entered the backlog (`accepted_bytes`) when the current grant
     /// arrived.

@@ -3,10 +3,6 @@
 //!
 //! A node has thousands of groups, and one event, such as a peer's restart, can make all of them
 //! want the same work.
-//!
-//! A *split* rewrites a segment as several, to remove a gap run from it. A *compaction* frees the
-//! space of the prepares that a log no longer needs. A *repair session* is one group's fetch of
-//! missing prepares from a peer.
 
 use biplane_repair as repair;
 use biplane_state_transfer::PullBudget;

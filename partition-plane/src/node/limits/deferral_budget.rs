@@ -59,9 +59,7 @@ pub(crate) struct DeferralBudget {
 }
 
 impl DeferralBudget {
-    /// Returns the budget of one of a node's `planes` (shards). `RecoveryOptions` also configures
-    /// deferrals: `holders_max` is the node's limit on deferring groups, and `hold_ticks` is the
-    /// longest deferral.
+    /// Returns the budget of one of a node's `planes` (shards).
     pub(in crate::node) fn new(options: &RecoveryOptions, planes: usize) -> Self {
         let count_max = (options.holders_max / planes).max(1);
         Self {

@@ -69,7 +69,6 @@ impl ElectionLimit {
     }
 
     /// Returns whether a group may begin an election or a probe now, and queues the group if not.
-    /// `begins` says which of the two it is: `Begins::Question` is a probe.
     pub(crate) fn admit(
         &mut self,
         group: GroupId,

@@ -31,9 +31,9 @@ impl RequestKey {
     }
 }
 
-/// The content hashes (`ContentDigest`) of the latest requests: their fingerprints without the
-/// login. A hash is `None` if the prepare carried none and this node has not computed it, for
-/// example because the messages are encrypted.
+/// The content hashes of the latest requests: their fingerprints without the login. A hash is
+/// `None` if the prepare carried none and this node has not computed it, for example because the
+/// messages are encrypted.
 #[derive(Debug, Default)]
 pub(crate) struct Fingerprints {
     latest: VecDeque<(RequestKey, Option<ContentDigest>)>,

@@ -6,7 +6,6 @@
 //! *writer*, writes the row files, and the others, its *followers*, send it their changes.
 //!
 //! A `revision` here is the one that created a partition, and so identifies its incarnation.
-//! `Recovered` is what the start has found in a partition's folder.
 
 use biplane_journal::DiskView;
 use biplane_wire::GroupId;
@@ -40,8 +39,7 @@ impl SharedFiles {
         }
     }
 
-    /// Reads all the files through `disk`, a read-only access that blocks. `identity` names this
-    /// node's cluster and replica, so that a row file of another node is refused.
+    /// Reads all the files, and refuses a row file of another node. Blocks on the disk.
     pub(crate) fn read(identity: NodeIdentity, disk: &dyn DiskView) -> Self {
         Self {
             dormant: SharedFile::read(identity, disk),

@@ -136,7 +136,7 @@ impl<R: Row> SharedFile<R> {
         }
     }
 
-    /// Reads the file through `disk`, a read-only access that blocks.
+    /// Reads the file. Blocks on the disk.
     pub(crate) fn read(identity: NodeIdentity, disk: &dyn DiskView) -> Self {
         let mut file = Self::new(identity);
         let read = match read_file(disk, &path(R::NAME), BYTES_MAX) {
@@ -289,13 +289,11 @@ impl<R: Row> SharedFile<R> {
         }
         if let Err(error) = &done.result {
             tracing::warn!(%error, file = R::NAME, "a write failed, will retry");
-            // `disk_pause` is the backoff before the retry.
             self.steps.fail(now, limits.disk_pause());
             return Vec::new();
         }
         self.steps.succeed();
         if self.steps.is_done() {
-            // The writer remembers these changes, to tell the other planes that they are durable.
             self.role.on_written(&self.writing);
             std::mem::take(&mut self.writing)
         } else {

@@ -4,9 +4,6 @@
 //! sync. `partitions.known`, the *registry*, lists the partitions that have run here, so that a
 //! restart notices a lost folder.
 //!
-//! A row's `revision` is the one that created the partition, and so identifies its incarnation. A
-//! partition that *stays closed* runs no replica on this node.
-//!
 //! The *page cache id* identifies the operating system's page cache. It stays the same between two
 //! starts only if no unsynced write can have been lost, and 0 means unknown.
 //!

@@ -15,15 +15,6 @@
 //!
 //! A record is *covered* once the partition's own files have synced its op, or no longer need it.
 //! The writer keeps a record until then, and reports it as write backlog until it is synced.
-//!
-//! A *batch* here is not one of messages: a `TailBatch` has one plane's requests to the writer
-//! during one tick. The writer's `Status` says whether the log accepts records (`Intake`), and how
-//! far each plane's records are synced. `TailContext` has the parts of the plane's context that the
-//! log borrows for a call.
-//!
-//! `inherited` keeps the records that earlier processes have left, `manifest` lists the log's files
-//! and their synced lengths, and `relay` defines the messages between the planes (`Relayed`). A
-//! `Loss` is a report that acknowledged messages are or may be lost.
 
 mod file;
 mod inherited;
@@ -119,9 +110,8 @@ impl TailLog {
             .recovered_records
             .get((spec.group, spec.created_revision));
         if records.is_empty() {
-            // `uses_tail_log` says that the tail log may have later ops than the folder. A graceful
-            // shutdown clears it in all folders of its node, and this node has had one
-            // (`stopped_cleanly`), so this folder must be a copy.
+            // A graceful shutdown clears `uses_tail_log` in all folders of its node, and this node
+            // has had one, so this folder must be a copy.
             if let Some(checkpoint) = found.checkpoint.as_ref().filter(|it| it.uses_tail_log)
                 && options.stopped_cleanly
             {
@@ -164,8 +154,7 @@ impl TailLog {
         }
     }
 
-    /// Returns whether the log accepts records, has failed, or is closed because it is full or too
-    /// few partitions would share it.
+    /// Returns whether the log accepts records.
     pub(crate) fn intake(&self) -> Intake {
         self.status.intake
     }

@@ -40,7 +40,6 @@ fn run_disk(plane: &mut PartitionPlane, disk: &mut MemoryDisk, out: &mut Outputs
 #[expect(deprecated, reason = "released programs call these")]
 fn deprecated_wrappers_keep_their_effects() {
     let [first, second] = [0, 1].map(|id| GroupId::partition(0, 0, id).unwrap());
-    // A `Log` is the public description of a partition. `true` says that it is new.
     let spec = |group| Log::new(group, 1, TopicOptions::default()).into_spec(true);
     let disk = &mut MemoryDisk::new();
     let out = &mut Vec::new();
@@ -65,8 +64,6 @@ fn deprecated_wrappers_keep_their_effects() {
     // Partitions created up to this revision may have run here before a loss of data.
     plane.set_refilled_revision(9);
     assert_eq!(plane.loss_detector.may_have_run_through, 9);
-    // "Logs retention" means that retention uses drop markers, and "logs jumps" that all replicas
-    // understand offset jumps. "Prompt" retention seals segments before they are full.
     plane.set_logs_retention(true);
     for is_on in [true, false] {
         plane.set_prompt_retention(first, is_on);
@@ -84,10 +81,8 @@ fn deprecated_wrappers_keep_their_effects() {
         plane.set_lacks_inodes(is_on);
         assert_eq!(plane.cx.disk.lacks_inodes, is_on);
     }
-    // The pace says whether the disk keeps up with the writes.
     plane.set_disk_pace(DiskPace::Stalled);
     assert_eq!(plane.cx.disk.pace, DiskPace::Stalled);
-    // The time by which messages expire.
     plane.set_retention_clock(5);
     assert_eq!(plane.cx.retention.clock_or(0), 5);
     // The host's next read index round is 3, and round 2 has completed. The result says whether the
@@ -97,26 +92,19 @@ fn deprecated_wrappers_keep_their_effects() {
     assert!(plane.set_read_index(3, 2));
 
     let peers = plane.identity().peers();
-    // These peers are disconnected, but may have a link to another node.
     plane.set_linked_elsewhere(peers);
     assert_eq!(plane.cx.peers.linked_elsewhere, peers);
-    // These peers send coalesced heartbeats.
     plane.set_vouching(peers, 0);
     assert_eq!(plane.cx.peers.coalescing_heartbeats, peers);
     let mut delays = Delays::default();
-    // The ticks that a prepare and its acknowledgement may spend in queues and on links.
     delays.live = 7;
-    // The delays that the host has measured on the links.
     plane.heed_delays(&delays);
     assert_eq!(plane.cx.peers.delays, delays);
-    // The most prepares in flight of each group.
     plane.limit_pipelines(4);
     assert_eq!(plane.cx.peers.pipeline_depth_max, 4);
 
-    // A `Lead` says which node should lead this node's groups, and `Leave(None)` hands them all to
-    // any peer. The handovers and the scrub show their private fields only through `Debug`.
+    // The handovers and the scrub show their private fields only through `Debug`.
     plane.set_lead(Lead::Leave(None));
-    // These peers may lead the partitions of spread topics.
     plane.set_spread_hosts(peers);
     // Six other planes of the node share the rate of the scrub.
     plane.share_scrub(6);

@@ -1,9 +1,6 @@
 //! Tests that the I/O sequence which removes a partition's folder copes with a missing folder and
-//! with a full disk. An I/O sequence runs disk operations in order, and retries each until it
-//! succeeds. A removal normally renames the folder first, so that a crash leaves no part of it
-//! under the partition's name.
-//!
-//! `partition(3)` builds one of three replicas, and `complete` answers its disk requests.
+//! with a full disk. A removal normally renames the folder first, so that a crash leaves no part of
+//! it under the partition's name.
 
 use biplane_journal::DiskErrorKind;
 

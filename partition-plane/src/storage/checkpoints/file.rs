@@ -6,9 +6,6 @@
 //! uses a background queue, where it also writes the replacement of a long file under a temporary
 //! name (the *draft*). Flushes pause only while the draft receives the newest entries and is
 //! renamed, which needs no sync.
-//!
-//! A *token* here identifies a disk request. `queues.files()` is the disk queue in which flushes
-//! run. The `Condition` below is that of the file, not of a node.
 
 use std::collections::VecDeque;
 
@@ -117,7 +114,6 @@ impl File {
         let offset = self.len;
         self.len += entry.len() as u64;
         self.is_unsynced = true;
-        // The last argument of `paths::write` says whether the write is synced.
         let write = paths::write(part.paths.checkpoints(), offset, vec![entry], false);
         let token = cx.submit(part.queues.files(), write);
         self.requests.push(token);

@@ -111,7 +111,7 @@ impl Job {
 
     fn sync_end(&mut self, sequence: u64, part: &Partition, cx: &mut Context) {
         // The directory entry of the first remaining segment must be durable before the others are
-        // deleted. `dir_synced_for` is the segment that was active when the folder was last synced.
+        // deleted.
         if self.slots.contains(&true) && part.manifest.dir_synced_for < Some(part.segments.start())
         {
             cx.submit(part.queues.removal(), part.paths.sync_dir());

@@ -3,9 +3,6 @@
 //!
 //! Only whole segments are due, and only from the start of the partition. This file changes
 //! nothing: the parent module checks consumer offsets and carries out the removal.
-//!
-//! *Unwritten* batches are committed, and still wait in memory for their flush. A segment's `next`
-//! is the offset after its last message. A batch `begins_segment` if it follows a roll marker.
 
 use crate::config::limits::{Limits, TopicOptions};
 use crate::format::segments::{Segment, Segments};
@@ -43,10 +40,8 @@ pub(crate) struct RetentionPass {
 impl RetentionPass {
     pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
         let options = &part.spec.options;
-        // A group that *rolls early* also rolls by age and by the topic's size limit, before a
-        // segment is full. So even its active segment may expire.
+        // If the group rolls early, even its active segment may expire.
         let rolls_early = cx.rolls_early(part.id());
-        // This is the time on which the nodes agree if that is known, or else this node's clock.
         let now_micros = cx.retention.clock_or(cx.wall_micros);
         let young_from = cx.retention.elapsed_micros().and_then(|elapsed_micros| {
             let now = Moment {

@@ -5,11 +5,6 @@
 //! The *head* is the part before the run, and stays in the old file. The *tail* is the part after
 //! it, and is verified and copied to a temporary ("staged") file. The parent module decides when
 //! each step runs.
-//!
-//! To *shed* gap batches is to remove them in this way. `manifest.synced` is the last synced
-//! segment, up to its synced end, and `manifest.needs_rewrite` says that a sync has failed.
-//! `summary` copies a segment with only its last index entry. A segment's `next` is the offset
-//! after its last message, and its `log` is its file of batches.
 
 use biplane_journal::{Chunk, DiskOp, DiskPath};
 
@@ -21,6 +16,7 @@ use crate::format::removal::{self, RemovalReason};
 use crate::format::segments::{INDEX_ENTRY_BYTES, Segment};
 use crate::log::partition::Partition;
 
+/// One split in progress: the segment, its run of gap batches, and the copy of its tail.
 pub(super) struct Split {
     /// The start offset of the segment.
     start: u64,
@@ -100,7 +96,7 @@ impl Split {
 
     pub(super) fn is_possible(&self, part: &Partition) -> bool {
         // A roll directly after the gap batches may have created the segment that the tail would
-        // become. `faults.affects` says that the segment is damaged or suspect.
+        // become.
         let tail_exists = self.has_tail && part.segments.get(self.tail.start).is_some();
         self.epoch == part.manifest.epoch
             && part.segments.get(self.start).is_some()
@@ -170,7 +166,6 @@ impl Split {
             if gap::is_gap(bytes) {
                 gap_runs::push(&mut self.tail_runs, self.tail.size, &header);
             }
-            // `meta` has the batch's base offset, timestamp, message count and length.
             self.tail.append(&header.meta());
             self.tail_sum = self.tail_sum.wrapping_add(header.checksum);
         }
@@ -226,7 +221,7 @@ impl Split {
     /// segment to its head.
     pub(super) fn apply(&self, part: &mut Partition) -> Vec<DiskOp> {
         let segments = &mut part.segments;
-        // No other writer may change the segments during this stage: the files are "held".
+        // No other writer may change the segments during this stage.
         let old = segments
             .get(self.start)
             .expect("the files are held")
@@ -277,8 +272,6 @@ impl Split {
         // Empty the index first: an empty log with a non-empty index would count as damage.
         vec![
             removal::trim(index, 0),
-            // `RemovalReason::Shed` records that the truncated bytes are gap batches, or were
-            // copied.
             RemovalReason::Shed.truncate(log, self.gap_run.bytes.start),
         ]
     }

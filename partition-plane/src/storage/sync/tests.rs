@@ -1,9 +1,4 @@
-//! Unit test of the sync rounds. `partition(3)` builds an empty partition of three replicas, and
-//! `complete` answers its pending disk requests, here with an error.
-//!
-//! `Syncer` runs the rounds. `Checkpoints` maintains the file that says which op the segments are
-//! the result of. `Unsynced` describes data that is written and not synced; at `ROUND_BYTES` of it,
-//! a round is due at once.
+//! Unit test of the sync rounds.
 
 use biplane_journal::{DiskVerb, SuperblockFile};
 use biplane_wire::Op;

@@ -5,8 +5,7 @@
 //! file drops them. A compaction frees memory, shrinks the file, or removes messages that retention
 //! or a purge has already removed from the segments.
 //!
-//! `Wal` is the prepare log, and its *live* records are those that are not dead. `committed_next`
-//! is the offset after the last committed message.
+//! A *live* record is one that is not dead.
 
 use biplane_journal::Wal;
 use biplane_vsr::constants::ticks_from_secs;
@@ -44,7 +43,6 @@ impl CheckpointTarget {
     /// Returns the newest op whose messages are written.
     pub(super) fn newest(part: &Partition) -> Option<Self> {
         let resident = &part.state.resident;
-        // `flushed_resident_count` counts the ops in memory whose messages are in the segments.
         let (op, offset) = match part.flushed_resident_count().checked_sub(1) {
             Some(newest) => (resident[newest].op, resident[newest].base_offset),
             // The newest written op was evicted from memory.
@@ -131,7 +129,6 @@ impl Compaction {
         let has_removed = applied > self.oldest.op
             && (self.oldest.epoch != Some(part.manifest.epoch)
                 || self.oldest.offset < part.segments.start());
-        // `wal_bytes_max` is the capacity of the log.
         let idle_bytes = IDLE_BYTES.min(cx.limits.wal_bytes_max / 4);
         if !has_removed && (wal.file_len() < idle_bytes || applied <= self.shrunk_at) {
             return None;
@@ -218,8 +215,8 @@ fn record_memory(wal: &Wal, below: Op) -> u64 {
 /// drop marker of an unfinished removal to stay in the log.
 fn is_possible(part: &Partition, cx: &Context) -> bool {
     !cx.disk.is_full
-        // The replica awaits no state transfer, has applied the ops up to its last purge or install
-        // (`no_effect_through`), and has removed the segments that its drop markers name.
+        // The replica awaits no state transfer, has applied the ops up to its last purge or
+        // install, and has removed the segments that its drop markers name.
         && !part.needs_state_transfer()
         && part.replica.commit_min() >= part.state.no_effect_through
         && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0

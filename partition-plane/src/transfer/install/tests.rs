@@ -1,14 +1,5 @@
 //! Runs an install step by step, and checks the order of its disk requests. The replica has one
 //! message, and the peer's state has none, but a later next offset.
-//!
-//! `partition(3)` returns an empty partition with three replicas. `complete` answers the disk
-//! requests in the outputs, with success or with the given error. `check_partition` validates an
-//! offer against the local state, and returns the plan of the install. A consumer's offset file is
-//! named by its id.
-//!
-//! `Storage` has the state machines that write the partition's folder. The verb `Replace` rewrites
-//! a whole file atomically. `CHECKPOINTS_FILE` records the checkpoint of a partition that has no
-//! prepare log.
 
 use biplane_journal::{DiskErrorKind, DiskVerb, SuperblockFile};
 use biplane_state_transfer::{Offer, PartitionInstallFacts, StoredOffset};
@@ -46,7 +37,6 @@ impl Fixture {
             len: 400,
         };
         part.segments.apply(part.segments.plan(vec![batch]));
-        // This is the offset after the last committed message.
         part.state.committed_next = 1;
         part.state.log_storage = if persisted {
             LogStorage::PrepareLog

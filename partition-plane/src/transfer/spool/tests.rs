@@ -7,7 +7,6 @@ use crate::transfer::pull::Transfer;
 
 #[test]
 fn an_own_segment_is_kept_only_with_its_checksum_and_without_damage() {
-    // This builds an empty partition of three replicas.
     let (mut part, cx) = partition(3);
     let mut puller = Transfer::new(&part, &cx).puller().clone();
     part.segments.get_mut(0).unwrap().extend_to(400, 1);
@@ -28,8 +27,6 @@ fn an_own_segment_is_kept_only_with_its_checksum_and_without_damage() {
             .set(&part.segments.active().clone(), checksum);
         part.faults.suspects.extend(is_suspect.then_some(0));
         let mut spool = Spool::default();
-        // The spool tells the puller which digests it has, and keeps them in `known_digests`.
-        // `bytes_present` returns how many leading bytes of an offered segment are already here.
         spool.announce_digests(&mut puller, &part);
         assert_eq!(spool.known_digests.len(), usize::from(is_kept));
         assert_eq!(spool.bytes_present(&summed, &part) > 0, is_kept);

@@ -5,9 +5,7 @@
 //! `docs/protocol/storage.md` has the layout.
 //!
 //! A *batch* here is a list of changes that are written together, and has no messages. An *entry*
-//! is one encoded change. A `Change` stores or removes the row of one partition, which it names by
-//! its group and the revision that created it. `NodeIdentity` is the cluster id, the replica id and
-//! the number of replicas.
+//! is one encoded change.
 
 use std::collections::BTreeMap;
 

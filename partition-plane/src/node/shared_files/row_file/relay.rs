@@ -1,12 +1,7 @@
-//! Lets the partition planes of a node, one for each shard, share one row file: a file with one
-//! small row for each partition.
+//! Lets the partition planes of a node, one for each shard, share one row file.
 //!
 //! One plane writes the file for all. The host relays the other planes' changes to it, and relays
 //! the durable changes back.
-//!
-//! A `SharedFile` is one plane's copy of the rows, and a `Change` sets or removes one row. A change
-//! is in `requested` during the call of the plane that made it, and then in `waiting` until it is
-//! written or relayed.
 
 use biplane_wire::GroupId;
 

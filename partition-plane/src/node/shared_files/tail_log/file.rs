@@ -3,12 +3,7 @@
 //!
 //! No byte of a file is overwritten in place, so a torn write cannot damage earlier records. Each
 //! write is one *batch* of records, and names the length that was synced before it, by which a
-//! restart distinguishes damage from a torn write. The *manifest* is a separate file that lists the
-//! log's files with their synced lengths.
-//!
-//! A `Record` is one deferred op of an `Incarnation`, which is a partition with the revision that
-//! created it. The record is *live* until it is covered. A file is *pinned* while the log's writer
-//! forbids its removal and its rewrite.
+//! restart distinguishes damage from a torn write.
 
 use std::collections::BTreeMap;
 
@@ -49,8 +44,7 @@ pub(crate) struct TailContext<'a> {
     pub(crate) is_disk_full: bool,
     /// Whether the feature level allows the manifest.
     pub(crate) lists_required_files: bool,
-    /// The plane's counter of tokens, the numbers by which disk completions are matched to their
-    /// requests.
+    /// The plane's counter of disk tokens.
     pub(crate) tokens: &'a mut u64,
     pub(crate) out: &'a mut Outputs,
 }
@@ -65,8 +59,7 @@ impl TailContext<'_> {
     }
 }
 
-/// The stage of a file's life cycle, which is unrelated to a node's condition. Only an open file
-/// accepts records.
+/// The stage of a file's life cycle. Only an open file accepts records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Open,
@@ -118,7 +111,7 @@ pub(super) struct File {
     is_rewrite_due: bool,
     /// The tick at which the file was created, rewritten or first seen.
     since: Option<u64>,
-    /// The records that are not covered. They share their prepares with the groups.
+    /// The *live* records: those that are not covered. They share their prepares with the groups.
     live: BTreeMap<Incarnation, Vec<Record>>,
     live_bytes: u64,
     /// The size of all records in the file, including the covered ones.
@@ -279,8 +272,7 @@ impl File {
         own.push(record);
     }
 
-    /// Marks a partition's records up to `serial` as covered. The serial number rises with each
-    /// record of a partition, even where op numbers repeat.
+    /// Marks a partition's records up to `serial` as covered.
     pub(super) fn cover(&mut self, incarnation: Incarnation, serial: u64) {
         let Some(own) = self.live.get_mut(&incarnation) else {
             return;
@@ -383,7 +375,6 @@ impl File {
         };
         let token = cx.submit(
             MAINTENANCE,
-            // A `RemovalReason` builds the disk operation, and logs why data is removed.
             RemovalReason::Covered.replace(self.path.clone(), content),
         );
         self.task = Some((token, task));
@@ -449,7 +440,6 @@ impl File {
             self.condition = Condition::SyncFailed;
         }
         if !is_sync {
-            // `disk_pause` is the backoff before the retry.
             self.backoff.fail(cx.now, cx.limits.disk_pause());
         }
     }

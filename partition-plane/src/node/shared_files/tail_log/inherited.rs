@@ -2,10 +2,6 @@
 //!
 //! The log is read once at the start, but partitions open one by one. So each partition's records
 //! wait here until it opens and replays them, or turns out to be deleted.
-//!
-//! `Found` is the tail log as the start has read it, and a `Name` is the name of one of its files.
-//! A `Record` is one deferred op, with a *serial number* that rises with each record of its
-//! partition. An `Incarnation` is a group id with the revision that created the partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -112,7 +108,7 @@ impl RecoveredRecords {
     }
 
     /// Returns the disk operation that copies a group's records into its folder, before that folder
-    /// is quarantined. `paths` has the paths in that folder.
+    /// is quarantined.
     pub(crate) fn copy_to_folder(&self, group: GroupId, paths: &Paths) -> Option<DiskOp> {
         let own = self.records.range((group, 0)..=(group, u64::MAX));
         let records = own.flat_map(|(_, records)| records);

@@ -4,10 +4,6 @@
 //! The manifest may lag the log, but must never be ahead of it, or a crash would appear as damage.
 //! So an entry is written after the sync that it reports, and a file is removed or rewritten only
 //! after its entries are durably gone.
-//!
-//! `Lengths` maps each file's name to its synced length. `MAINTENANCE` is the disk queue for the
-//! tail log's background work. `TailContext` is the part of the plane's `Context` that the tail log
-//! borrows for one call, and `discard` removes a file that contains no messages.
 
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 

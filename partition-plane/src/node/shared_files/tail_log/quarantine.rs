@@ -2,10 +2,6 @@
 //!
 //! They may be the only copy of lost messages, so their original files stay until the copy is
 //! durable.
-//!
-//! `TailContext` has the time, the limits and the outputs of the tail log, and `MAINTENANCE` is one
-//! of its disk queues. A `Record` is one deferred op, and a `Name` is the name of a tail log file.
-//! A token is the number by which a disk completion is matched to its request.
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskPath};
@@ -57,7 +53,6 @@ impl Quarantine {
             return;
         };
         if let Err(error) = &done.result {
-            // `disk_pause` is the backoff before the retry.
             self.backoff.fail(cx.now, cx.limits.disk_pause());
             if self.backoff.failures().is_power_of_two() {
                 tracing::warn!(%error, "cannot quarantine records of the tail log; will retry");

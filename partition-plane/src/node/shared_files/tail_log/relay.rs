@@ -3,9 +3,6 @@
 //!
 //! Planes may run on different threads, so they share no state. The host relays these values
 //! between them.
-//!
-//! A `Record` is one deferred op. An `Incarnation` is a partition with the revision that created
-//! it.
 
 use std::collections::BTreeMap;
 

@@ -3,15 +3,7 @@
 //!
 //! It appends the records of all planes to the newest file, and decides when files are synced,
 //! sealed and rewritten. It also tells the planes whether the log accepts records, and which of
-//! their records are synced. The *manifest* lists the files with their synced lengths, so that a
-//! restart notices a missing one.
-//!
-//! - A file is *open* while records are appended to it, and *sealed* afterwards.
-//! - A *batch* is one plane's records and requests of one tick.
-//! - A *record* is one deferred op, and is *live* until it is covered. Its *serial number* rises
-//!   with each record of its plane.
-//! - A *quiet* partition is one with small writes, which gains from sharing the log's syncs.
-//! - A *pinned* file may be neither removed nor rewritten.
+//! their records are synced.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -34,8 +26,7 @@ const FILE_BYTES_SHARE: u64 = 16;
 const FILE_TICKS_SHARE: u64 = 4;
 
 /// Returns the size of the log from which a file is rewritten once half of its bytes are covered.
-/// At twice this size the log is full. `holders_max` is the node's limit on the number of
-/// partitions that defer flushes.
+/// At twice this size the log is full.
 fn usual_bytes(options: &RecoveryOptions) -> u64 {
     (options.holders_max * MEAN_DEFERRED_BYTES_MAX) as u64
 }
@@ -153,7 +144,6 @@ impl Writer {
         self.number = self.number.wrapping_add(1);
         Name {
             number: self.number,
-            // The salt is a pseudo-random part of the file's name, and seeds its checksums.
             salt: xxh3_64_with_seed(&self.number.to_le_bytes(), seed),
         }
     }
@@ -164,13 +154,11 @@ impl Writer {
         // finish.
         let is_late =
             |unsynced: &UnsyncedBatch| cx.now >= unsynced.applied_at + options.sync_delay_ticks / 4;
-        // The node is closed to writes while it stops or is frozen.
         let is_sync_due =
             self.wants_sync || cx.is_closed_to_writes || self.unsynced.front().is_some_and(is_late);
         self.quarantine.tick(cx);
         self.pin_earlier_files();
         for (name, file) in &mut self.files {
-            // `hold_ticks` is the longest time that a flush may be deferred.
             if file.bytes() >= usual_bytes(options) / FILE_BYTES_SHARE
                 || file.age(cx.now) >= options.hold_ticks / FILE_TICKS_SHARE
             {
@@ -210,8 +198,8 @@ impl Writer {
         let entry = |(name, file): (&Name, &File)| {
             // The length that the file is sure to have after a crash, if it is sure to exist.
             let mut len = file.guaranteed_len();
-            // `lists_required_files` says whether the feature level allows the manifest. If not, an
-            // existing one stays correct but gets no new entries.
+            // If the feature level does not allow the manifest, an existing one stays correct but
+            // gets no new entries.
             if !cx.lists_required_files {
                 len = len.min(self.manifest.listed(*name));
             }
@@ -296,8 +284,8 @@ impl Writer {
         file.is_none_or(|file| has_records(file, unsynced.records))
     }
 
-    /// Returns whether the log accepts records. That needs a minimum number of quiet partitions
-    /// (`tail_crowd`), which then share its syncs.
+    /// Returns whether the log accepts records. That needs a minimum number of quiet partitions,
+    /// which then share its syncs.
     fn intake(&self, cx: &TailContext<'_>) -> Intake {
         let has_enough_partitions = self
             .quiet_partitions
