@@ -1,4 +1,5 @@
-//! What a catch-up, a refill and the scrub read: it follows the work, and not what a node holds.
+//! Tests that the reads of a catch-up, a refill and the scrub grow with their work, and not with
+//! the amount of data that a node stores.
 
 use biplane_journal::{
     Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, Fate, MemoryDisk, QueueId,

@@ -1,4 +1,5 @@
-//! Wrong clocks delete no message early: one of a bare majority, or clocks that are corrected.
+//! Tests that wrong clocks delete no message early, whether one clock of a bare majority is wrong
+//! or clocks are corrected later.
 
 use biplane_journal::MemoryDisk;
 use biplane_partition_plane::{Limits, TopicOptions};

@@ -1,4 +1,5 @@
-//! Failures that a host survives by following the crate's first page, without a metadata plane.
+//! Tests the failures that a host without a metadata plane survives by following the crate's front
+//! page.
 
 use biplane_journal::{DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::{

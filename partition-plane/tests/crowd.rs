@@ -1,6 +1,6 @@
-//! Thousands of groups that must elect at the same time, on nodes that can carry out only so much
-//! in a tick: all elections end, in the first view after the one that was lost, and votes are
-//! hardly ever said twice.
+//! Tests thousands of groups that must elect at once, on nodes that can do only limited work in a
+//! tick. All elections must end in the view after the lost one, and few `DoViewChange` messages may
+//! be resent.
 
 use std::collections::{BTreeMap, VecDeque};
 

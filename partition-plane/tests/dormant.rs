@@ -1,5 +1,5 @@
-//! Partitions that nobody has written to: what they leave on the disk, that their promises
-//! outlive crashes, and that they get files when they need them.
+//! Tests partitions that were never written to: what they leave on the disk, that their views
+//! survive crashes, and that they get files when they need them.
 
 use biplane_journal::{Disk, DiskPath, DiskView, MemoryDisk};
 use biplane_partition_plane::{

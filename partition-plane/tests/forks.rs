@@ -1,4 +1,5 @@
-//! Two nodes go back to copies of one moment and go on without the third, which has more.
+//! Tests divergence: two nodes restart from old copies of the same moment, and continue without the
+//! third, which has more data.
 
 use biplane_journal::{DiskPath, DiskView as _, MemoryDisk};
 use biplane_partition_plane::{DurabilityPolicy, Input, Limits, LossCause, TopicOptions};

@@ -1,6 +1,6 @@
-//! Gap batches on a node that an older build has refilled: they count for nothing, the node splits
-//! segments to remove them, and segment repair works although they have moved the segments'
-//! borders.
+//! Tests gap batches on a node that an older build has refilled. They must not count as messages,
+//! the node splits segments to remove them, and segment repair works although they have moved the
+//! segments' boundaries.
 
 use std::ops::Range;
 

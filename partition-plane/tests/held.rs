@@ -1,4 +1,5 @@
-//! Deferred ops, which only the prepare log has: how long their files wait, and what ends the wait.
+//! Tests deferred ops that only the prepare log has: how long their flush waits, and what ends the
+//! wait.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, Fate, Fault, MemoryDisk};
 use biplane_partition_plane::{

@@ -1,4 +1,4 @@
-//! A power cut takes the index entries that were not synced.
+//! Tests a power cut that loses unsynced index entries.
 
 use biplane_journal::DiskPath;
 use biplane_partition_plane::segments::{IndexEntry, index_name};

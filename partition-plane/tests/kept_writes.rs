@@ -1,4 +1,5 @@
-//! Writes of the redo files that wait for a missing folder: a start has them, or names their file.
+//! Tests kept writes, which wait for a missing partition folder: a start either has them, or
+//! reports their file as lost.
 
 use biplane_journal::{Chunk, Disk as _, DiskOp, DiskPath, DiskRequest, DiskView as _};
 use biplane_journal::{GroupCommit, GroupCommitConfig, MemoryDisk, QueueId, Replay};

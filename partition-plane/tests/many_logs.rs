@@ -1,4 +1,4 @@
-//! Small sends that are spread over many partitions: what they write, and what a crash takes.
+//! Tests small sends that are spread over many partitions: what they write, and what a crash loses.
 
 use biplane_partition_plane::{
     CHECKPOINTS_FILE, Coordination, DiskPace, DiskRule, GroupSpec, Limits, RecoveryOptions,

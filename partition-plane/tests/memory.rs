@@ -1,5 +1,5 @@
-//! What a partition gives back: the memory and the file of its prepare log, its last batch, and
-//! reserved disk space.
+//! Tests that a partition frees its resources: the memory and the file of its prepare log, its last
+//! batch, and preallocated disk space.
 
 use biplane_journal::DiskPath;
 use biplane_partition_plane::{DurabilityPolicy, Kept, Limits, Log, MemoryUse, TopicOptions};

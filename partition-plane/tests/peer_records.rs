@@ -1,4 +1,5 @@
-//! The bookkeeping that a lone plane and a coordinating host share.
+//! Tests the records of peers, which are kept by a plane that is alone on its node or by a
+//! coordinating host.
 
 use biplane_partition_plane::PeerRecord;
 use biplane_vsr::ReplicaSet;

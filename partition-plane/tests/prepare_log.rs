@@ -1,5 +1,5 @@
-//! The prepare log of a persisted topic is bounded: what is in synced files leaves it, whatever
-//! the load is made of, and a replica whose log is full goes on when it has capacity again.
+//! Tests that the prepare log of a persisted topic is bounded. Under any kind of load it drops the
+//! ops that are in synced files, and a replica whose log was full continues once it has capacity.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
 use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};

@@ -1,5 +1,6 @@
-//! No gap, no reuse, no acknowledged message lost: random sends, crashes, restarts, cut links
-//! and lost frames, checked after healing. `SEED=n scripts/test-thorough property::` replays one.
+//! Tests that random sends, crashes, restarts, cut links and lost frames cause no gap, no reused
+//! offset and no loss of an acknowledged message. The checks run after the faults have ended.
+//! `SEED=n scripts/test-thorough property::` replays one run.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A purge is one point in the log: replicas that learn of it late, that were away, or that are
-//! interrupted in it end with the same messages, and none that was confirmed after it is lost.
+//! Tests that a purge takes effect at one op. Replicas that learn of it late, were down, or are
+//! interrupted in it must end with the same messages, and lose none that was confirmed after it.
 
 use biplane_journal::{Disk as _, DiskPath, DiskView as _};
 use biplane_partition_plane::{

@@ -1,4 +1,5 @@
-//! A reply says what was stored, no more and no less: also one to a retry, and a refusal.
+//! Tests that each reply states exactly what was stored, including refusals and the replies to
+//! retries.
 
 use biplane_partition_plane::{ConsumerKey, Input, Limits, PollQuery, Strategy, TopicOptions};
 use biplane_wire::FrameBuffer;

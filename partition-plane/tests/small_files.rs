@@ -1,5 +1,5 @@
-//! A damaged or missing file of a partition's folder costs nothing, or is reported. A crash alone
-//! is never reported as damage.
+//! Tests that a damaged or missing file in a partition's folder either loses no data or is
+//! reported. A crash alone is never reported as damage.
 
 mod cases;
 

@@ -1,5 +1,5 @@
-//! A replica that is behind the others: what it takes in while it catches up, and what its old
-//! files count for.
+//! Tests a replica that lags behind the others: what it accepts while it catches up, and how its
+//! old files are treated.
 
 use std::ops::Range;
 

@@ -1,4 +1,5 @@
-//! Ops that only the tail log has: who uses the log, what survives with it, and when its files go.
+//! Tests ops that only the tail log has: which partitions use the log, what survives a crash with
+//! it, and when its files are removed.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fate, Fault};
 use biplane_partition_plane::offline::StoppedNode;

@@ -1,5 +1,5 @@
-//! The segments behind a torn write leave their quarantine once the replica has their messages
-//! again. Nothing else does.
+//! Tests that the segments after a torn write are removed from quarantine once the replica has
+//! their messages again, and that no other quarantined data is.
 
 use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskVerb, DiskView, Fault};
 use biplane_partition_plane::{Limits, TopicOptions};

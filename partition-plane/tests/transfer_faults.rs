@@ -1,4 +1,4 @@
-//! State transfers that fail on the way, and what is kept of them for the next attempt.
+//! Tests state transfers that fail midway, and which of their data is kept for the next attempt.
 
 use biplane_journal::{
     Disk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb, Fault, MemoryDisk, QueueId,

@@ -1,4 +1,4 @@
-//! Unreadable blocks become writable again, and no readable byte is lost on the way.
+//! Tests that unreadable blocks become writable again without the loss of any readable byte.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Planes joined by queues: a network, disks and clients in one deterministic world.
 //!
 //! Time passes in ticks; between two ticks every frame is delivered and every disk request
-//! executed, unless a test holds some back. All choices come from a seeded generator.
+//! executed, unless a test delays some. All choices come from a seeded generator.
 #![allow(dead_code, unreachable_pub)]
 
 pub mod cost;
