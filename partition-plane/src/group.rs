@@ -128,7 +128,6 @@ impl Group {
     /// Whether this is a primary that has all its messages, and no pending purge that leaves the
     /// next offset undecided.
     fn accepts_requests(&self) -> bool {
-        // A purge leaves the next offset undecided, and messages before the log may be missing.
         self.part.replica.is_primary()
             && self.purge.allows_offsets(&self.part)
             && !self.part.state.lacks_messages()
@@ -173,7 +172,8 @@ impl Group {
         let Some(polled) = polled.unless_stale(&self.part, cx) else {
             return;
         };
-        let (may_propose, part) = (self.purge.allows_offsets(&self.part), &mut self.part);
+        let may_propose = self.purge.allows_offsets(&self.part);
+        let part = &mut self.part;
         self.polls.answer(polled, part.key, cx, |offset, cx| {
             self.clients.auto_commit(offset, may_propose, part, cx)
         });
@@ -217,7 +217,8 @@ impl Group {
 
     /// Handles a frame from the peer `from`.
     pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
-        let (part, storage) = (&mut self.part, &self.storage);
+        let part = &mut self.part;
+        let storage = &self.storage;
         match frame {
             _ if SegmentRepair::owns(&frame) => self.on_segment_repair_frame(from, &frame, cx),
             ReplicaFrame::Commit(ref heartbeat) => {
@@ -251,10 +252,8 @@ impl Group {
             }
             ReplicaFrame::RepairPrepare(it) => {
                 let fits = storage.log.fits(it.header(), part, cx);
-                let (prepare, other_tasks) = (
-                    (from, it.into_message(), fits),
-                    (&self.purge, &self.transfer),
-                );
+                let prepare = (from, it.into_message(), fits);
+                let other_tasks = (&self.purge, &self.transfer);
                 let found = self.repair.on_prepare(prepare, part, other_tasks, cx);
                 self.on_divergence(found, cx);
             }
@@ -386,7 +385,8 @@ impl Group {
     }
 
     fn handle_output(&mut self, output: vsr::Output, cx: &mut Context) {
-        let (part, storage) = (&mut self.part, &mut self.storage);
+        let part = &mut self.part;
+        let storage = &mut self.storage;
         match output {
             vsr::Output::Send { to, message } => cx.send(&part.spec, to, message),
             vsr::Output::Append { prepare } => storage.log.append(prepare, part, cx),
@@ -432,7 +432,8 @@ impl Group {
             return self.create_files(cx);
         }
         while let Some(prepare) = self.part.replica.next_committed().cloned() {
-            let (header, part) = (*prepare.header::<PrepareHeader>(), &mut self.part);
+            let header = *prepare.header::<PrepareHeader>();
+            let part = &mut self.part;
             let is_unreserved =
                 |it: BatchHeader| it.meta().next_offset() > self.membership.reserved_until();
             // A single node must first *reserve* these offsets, by recording an upper bound in the
@@ -473,7 +474,8 @@ impl Group {
 
     fn on_role(&mut self, role: vsr::RoleChange, cx: &mut Context) {
         use vsr::RoleChange::{Backup, Primary};
-        let (part, is_normal) = (&self.part, matches!(role, Primary { .. } | Backup { .. }));
+        let part = &self.part;
+        let is_normal = matches!(role, Primary { .. } | Backup { .. });
         if is_normal {
             cx.budgets.elections.ended(part.id(), cx.now);
         }
@@ -488,8 +490,10 @@ impl Group {
 
     /// Resets the state that depends on the role, and reports the new role to the host.
     fn publish_role(&mut self, cx: &mut Context) {
-        let (part, out) = (&mut self.part, &mut cx.scratch.vsr);
-        let (group, is_primary) = (part.id(), part.replica.is_primary());
+        let part = &mut self.part;
+        let out = &mut cx.scratch.vsr;
+        let group = part.id();
+        let is_primary = part.replica.is_primary();
         part.replica
             .set_cut_off(cx.is_cut_off, &mut part.state, out);
         self.clients.on_role_change(is_primary, part);
@@ -498,7 +502,8 @@ impl Group {
         }
         // Repair forgets any batch that was refused for its offsets under the previous primary.
         self.repair.forget_refusal(part);
-        let (view, primary) = (part.replica.view(), part.replica.primary());
+        let view = part.replica.view();
+        let primary = part.replica.primary();
         cx.out.push(Output::Role(RoleChange {
             group,
             view,

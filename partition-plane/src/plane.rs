@@ -305,7 +305,9 @@ impl PartitionPlane {
 
     /// Serves a client's request, or parks it until its group can serve it.
     fn request(&mut self, id: GroupId, request: Request) {
-        let (token, terms, cx) = (request.token, request.terms, &mut self.cx);
+        let token = request.token;
+        let terms = request.terms;
+        let cx = &mut self.cx;
         let opened_by = cx.now + terms.open_ticks;
         let slot = look_up(&mut self.slots, id, |group| {
             if let Kind::Write(frame) = &request.kind {
@@ -317,7 +319,8 @@ impl PartitionPlane {
                 let read = group.check_preconditions(&terms, cx);
                 let read =
                     read.and_then(|()| group.get_offset(*key, cx).ok_or(status::NOT_ACCEPTED));
-                let (status, body) = (read.err().unwrap_or(0), read.ok().flatten());
+                let status = read.err().unwrap_or(0);
+                let body = read.ok().flatten();
                 let reply = OffsetReply { status, body };
                 return cx.out.push(Output::OffsetReply { token, reply });
             }
@@ -389,7 +392,8 @@ impl PartitionPlane {
             Some(Slot::Running(running)) => {
                 let Partition { spec, replica, .. } = running.part();
                 // The guard drops frames whose view suggests another incarnation of the partition.
-                let (guard, own) = (&mut self.cx.incarnation_guard, replica.view());
+                let guard = &mut self.cx.incarnation_guard;
+                let own = replica.view();
                 let admits = match &frame {
                     // The replica takes its view from this answer, so that view is checked like the
                     // view of a `DoViewChange`.
@@ -490,7 +494,8 @@ impl PartitionPlane {
 
     fn advance_time(&mut self, wall_micros: u64) {
         let now = self.cx.now + 1;
-        (self.cx.now, self.cx.wall_micros) = (now, wall_micros);
+        self.cx.now = now;
+        self.cx.wall_micros = wall_micros;
         self.cx.tick_micros = self.cx.stamp_micros();
         self.cx.budgets.begin_tick();
         self.reopen_diverged_groups();

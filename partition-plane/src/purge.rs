@@ -157,7 +157,8 @@ impl Purge {
     /// Records that metadata has committed a purge.
     pub(crate) fn on_committed(&mut self, generation: u64, part: &mut Partition, now: u64) {
         if generation > self.committed {
-            (self.committed, self.since) = (generation, now);
+            self.committed = generation;
+            self.since = now;
             self.is_unverified &= self.applied > generation;
             self.update_pending_flag(part);
         }
@@ -193,7 +194,8 @@ impl Purge {
     /// Records that a state transfer has installed a state of this generation.
     pub(crate) fn on_installed(&mut self, generation: u64, part: &mut Partition) {
         self.applied = generation;
-        (self.is_unverified, self.confirming_round) = (false, None);
+        self.is_unverified = false;
+        self.confirming_round = None;
         // The mutation keeps the marker, so that the purge deletes the newer, installed state.
         self.reached_marker
             .take_if(|_| !vsr::mutated!(PurgeAfterInstall));
@@ -251,12 +253,16 @@ impl Purge {
         storage: &mut Storage,
         cx: &mut Context,
     ) {
-        let (group, found) = (part.id(), self.applied);
+        let group = part.id();
+        let found = self.applied;
         tracing::warn!(%group, found, "purge.gen names a purge that the metadata does not have");
-        (self.applied, self.is_unverified, self.confirming_round) = (self.committed, false, None);
+        self.applied = self.committed;
+        self.is_unverified = false;
+        self.confirming_round = None;
         storage.checkpoints.set_generation(self.applied, part, cx);
         storage.syncer.schedule_now(cx);
-        let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
+        let op = part.manifest.purge_floor;
+        let revision = part.spec.created_revision;
         let steps = part.paths.record_purge(self.applied, op, revision);
         self.stage = Stage::LoweringGeneration(IoSequence::new(part.queues, Vec::from(steps)));
         self.retry(cx);
@@ -393,7 +399,8 @@ impl Purge {
             && sequence.complete(done, "purge step", cx) == Progress::Done
         {
             tracing::info!(group = %part.id(), floor = %target.op, "purged");
-            (self.applied, self.stage) = (target.generation, Stage::Idle);
+            self.applied = target.generation;
+            self.stage = Stage::Idle;
             self.confirming_round = None;
             part.state.withheld_acks.resume(WithholdReason::Purge);
         } else if let Stage::LoweringGeneration(sequence) = &mut self.stage

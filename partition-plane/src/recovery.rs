@@ -237,7 +237,8 @@ impl Folder<'_> {
             let write = paths::superblock_write(self.paths.dir(), &record, sequence);
             found.fixups.push(write);
         }
-        (found.superblock.record, found.superblock.sequence) = (Some(record), 2);
+        found.superblock.record = Some(record);
+        found.superblock.sequence = 2;
         found.log = RecoveredLog::default();
         Ok(())
     }

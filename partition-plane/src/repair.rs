@@ -125,7 +125,8 @@ impl Repair {
 
     /// Forgets that a batch was rejected for its offsets.
     pub(crate) fn forget_refusal(&mut self, part: &mut Partition) {
-        (self.refusing_since, part.state.offset_mismatch) = (None, None);
+        self.refusing_since = None;
+        part.state.offset_mismatch = None;
     }
 
     pub(crate) fn on_peer_lost(&mut self, peer: ReplicaId) {
@@ -146,12 +147,11 @@ impl Repair {
         cx: &mut Context,
     ) -> Vec<RepairOutput> {
         let mut out = std::mem::take(&mut cx.scratch.repair);
-        let (view, need) = (
-            group_view(part, purge, transfer),
-            part.replica.repair_need(),
-        );
-        let (requester, need, budget) =
-            (&mut self.requester, need.as_ref(), &mut cx.budgets.repairs);
+        let view = group_view(part, purge, transfer);
+        let need = part.replica.repair_need();
+        let requester = &mut self.requester;
+        let need = need.as_ref();
+        let budget = &mut cx.budgets.repairs;
         let last_step = std::mem::replace(&mut self.stepped_at, cx.now);
         requester.skip_ticks((cx.now - last_step).saturating_sub(1));
         // Lengthen the timeouts by the measured delays of the link to the primary.
@@ -246,7 +246,8 @@ impl Repair {
     ) -> Option<Divergence> {
         let prepare = message.repair_to_prepare();
         let header = prepare.header::<PrepareHeader>();
-        let (op, view) = (header.op(), group_view(part, purge, transfer));
+        let op = header.op();
+        let view = group_view(part, purge, transfer);
         // The prepare must belong to the open session, or have been requested by its identity.
         let is_wanted =
             self.requester.admits(&view, header).is_ok() || part.replica.has_asked_for(header);
@@ -284,7 +285,8 @@ pub(crate) fn serve(
     if let Some(message) = part.replica.answer_by_identity(request) {
         return cx.send(&part.spec, from, message);
     }
-    let (status, log) = (part.replica.status(), part.replica.log());
+    let status = part.replica.status();
+    let log = part.replica.log();
     // A log that an older release began may start on top of existing messages, or after a purge
     // that has no marker. Op 1 is then not served, so that a peer without any op uses state
     // transfer.

@@ -165,7 +165,8 @@ impl PollJob {
 
     /// Collects messages from memory, or starts a disk read if memory lacks the next one.
     pub(super) fn advance(&mut self, part: &Partition, cx: &mut Context) -> JobStep {
-        let (state, segments) = (&part.state, &part.segments);
+        let state = &part.state;
+        let segments = &part.segments;
         while !self.selection.is_full() {
             if let Some(next) = self.selection.next_offset() {
                 self.selection.skip_to(part.skip_gaps(next));
@@ -327,7 +328,8 @@ impl PollJob {
             };
             if hole.bytes.end <= location.position {
             } else if is_before {
-                (location.position, self.expected) = (hole.bytes.end, Some(hole.offsets.end));
+                location.position = hole.bytes.end;
+                self.expected = Some(hole.offsets.end);
             } else {
                 end = end.min(hole.bytes.start);
                 break;
@@ -343,7 +345,8 @@ impl PollJob {
             self.is_blocked = end < location.size;
             return JobStep::Finished;
         }
-        let (path, offset) = (part.paths.log(location.start), location.position);
+        let path = part.paths.log(location.start);
+        let offset = location.position;
         let read = DiskOp::Read { path, offset, len };
         self.submit(read, Read::Log(location, len, end), part, cx)
     }
@@ -536,7 +539,8 @@ impl PollJob {
                 _ => return BatchScan::Damaged,
             };
             let length = usize::try_from(header.length).unwrap_or(usize::MAX);
-            let (end, meta) = (at.saturating_add(length), header.meta());
+            let end = at.saturating_add(length);
+            let meta = header.meta();
             let Some(batch) = bytes.slice(at..end) else {
                 break;
             };

@@ -94,7 +94,8 @@ impl Polls {
         cx: &mut Context,
     ) -> Option<FinishedPoll> {
         // The consumer offset includes an auto-commit that has not committed yet.
-        let (stored, committed) = (part.state.offsets.visible(query.key), part.last_visible(cx));
+        let stored = part.state.offsets.visible(query.key);
+        let committed = part.last_visible(cx);
         let start = part.poll_start(&query, committed);
         let committed = match part.state.next_offset.checked_sub(1) {
             // The mutation tells readers of messages that are not committed.

@@ -237,7 +237,9 @@ impl Clients {
         part: &mut Partition,
         cx: &mut Context,
     ) -> DuplicateCheck {
-        let (client, user, state) = (header.client(), header.user_id(), &part.state);
+        let client = header.client();
+        let user = header.user_id();
+        let state = &part.state;
         if !v12::is_key(client) {
             return Ok(None);
         }

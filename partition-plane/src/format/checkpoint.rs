@@ -106,7 +106,8 @@ impl Checkpoint {
 
     /// Advances the checkpoint to the op of this prepare.
     pub(crate) fn set_prepare(&mut self, header: &PrepareHeader) {
-        (self.op, self.identity) = (header.op(), header.frame.checksum());
+        self.op = header.op();
+        self.identity = header.frame.checksum();
         self.header = Some(Box::new(*header));
         self.dropped_below = None;
         self.invalidates_tail_log = false;
@@ -205,7 +206,8 @@ impl Checkpoint {
 /// Decodes the entries of a file, up to the first one that does not verify.
 pub(crate) fn decode(file: &[u8], revision: u64) -> Vec<Entry> {
     // `revision` must be that of the partition's creation, as when the entries were encoded.
-    let (mut entries, mut at) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut at = 0;
     while let Some(entry) = decode_entry(file, at, revision) {
         at = entry.end as usize;
         entries.push(entry);
@@ -260,7 +262,8 @@ fn decode_entry(file: &[u8], at: usize, revision: u64) -> Option<Entry> {
     }
     let mut deleted = Vec::new();
     for _ in 0..count {
-        let (word, offset) = (u64::from_le_bytes(take(rest)?), take(rest)?);
+        let word = u64::from_le_bytes(take(rest)?);
+        let offset = take(rest)?;
         let key = match word & GROUP {
             0 => ConsumerKey::Consumer(word as u32),
             _ => ConsumerKey::Group(word as u32),
@@ -313,7 +316,8 @@ mod tests {
         state.set_prepare(prepare(6).header());
         state.consumer_offsets.remove(&KEYS[0]);
         state.consumer_offsets.insert(KEYS[1], 20);
-        (state.prepares, state.is_member) = (vec![prepare(7), prepare(8)], true);
+        state.prepares = vec![prepare(7), prepare(8)];
+        state.is_member = true;
         file.extend(state.encode_changes(KEYS.iter(), 5));
         (file, first)
     }
@@ -335,7 +339,8 @@ mod tests {
     fn reading_ends_at_any_changed_or_missing_byte() {
         let (file, first) = file();
         for at in 0..file.len() {
-            let (mut changed, intact) = (file.clone(), usize::from(at >= first));
+            let mut changed = file.clone();
+            let intact = usize::from(at >= first);
             changed[at] ^= 0x10;
             assert_eq!(decode(&changed, 5).len(), intact, "byte {at}");
             assert_eq!(decode(&file[..at], 5).len(), intact, "length {at}");

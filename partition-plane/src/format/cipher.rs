@@ -80,7 +80,8 @@ pub(crate) fn encrypt_request(
     let mut header = *request.header::<RoutedRequestHeader>();
     header.frame.set_size(u32::try_from(request.size()).ok()?);
     request.set_header(&header);
-    let (body, to) = (request.body_mut(), from + growth);
+    let body = request.body_mut();
+    let to = from + growth;
     let mut batch = *BatchHeader::over(body)?;
     batch.set_batch_length(to as u64);
     batch.set_batch_checksum(0);
@@ -137,7 +138,8 @@ impl InPlaceEncryptor<'_> {
 /// error is the offset of the first message that does not decrypt.
 pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Result<BodyPart, u64> {
     let mut buffer = cipher.buffer(batches.iter().map(|part| part.as_bytes().len()).sum());
-    let (mut parts, mut at) = (batches.iter().map(BodyPart::as_bytes), 0);
+    let mut parts = batches.iter().map(BodyPart::as_bytes);
+    let mut at = 0;
     let mut key = cipher;
     while let Some(part) = parts.next() {
         let mut header = *BatchHeader::over(part).ok_or(0_u64)?;

@@ -80,7 +80,8 @@ pub(crate) fn batches_with_size(
         let spare = bytes - count * FRAME;
         let pieces = bytes.div_ceil(TARGET_BYTES).min(count).min(spare / HEADER);
         let padding = vec![0; usize::try_from(spare / pieces - HEADER).ok()?];
-        let (mut builder, taken) = (BatchBuilder::new(), count / pieces);
+        let mut builder = BatchBuilder::new();
+        let taken = count / pieces;
         for at in 0..taken {
             // The payload of the first message pads the batch to its size.
             let payload = if at == 0 { &padding[..] } else { &[] };
@@ -165,12 +166,14 @@ mod tests {
     fn gap_batches_fill_exactly_the_bytes_and_offsets() {
         let least = (bytes_for(20_000), 20_000);
         for (bytes, count) in [(304, 1), (9_056, 100), (1 << 20, 2), (999_999, 77), least] {
-            let (mut next, mut total) = (10, 0);
+            let mut next = 10;
+            let mut total = 0;
             for bytes in batches_with_size(3, 10..10 + count, bytes, T) {
                 let header = batch::verify(&bytes).unwrap();
                 assert!(is_gap(&bytes));
                 assert_eq!((header.partition_id, header.base_offset), (3, next));
-                (next, total) = (header.meta().next_offset(), total + header.length);
+                next = header.meta().next_offset();
+                total += header.length;
             }
             assert_eq!((total, next), (bytes, 10 + count));
         }

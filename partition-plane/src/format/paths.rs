@@ -188,7 +188,8 @@ impl Paths {
     /// and otherwise an unsynced write in place.
     pub(crate) fn write_offset(&self, key: ConsumerKey, offset: u64, sync: bool) -> DiskOp {
         let bytes = consumer_offsets::encode_file(offset);
-        let (path, data) = (self.offset(key), vec![Chunk::Bytes(bytes.into())]);
+        let path = self.offset(key);
+        let data = vec![Chunk::Bytes(bytes.into())];
         if sync {
             DiskOp::Replace { path, data }
         } else {

@@ -152,7 +152,9 @@ impl Segment {
         if self.size == 0 {
             self.index = vec![self.first_entry()];
         }
-        (self.size, self.next, self.digest) = (size, next, None);
+        self.size = size;
+        self.next = next;
+        self.digest = None;
         self.messages = next - self.start;
     }
 

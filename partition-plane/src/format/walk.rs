@@ -182,7 +182,8 @@ impl Walk {
                 neighbour_timestamps: (segment.max_timestamp, header.base_timestamp),
             });
             segment.extend_to(self.at, header.base_offset);
-            (self.digest, self.fallback) = (None, None);
+            self.digest = None;
+            self.fallback = None;
         }
         if let Some(digest) = &mut self.digest {
             digest.update(&bytes[..header.length as usize]);
@@ -269,10 +270,8 @@ impl IndexCheck {
         let rest = &self.entries[self.matched..];
         let mut last = (segment.size, segment.next);
         let continues = |entry: &&IndexEntry| {
-            let (bytes, count) = (
-                entry.position.checked_sub(last.0),
-                entry.offset.checked_sub(last.1),
-            );
+            let bytes = entry.position.checked_sub(last.0);
+            let count = entry.offset.checked_sub(last.1);
             last = (entry.position, entry.offset);
             bytes
                 .zip(count)
@@ -305,7 +304,8 @@ mod tests {
     fn a_flipped_bit_costs_its_batch_alone_whatever_the_size_of_the_reads() {
         // Three encoded batches of partition 3, with two messages each. `T` is a fixed timestamp.
         let batches = [0, 2, 4].map(|base| stamped(&[0, 1], T, 3, base, T + base));
-        let (log, len) = (batches.concat(), batches[0].len() as u64);
+        let log = batches.concat();
+        let len = batches[0].len() as u64;
         for (at, read_size) in (0..2 * len).flat_map(|at| [(at, 1), (at, 4096)]) {
             let mut bytes = log.clone();
             bytes[at as usize] ^= 1 << (at % 8);

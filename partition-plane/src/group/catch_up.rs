@@ -101,7 +101,8 @@ impl Group {
     }
 
     fn finish_install(&mut self, end: Installed, cx: &mut Context) {
-        let (part, syncer) = (&mut self.part, &mut self.storage.syncer);
+        let part = &mut self.part;
+        let syncer = &mut self.storage.syncer;
         // The replica now has a primary's state, so it need not ask an older primary for its base:
         // the messages that it already had at op 0.
         self.older_primary.on_base_known();
@@ -191,7 +192,8 @@ impl Group {
     /// damaged or gone. A peer's prepare log must continue from that prepare, so the primary
     /// commits one more op.
     fn lacks_applied_prepare(&self) -> bool {
-        let (replica, applied) = (&self.part.replica, self.part.replica.commit_min());
+        let replica = &self.part.replica;
+        let applied = self.part.replica.commit_min();
         self.part.state.has_prepare_log()
             && replica.is_primary()
             && applied > Op::ZERO
@@ -205,7 +207,8 @@ impl Group {
         request: &RequestStateTransferHeader,
         cx: &Context,
     ) -> PartitionGate {
-        let (part, replica) = (&self.part, &self.part.replica);
+        let part = &self.part;
+        let replica = &self.part.replica;
         // Despite the name `caught_up_primary`, any replica that has applied all committed ops may
         // offer, unless its own state must be replaced. That includes a primary that cannot commit,
         // and a backup that serves a primary whose files are damaged.

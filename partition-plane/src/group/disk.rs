@@ -91,7 +91,8 @@ impl Group {
     /// Handles a completion from one of the queues that several state machines of the group use.
     fn on_shared_queue(&mut self, mut done: DiskCompletion, cx: &mut Context) {
         let is_locked = self.are_files_locked();
-        let (part, storage) = (&mut self.part, &mut self.storage);
+        let part = &mut self.part;
+        let storage = &mut self.storage;
         match storage.splitter.complete(&done, part, cx) {
             SplitProgress::NotMine => {}
             SplitProgress::Continued => return,
@@ -130,7 +131,8 @@ impl Group {
 
     /// Handles a completion from the queue on which flushes, purges and installs change the files.
     fn on_file_queue(&mut self, done: &DiskCompletion, cx: &mut Context) {
-        let (part, storage) = (&mut self.part, &mut self.storage);
+        let part = &mut self.part;
+        let storage = &mut self.storage;
         if let Some(written) = storage.flusher.complete(done, part, cx) {
             storage.on_flushed(written, part, cx);
             return self
@@ -303,7 +305,8 @@ impl Group {
         } else {
             PurgeGeneration::Changing
         };
-        let (part, storage) = (&mut self.part, &mut self.storage);
+        let part = &mut self.part;
+        let storage = &mut self.storage;
         let active = part.segments.active().start;
         if storage.retention.advance(generation, part, cx) {
             storage.syncer.schedule_now(cx);
@@ -328,7 +331,8 @@ impl Group {
         {
             return;
         }
-        let (part, storage) = (&mut self.part, &mut self.storage);
+        let part = &mut self.part;
+        let storage = &mut self.storage;
         let is_flushing = storage.flusher.is_busy();
         if !is_flushing {
             storage.flusher.remove_unfinished(part, cx);
@@ -390,7 +394,8 @@ impl Group {
             // The files have a higher purge generation than the metadata, so the replica would
             // ignore the next purge.
             Some(PurgeEvent::Uncommitted) if self.are_files_idle() => {
-                let (part, storage) = (&mut self.part, &mut self.storage);
+                let part = &mut self.part;
+                let storage = &mut self.storage;
                 self.purge.lower_generation(part, storage, cx);
             }
             Some(PurgeEvent::Due(_) | PurgeEvent::Uncommitted) | None => {}

@@ -83,7 +83,8 @@ impl Group {
     }
 
     pub(crate) fn memory_use(&self) -> MemoryUse {
-        let (state, replica) = (&self.part.state, &self.part.replica);
+        let state = &self.part.state;
+        let replica = &self.part.replica;
         let held = self.storage.deferred.bytes(&self.part);
         // While the flush is still deferred, all unflushed ops are deferred ones.
         let unflushed = if self.storage.deferred.is_waiting() {

@@ -56,8 +56,11 @@ impl Group {
         registry_row: RegistryRow,
         cx: &mut Context,
     ) -> Result<Self, Unusable> {
-        let (spec, queues, mut recovered) = (opening.spec, opening.queues, opening.recovered);
-        let (mut wal, mut wal_out) = (None, Vec::new());
+        let spec = opening.spec;
+        let queues = opening.queues;
+        let mut recovered = opening.recovered;
+        let mut wal = None;
+        let mut wal_out = Vec::new();
         if cx.is_replicated() && spec.options.needs_prepare_log() {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
             wal = Some(recovered.log.open(config, &cx.options, &mut wal_out)?);
@@ -240,7 +243,8 @@ fn resume(
     registry_row: RegistryRow,
     cx: &mut Context,
 ) -> Checkpoints {
-    let (mut resume, checkpoint) = (vsr::Resume::default(), recovered.checkpoint.take());
+    let mut resume = vsr::Resume::default();
+    let checkpoint = recovered.checkpoint.take();
     resume.is_detached = checkpoint.is_none();
     if let Some(checkpoint) = &checkpoint {
         (resume.view, resume.log_view) = (checkpoint.view, checkpoint.log_view);
@@ -256,10 +260,8 @@ fn resume(
         }
         // An amnesic replica already recovers by stricter rules than one that has only crashed.
         resume.is_member = checkpoint.is_member || registry_row.is_amnesic;
-        let (offsets, lost) = (
-            &mut part.state.offsets,
-            std::mem::take(&mut part.faults.lost_consumer_offsets),
-        );
+        let offsets = &mut part.state.offsets;
+        let lost = std::mem::take(&mut part.faults.lost_consumer_offsets);
         cx.findings.scrub.repaired += lost.len() as u64;
         let files: BTreeMap<_, _> = recovered.offsets.iter().copied().collect();
         let differs = |key: &&ConsumerKey| files.get(key) != checkpoint.consumer_offsets.get(key);
@@ -286,7 +288,8 @@ fn boot_state(
     begin: StartKind,
     cx: &Context,
 ) -> vsr::Boot {
-    let (view, record) = (spec.created_view, recovered.superblock.record);
+    let view = spec.created_view;
+    let record = recovered.superblock.record;
     // The shared file may have newer views than the superblock.
     let record = record.map(|record| recovered.views.map_or(record, |it| it.applied_to(record)));
     let record = record.unwrap_or_else(|| opening::first_record(spec, begin, None, cx));

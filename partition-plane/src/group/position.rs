@@ -31,10 +31,8 @@ impl Group {
         {
             return self.on_divergence(Some(reason), cx);
         }
-        let (was_detached, applied) = (
-            self.part.replica.is_detached(),
-            self.part.replica.commit_min(),
-        );
+        let was_detached = self.part.replica.is_detached();
+        let applied = self.part.replica.commit_min();
         self.part.step(vsr::Input::Frame(frame), cx);
         if self.part.replica.is_detached() && !was_detached {
             let view = self.part.replica.view();
@@ -85,7 +83,8 @@ impl Group {
     }
 
     fn on_detached(&mut self, reason: Option<Divergence>, cx: &mut Context) {
-        let (group, state) = (self.part.id(), &mut self.part.state);
+        let group = self.part.id();
+        let state = &mut self.part.state;
         if let Some(reason) = reason {
             tracing::info!(%group, %reason, "diverged; taking the primary's state");
         }

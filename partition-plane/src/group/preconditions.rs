@@ -41,7 +41,8 @@ impl Group {
         preconditions: &Terms,
         cx: &Context,
     ) -> Result<(), u32> {
-        let (spec, purge) = (&self.part.spec, &self.purge);
+        let spec = &self.part.spec;
+        let purge = &self.purge;
         // The partition is ahead of this node's metadata if its log has applied a purge, or has
         // reached the marker of one, that the metadata lacks.
         let is_ahead = purge.applied() > spec.purge_generation

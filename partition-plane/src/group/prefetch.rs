@@ -12,7 +12,8 @@ impl Group {
     /// Prefetches the group, and those of its allocations that a send touches.
     pub(crate) fn prefetch(&self) {
         prefetch::value(self);
-        let (part, storage) = (&self.part, &self.storage);
+        let part = &self.part;
+        let storage = &self.storage;
         prefetch::back(&part.state.resident);
         part.state.unapplied.prefetch();
         part.state.dedup.prefetch();

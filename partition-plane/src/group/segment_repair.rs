@@ -20,7 +20,8 @@ use crate::transfer::pull::PullCommand;
 impl Group {
     /// Describes what the group's other state machines are doing, for segment repair.
     fn repair_conditions(&self) -> RepairConditions {
-        let (part, purge) = (&self.part, &self.purge);
+        let part = &self.part;
+        let purge = &self.purge;
         RepairConditions {
             generation_tag: range_request::generation_tag(
                 part.spec.created_revision,
@@ -44,7 +45,8 @@ impl Group {
         {
             return;
         }
-        let (repair_context, part) = (self.repair_conditions(), &mut self.part);
+        let repair_context = self.repair_conditions();
+        let part = &mut self.part;
         let segment_repair = self.segment_repair.get_or_insert_default();
         segment_repair.advance(repair_context, part, &mut self.storage, cx);
         self.segment_repair
@@ -78,10 +80,8 @@ impl Group {
         frame: &ReplicaFrame,
         cx: &mut Context,
     ) {
-        let (repair_context, segment_repair) = (
-            self.repair_conditions(),
-            self.segment_repair.get_or_insert_default(),
-        );
+        let repair_context = self.repair_conditions();
+        let segment_repair = self.segment_repair.get_or_insert_default();
         // A peer may ask for messages whose flush is deferred, so start that flush.
         self.storage.deferred.release();
         segment_repair.on_frame(

@@ -166,7 +166,8 @@ impl Group {
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
-        let (part, status) = (&self.part, self.part.replica.status());
+        let part = &self.part;
+        let status = self.part.replica.status();
         GroupStatus {
             view: status.view,
             primary: status.primary,

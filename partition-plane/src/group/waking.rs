@@ -237,7 +237,8 @@ impl Group {
     /// Returns the tick for which the plane must schedule the group. Every call ends with this.
     /// `None` means that it is already scheduled early enough, or is in the election queue.
     pub(crate) fn next_wake(&mut self, cx: &mut Context) -> Option<u64> {
-        let (replica, now) = (&self.part.replica, cx.now);
+        let replica = &self.part.replica;
+        let now = cx.now;
         if self.is_in_election_queue() {
             if replica.begins_next_tick().is_some() {
                 // Thousands of elections can take a minute, and acknowledged data must not wait.
@@ -311,7 +312,8 @@ impl Group {
 
     /// Asserts that a skipped `settle` would have done nothing.
     fn check_settled(&mut self, cx: &mut Context) {
-        let (outputs, work) = (cx.out.len(), cx.work);
+        let outputs = cx.out.len();
+        let work = cx.work;
         self.settle(cx);
         cx.work = work;
         assert!(
@@ -327,7 +329,8 @@ impl Group {
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         self.skip_ticks_to(cx.now - 1);
         self.apply_node_conditions(cx);
-        (self.wake_state.scheduled_at, self.wake_state.ticked_at) = (0, cx.now);
+        self.wake_state.scheduled_at = 0;
+        self.wake_state.ticked_at = cx.now;
         // The reports of the primary's node count as its heartbeats.
         if cx
             .peers

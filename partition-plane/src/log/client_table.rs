@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn it_behaves_like_an_ordered_map_also_with_equal_hashes() {
-        let (mut table, mut model) = (ClientTable::default(), BTreeMap::new());
+        let mut table = ClientTable::default();
+        let mut model = BTreeMap::new();
         let mut prng = Prng::new(1);
         for _ in 0..2_000 {
             // Ids whose halves differ in the same bits have the same hash.

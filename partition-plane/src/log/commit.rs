@@ -128,7 +128,8 @@ impl Partition {
     /// Returns the divergence if a header from the group's log contradicts the applied op's
     /// identity.
     pub(crate) fn check_hash_chain(&self, header: &PrepareHeader) -> Option<Divergence> {
-        let (op, applied) = (header.op(), self.replica.commit_min());
+        let op = header.op();
+        let applied = self.replica.commit_min();
         let ours = self.replica.applied_identity()?;
         let theirs = match op.0.checked_sub(applied.0)? {
             0 => header.frame.checksum(),
@@ -186,7 +187,8 @@ impl Partition {
         token: Option<u64>,
         cx: &mut Context,
     ) -> Applied {
-        let (op, batch) = (header.op(), BatchHeader::of_prepare(&prepare));
+        let op = header.op();
+        let batch = BatchHeader::of_prepare(&prepare);
         let at = self.state.resident.back().map(|last| last.next_offset);
         let at = at.unwrap_or(self.state.committed_next);
         let mut entry = Resident {
@@ -198,7 +200,8 @@ impl Partition {
             message: prepare,
         };
         let base_offset = batch.map(|batch| batch.base_offset);
-        let (has_no_effect, mut new_bytes) = (op <= self.state.no_effect_through, 0);
+        let has_no_effect = op <= self.state.no_effect_through;
+        let mut new_bytes = 0;
         match batch {
             _ if has_no_effect => {}
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
@@ -265,7 +268,8 @@ impl Partition {
 
     /// Makes a batch visible. Returns its size, or 0 if the replica already has its messages.
     fn apply_batch(&mut self, entry: &mut Resident, meta: BatchMeta) -> u64 {
-        let (state, next) = (&mut self.state, meta.next_offset());
+        let state = &mut self.state;
+        let next = meta.next_offset();
         let is_new = next > state.committed_next;
         // Whether the batch begins where the previous resident op ends.
         let follows = state.resident.is_empty() || entry.base_offset == meta.base_offset;
@@ -354,7 +358,8 @@ impl Partition {
         }
         // A checkpoint needs the consumer offsets as of its op, so keep the changes by op.
         if self.state.has_memory_log() {
-            let (op, key) = (header.op(), request.key);
+            let op = header.op();
+            let key = request.key;
             let offset = self.state.offsets.committed(key);
             self.state
                 .offset_changes
@@ -432,7 +437,8 @@ mod tests {
     fn a_batch_that_continues_the_offsets_clears_a_mismatch_up_to_its_op() {
         for (refused, stays) in [(1, false), (2, true)] {
             let (mut part, mut cx) = partition(1);
-            let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+            let state = &mut part.state;
+            let out = &mut cx.scratch.vsr;
             let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
             part.state.record_offset_mismatch(Op(refused), 0, 1);
             let prepare = part.replica.next_committed().unwrap().clone();

@@ -86,7 +86,8 @@ impl Partition {
             seed,
         };
         // An amnesic replica must never conclude that this is the cluster's first boot.
-        let (never, extent) = (vsr::FirstBoot::Never, state.committed_next);
+        let never = vsr::FirstBoot::Never;
+        let extent = state.committed_next;
         let mut replica = if is_member {
             vsr::Replica::open(config, boot)?
         } else {
@@ -171,7 +172,8 @@ impl Partition {
 
     /// Advances `commit_min` to `op`, after a state transfer has installed the state as of that op.
     pub(crate) fn skip_to_op(&mut self, op: Op, checksum: Option<Checksum>, cx: &mut Context) {
-        let (commit_max, out) = (self.replica.commit_max(), &mut cx.scratch.vsr);
+        let commit_max = self.replica.commit_max();
+        let out = &mut cx.scratch.vsr;
         self.replica
             .install_floor(op, checksum, commit_max, &mut self.state, out);
     }
@@ -292,7 +294,8 @@ impl Partition {
 
     /// Returns how many of the ops in memory have their messages in the segments.
     pub(crate) fn flushed_resident_count(&self) -> usize {
-        let (resident, on_disk) = (&self.state.resident, self.segments.next_offset());
+        let resident = &self.state.resident;
+        let on_disk = self.segments.next_offset();
         // Try the last two ops first. A flush usually leaves none unwritten, and a binary search
         // would miss the CPU cache.
         match resident
@@ -326,7 +329,8 @@ impl Partition {
     /// Returns the peer to pull a state transfer from. That is the primary, and on the primary
     /// itself the next connected peer.
     pub(crate) fn transfer_source(&self, cx: &Context) -> ReplicaId {
-        let (primary, count) = (self.replica.primary(), cx.identity.replica_count);
+        let primary = self.replica.primary();
+        let count = cx.identity.replica_count;
         if primary != cx.identity.replica {
             return primary;
         }
@@ -371,7 +375,8 @@ impl Partition {
                 );
             }
         }
-        let (flushed, memory) = (self.segments.next_offset(), state.resident_offsets());
+        let flushed = self.segments.next_offset();
+        let memory = state.resident_offsets();
         let is_in_memory = memory.contains(&flushed) && memory.end == state.committed_next;
         assert!(
             is_installing || self.is_flushed() || is_in_memory,

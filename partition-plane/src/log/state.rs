@@ -162,8 +162,10 @@ impl LogState {
     /// Restarts the offsets at `next`, after a purge or a state transfer that covers the ops up to
     /// `op`.
     pub(crate) fn reset(&mut self, next: u64, op: Op) {
-        (self.committed_next, self.no_effect_through) = (next, op);
-        (self.retained_from, self.offset_mismatch) = (0, None);
+        self.committed_next = next;
+        self.no_effect_through = op;
+        self.retained_from = 0;
+        self.offset_mismatch = None;
         self.drop_markers = DropMarkers::default();
         // The lease now counts from offset 0, because nothing of the new state is known as synced.
         self.lease.renew(0);

@@ -61,7 +61,8 @@ pub(crate) fn complete(cx: &mut Context, error: Option<DiskErrorKind>) -> Vec<Di
         let Output::Disk(DiskRequest { queue, token, op }) = output else {
             return None;
         };
-        let (verb, path) = (DiskVerb::Write, op.path().clone());
+        let verb = DiskVerb::Write;
+        let path = op.path().clone();
         let result = error.map_or(Ok(DiskReply::Done), |kind| {
             Err(DiskError { verb, path, kind })
         });
@@ -107,7 +108,8 @@ pub(crate) fn request(operation: Operation, number: u64, body: &[u8]) -> FrameBu
 
 /// Commits one message on a node without peers, and returns the size of its batch.
 pub(crate) fn commit_batch(part: &mut Partition, cx: &mut Context) -> u64 {
-    let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+    let state = &mut part.state;
+    let out = &mut cx.scratch.vsr;
     let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
     apply_next(part, cx).1.new_bytes
 }

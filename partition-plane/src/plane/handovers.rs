@@ -273,7 +273,8 @@ impl PartitionPlane {
     }
 
     pub(super) fn tick_handovers(&mut self) {
-        let (now, report_interval) = (self.cx.now, self.cx.timers.beat());
+        let now = self.cx.now;
+        let report_interval = self.cx.timers.beat();
         let moves_groups = self.handovers.moves_groups(self.cx.identity.replica);
         let mut again: Vec<_> = self
             .handovers
@@ -381,7 +382,8 @@ impl PartitionPlane {
         group: GroupId,
         header: &StateTransferTargetHeader,
     ) -> bool {
-        let (from, successor) = (header.frame.replica(), self.successor(group));
+        let from = header.frame.replica();
+        let successor = self.successor(group);
         let running = self.slots.get(&group).and_then(|it| it.running());
         let attempt = self
             .handovers
@@ -414,7 +416,8 @@ impl PartitionPlane {
     /// Makes the replica hand over. The handover `is_final` if the node is stopping: the replica
     /// then also skips its next turn as primary.
     pub(super) fn hand_over(&mut self, group: GroupId) {
-        let (is_final, successor) = (self.handovers.is_stopping, self.successor(group));
+        let is_final = self.handovers.is_stopping;
+        let successor = self.successor(group);
         let handovers = &mut self.handovers;
         if !is_final {
             let doubled =

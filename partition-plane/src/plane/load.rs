@@ -51,7 +51,8 @@ mod tests {
     fn a_node_is_busy_while_requests_keep_coming() {
         let group = GroupId::partition(1, 1, 1).expect("a small id");
         let key = ConsumerKey::Consumer(1);
-        let (mut load, mut now) = (Load::default(), 0);
+        let mut load = Load::default();
+        let mut now = 0;
         let mut samples = |load: &mut Load| {
             now += SAMPLE_TICKS;
             (load.sample(now - 1), load.sample(now))

@@ -371,7 +371,9 @@ impl<'a> StoppedNode<'a> {
         segment: &Segment,
         sink: &mut Sink<'_>,
     ) -> Result<ControlFlow<()>, String> {
-        let (mut position, mut next, mut wanted) = (0, segment.start, READ_BYTES);
+        let mut position = 0;
+        let mut next = segment.start;
+        let mut wanted = READ_BYTES;
         let mut buffer = Vec::new();
         while position < segment.size {
             buffer.resize(wanted.min(segment.size - position) as usize, 0);
@@ -386,7 +388,8 @@ impl<'a> StoppedNode<'a> {
                 if sink(&header, bytes).is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
-                (position, next) = (position + header.length, header.meta().next_offset());
+                position += header.length;
+                next = header.meta().next_offset();
             }
             if position == start {
                 // No whole batch was read. It is either longer than the buffer or damaged.
@@ -465,7 +468,8 @@ pub fn restored_files(
     let clamped = contents.clamped();
     let mut files = Vec::new();
     if node.replica_count > 1 && spec.options.needs_prepare_log() {
-        (record.commit_max, record.checkpoint_op) = (RESTORED_OP, RESTORED_OP);
+        record.commit_max = RESTORED_OP;
+        record.checkpoint_op = RESTORED_OP;
         let frame = checkpoint_prepare(node, spec, view, contents.end).to_vec();
         // The prepare log has one record: the prepare, followed by its checksum.
         let sealed = [&frame[..], &xxh3(&frame).to_le_bytes()].concat();

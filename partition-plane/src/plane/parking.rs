@@ -52,7 +52,8 @@ pub(crate) enum Kind {
 impl Request {
     /// Replies `NOT_ACCEPTED`, for a request that no group can handle.
     pub(crate) fn refuse(self, out: &mut Outputs) {
-        let (token, status) = (self.token, status::NOT_ACCEPTED);
+        let token = self.token;
+        let status = status::NOT_ACCEPTED;
         out.push(match self.kind {
             Kind::Write(frame) => Output::reply(
                 token,
@@ -195,7 +196,8 @@ mod tests {
     fn request(token: u64, size: usize) -> Parked {
         let header = biplane_wire::RoutedRequestHeader::new(biplane_wire::Command::Request);
         let frame = biplane_wire::Message::from_parts(header, &vec![0; size - 256]);
-        let (kind, terms) = (Kind::Write(frame.into_unique()), Terms::default());
+        let kind = Kind::Write(frame.into_unique());
+        let terms = Terms::default();
         Parked::Request(Box::new(Request { token, kind, terms }), 40)
     }
 

@@ -181,10 +181,8 @@ impl PartitionPlane {
         }
         // The spec may have changed during the job. Parked requests wait until that update is
         // applied, because a purge in it would remove messages that were sent after it.
-        let (parked, commands_kept) = (
-            self.parking.take(group),
-            self.pending_commands.remove(&group),
-        );
+        let parked = self.parking.take(group);
+        let commands_kept = self.pending_commands.remove(&group);
         let update = reading.spec.filter(|latest| *latest != spec);
         // Partitions created up to this revision may have run here before a loss of data.
         recovered.data_loss_revision = Some(reading.may_have_run_through);

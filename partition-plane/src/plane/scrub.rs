@@ -204,7 +204,8 @@ impl PartitionPlane {
     }
 
     fn begin_pass(&mut self) -> Option<Vec<GroupId>> {
-        let (now, interval) = (self.cx.now, self.cx.options.scrub_interval_ticks);
+        let now = self.cx.now;
+        let interval = self.cx.options.scrub_interval_ticks;
         let due = self.scrub.due.unwrap_or(FIRST_TICK);
         let is_opening =
             !self.opening_or_closing.is_empty() && now < due.saturating_add(OPENING_TICKS);

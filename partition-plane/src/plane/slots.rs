@@ -250,7 +250,8 @@ impl PartitionPlane {
     }
 
     pub(super) fn begin_opening(&mut self, spec: GroupSpec, mut recovered: Recovered) {
-        let (group, cx) = (spec.group, &mut self.cx);
+        let group = spec.group;
+        let cx = &mut self.cx;
         // A folder that the registry lacks may be left from an interrupted removal.
         cx.files.mark_leftovers_stale(&spec, &mut recovered);
         if spec.is_new && recovered.outcome == RecoveryOutcome::Stale {
@@ -285,10 +286,8 @@ impl PartitionPlane {
         if let RecoveryOutcome::Unavailable { reason } = recovered.outcome {
             return self.refuse(spec, Refusal::Unavailable(reason));
         }
-        let (row, queues) = (
-            cx.files.dormant.row(group, spec.created_revision),
-            self.new_queues(group),
-        );
+        let row = cx.files.dormant.row(group, spec.created_revision);
+        let queues = self.new_queues(group);
         let Some(opening) = Opening::start(spec.clone(), recovered, row, queues, &mut self.cx)
         else {
             self.queue_owners.remove(&queues);
@@ -322,7 +321,8 @@ impl PartitionPlane {
         else {
             unreachable!("only a group that opens begins to run");
         };
-        let (spec, cx) = (opening.spec.clone(), &mut self.cx);
+        let spec = opening.spec.clone();
+        let cx = &mut self.cx;
         let end = opening.recovered.segments.last().map(|last| last.next);
         let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
         // A single node also reserves offsets in its registry row, and the row is outdated when
@@ -402,7 +402,8 @@ impl PartitionPlane {
         // Frames of the closed incarnation may still arrive, and look like those of a new one.
         self.closed_groups.insert(group);
         if let Slot::Reading(reading) = slot {
-            (reading.is_closed, reading.spec) = (true, next);
+            reading.is_closed = true;
+            reading.spec = next;
             return;
         }
         if let Some(revision) = slot.revision() {
@@ -422,7 +423,8 @@ impl PartitionPlane {
             }
             Slot::Opening(it) | Slot::Registering(it) => (Some(it.queues), it.row.is_some()),
             Slot::Closing(closing) => {
-                (closing.next, closing.reopens) = (next, None);
+                closing.next = next;
+                closing.reopens = None;
                 return;
             }
             _ => (None, false),
@@ -501,7 +503,8 @@ impl PartitionPlane {
                 running
                     .part()
                     .report_loss(LossCause::Diverged, &mut self.cx);
-                let (number, reason) = (self.cx.unique_number(), reason.to_string());
+                let number = self.cx.unique_number();
+                let reason = reason.to_string();
                 let mut recovered =
                     Recovered::empty(RecoveryOutcome::Quarantine { number, reason });
                 recovered.superblock.record = running.storage().superblock.latest();
@@ -514,7 +517,8 @@ impl PartitionPlane {
     fn reopen(&mut self, group: GroupId, recovered: Recovered) {
         if let Some(Slot::Running(running)) = self.slots.get_mut(&group) {
             running.close(&mut self.cx);
-            let (mut spec, queues) = (running.part().spec.clone(), running.part().queues);
+            let mut spec = running.part().spec.clone();
+            let queues = running.part().queues;
             spec.is_new = false;
             self.begin_closing(group, (Some(queues), false), Some(spec), Some(recovered));
         }

@@ -139,7 +139,8 @@ fn a_group_that_waits_for_its_election_still_writes_its_messages() {
     assert!(!plane.is_flushed());
     // Other groups use up the node's limit of concurrent elections.
     for other in 0..512 {
-        let (group, now) = (GroupId(u64::from(u32::MAX) + other), plane.cx.now);
+        let group = GroupId(u64::from(u32::MAX) + other);
+        let now = plane.cx.now;
         let elections = &mut plane.cx.budgets.elections;
         assert!(elections.admit(group, Begins::Election, true, now));
     }

@@ -24,8 +24,10 @@ impl Folder<'_> {
                 break;
             };
             // The segment walk skips `before`, the part of the segment up to the last index entry.
-            let (mut before, mut batch_ids) = (Segment::empty(segment.start), Vec::new());
-            (before.size, before.next) = (position, offset);
+            let mut before = Segment::empty(segment.start);
+            let mut batch_ids = Vec::new();
+            before.size = position;
+            before.next = offset;
             let mut walk = Walk::new(self.key.partition, before, segment.size, segment.next);
             scan::run_walk(
                 self.disk,

@@ -57,8 +57,10 @@ impl Folder<'_> {
         checkpoints: Checkpoints,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        let (len, mut entries) = (checkpoints.len, checkpoints.entries);
-        (found.checkpoint, found.checkpoints_len) = (None, len.map(|_| 0));
+        let len = checkpoints.len;
+        let mut entries = checkpoints.entries;
+        found.checkpoint = None;
+        found.checkpoints_len = len.map(|_| 0);
         let ops = entries.iter().map(|entry| entry.checkpoint.op);
         let lacks_synced = ops.max().unwrap_or_default() < found.manifest.checkpoint_op;
         // If the operating system's page cache has survived the last process, no write can have
@@ -89,7 +91,8 @@ impl Folder<'_> {
         {
             entries.pop();
         }
-        let (kept, is_empty) = (entries.last().map_or(0, |it| it.end), entries.is_empty());
+        let kept = entries.last().map_or(0, |it| it.end);
+        let is_empty = entries.is_empty();
         let mut checkpoint = Checkpoint::from_entries(entries);
         // Op 0 is a valid position only if the partition has never had a message or a purge.
         let is_valid = !found.is_install_unfinished
@@ -118,7 +121,8 @@ impl Folder<'_> {
         // created.
         checkpoint.is_member =
             (checkpoint.is_member || is_empty) && len == Some(kept) && self.options.stopped_cleanly;
-        (found.checkpoint, found.checkpoints_len) = (Some(checkpoint), Some(kept));
+        found.checkpoint = Some(checkpoint);
+        found.checkpoints_len = Some(kept);
         Ok(())
     }
 
@@ -149,7 +153,8 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<bool, Unreadable> {
         let count = found.segments.partition_point(|it| it.start <= next);
-        let (start, synced) = (found.segments[count - 1].start, &found.manifest.synced);
+        let start = found.segments[count - 1].start;
+        let synced = &found.manifest.synced;
         let (known, known_sum) = if synced.start == start {
             (synced.clone(), found.manifest.synced_sum)
         } else {

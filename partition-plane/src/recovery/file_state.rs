@@ -103,7 +103,8 @@ impl SegmentManifest {
     }
 
     pub(crate) fn on_failed_sync(&mut self) {
-        (self.has_uncertain_bytes, self.needs_rewrite) = (true, true);
+        self.has_uncertain_bytes = true;
+        self.needs_rewrite = true;
     }
 
     /// Records that a sync of `segments.end` has completed, which followed the write with this

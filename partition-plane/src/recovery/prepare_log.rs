@@ -118,7 +118,9 @@ pub(crate) fn config(
     };
     let frame_max = u32::try_from(limits.wal_prepare_bytes_max).unwrap_or(u32::MAX);
     let paths = Paths::new(spec.group.unpack().expect("only partitions have one"));
-    let (dir, revision, bytes_max) = (paths.dir(), spec.created_revision, limits.wal_bytes_max);
+    let dir = paths.dir();
+    let revision = spec.created_revision;
+    let bytes_max = limits.wal_bytes_max;
     let config = WalConfig::partition(dir, revision, queue, scope, bytes_max, frame_max)?;
     Ok(config)
 }
@@ -132,7 +134,8 @@ impl DiskView for NoFiles {
     }
 
     fn read(&self, path: &DiskPath, _: u64, _: &mut [u8]) -> Result<usize, DiskError> {
-        let (verb, path) = (DiskVerb::Read, path.clone());
+        let verb = DiskVerb::Read;
+        let path = path.clone();
         Err(DiskError {
             verb,
             path,

@@ -57,7 +57,8 @@ impl Folder<'_> {
         checkpoint: Option<&Checkpoint>,
         found: &mut Recovered,
     ) -> Result<Data, Unreadable> {
-        let (path, revision) = (self.paths.file(FILE_NAME), self.spec.created_revision);
+        let path = self.paths.file(FILE_NAME);
+        let revision = self.spec.created_revision;
         let bytes = scan::read(self.disk, &path, 0, RECORD_BYTES_MAX)?;
         let readable = purge_record::generation(&bytes, revision);
         let stored = readable.unwrap_or(0);
@@ -89,7 +90,8 @@ impl Folder<'_> {
             // The crash may have come before `purge.floor` was written.
             found.manifest.purge_floor = checkpoint.op;
         }
-        let (generation, op) = (found.purge_generation, found.manifest.purge_floor);
+        let generation = found.purge_generation;
+        let op = found.manifest.purge_floor;
         // These are the writes of `purge.gen` and of `purge.floor`.
         let [record, proof] = self.paths.record_purge(generation, op, revision);
         let is_proven = of_floor == Some(generation) && found.is_purge_finished;

@@ -30,7 +30,8 @@ impl Folder<'_> {
         names: impl IntoIterator<Item = String>,
         found: &mut Recovered,
     ) -> Result<(), DiskError> {
-        let (entries, mut target) = (self.disk.list(self.paths.dir())?, None);
+        let entries = self.disk.list(self.paths.dir())?;
+        let mut target = None;
         for name in names {
             if entries.binary_search_by(|it| it.name.cmp(&name)).is_ok()
                 && let Ok(to) = target

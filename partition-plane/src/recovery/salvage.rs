@@ -29,7 +29,8 @@ impl Recovered {
         let Some(last) = self.segments.last().filter(|_| has_lost_position) else {
             return Vec::new();
         };
-        let (mut end, mut stranded) = (last.next, Vec::new());
+        let mut end = last.next;
+        let mut stranded = Vec::new();
         for record in self.newest_chain(records) {
             if let Some(batch) = BatchHeader::of_prepare(&record.prepare) {
                 let meta = batch.meta();
@@ -109,8 +110,10 @@ impl Recovered {
         let Some(segment) = self.segments.last_mut() else {
             return;
         };
-        let (position, indexed) = (segment.size, segment.index.len());
-        let (mut sum, mut bodies) = (self.sums.of(segment), Vec::new());
+        let position = segment.size;
+        let indexed = segment.index.len();
+        let mut sum = self.sums.of(segment);
+        let mut bodies = Vec::new();
         for prepare in prepares {
             if let Some(batch) = BatchHeader::of_prepare(prepare) {
                 segment.append(&batch.meta());

@@ -264,7 +264,8 @@ impl Folder<'_> {
             } else {
                 let file_len = scanned.file_len;
                 scanned = self.scan(known.clone(), (hole.bytes.start, following))?;
-                (scanned.file_len, action) = (file_len, NextAction::Stop);
+                scanned.file_len = file_len;
+                action = NextAction::Stop;
                 break;
             }
         }
@@ -347,7 +348,8 @@ impl Folder<'_> {
     ) -> Result<Scanned, Unreadable> {
         let [log, index] = self.paths.segment(known.start);
         let entries = scan::read(self.disk, &index, known.index_size, INDEX_BYTES_MAX)?;
-        let (mut index, mut batch_ids) = (IndexCheck::new(&entries), Vec::new());
+        let mut index = IndexCheck::new(&entries);
+        let mut batch_ids = Vec::new();
         let next = following.unwrap_or(u64::MAX);
         let mut walk = Walk::new(self.key.partition, known, file_len, next);
         scan::run_walk(self.disk, &log, &mut walk, |position, header| {
@@ -426,7 +428,8 @@ impl Folder<'_> {
         evidence: &SyncEvidence,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        let (path, is_logged) = (self.paths.log(*start), evidence.is_logged(*offset));
+        let path = self.paths.log(*start);
+        let is_logged = evidence.is_logged(*offset);
         // The renames of an install share one sync, so a power cut may preserve only later ones.
         let [staged, _] = self.paths.staged(*offset);
         let is_rename_lost =
@@ -446,7 +449,8 @@ impl Folder<'_> {
             if !is_logged {
                 self.quarantine_copy(path.name(), bytes.clone(), found)?;
             }
-            let (group, len) = (self.spec.group, bytes.start);
+            let group = self.spec.group;
+            let len = bytes.start;
             tracing::info!(%group, %path, len, "truncating a torn write");
             found.fixups.push(RemovalReason::Torn.truncate(path, len));
         }
@@ -502,7 +506,8 @@ impl Folder<'_> {
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
         let last = found.segments.last().expect("a segment was just read");
-        let (next, bytes) = (last.next, gap::bytes_for(following - last.next));
+        let next = last.next;
+        let bytes = gap::bytes_for(following - last.next);
         if bytes > ESTIMATE_BYTES_MAX {
             return Err(Unreadable::OutOfPlace { start: following });
         }
@@ -529,8 +534,10 @@ impl Folder<'_> {
         scanned: &mut Scanned,
         found: &mut Recovered,
     ) -> Result<(), Unreadable> {
-        let (segment, path) = (&mut scanned.segment, self.paths.index(known.start));
-        let (mut file_len, from) = (self.disk.len(&path)?, known.index_size);
+        let segment = &mut scanned.segment;
+        let path = self.paths.index(known.start);
+        let mut file_len = self.disk.len(&path)?;
+        let from = known.index_size;
         let good = scanned.index.good_bytes();
         let bytes = match good.filter(|bytes| *bytes > 0 || segment.size == known.size) {
             Some(bytes) => bytes,

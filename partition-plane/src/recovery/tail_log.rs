@@ -37,7 +37,8 @@ pub(crate) fn paths(view: &dyn DiskView) -> Result<Vec<DiskPath>, DiskError> {
 /// Reads all files of the tail log, and checks them against its manifest.
 pub(crate) fn read(view: &dyn DiskView) -> Result<Found, DiskError> {
     let listed = manifest::decode(&scan::read(view, &manifest::path(), 0, u64::MAX)?);
-    let (mut files, mut quarantined) = (BTreeMap::new(), Vec::new());
+    let mut files = BTreeMap::new();
+    let mut quarantined = Vec::new();
     for entry in view.list(&tail_log::folder())? {
         if let Some(name) = Name::parse(&entry.name) {
             let bytes = scan::read(view, &name.path(), 0, u64::MAX)?;

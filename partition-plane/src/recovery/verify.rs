@@ -84,7 +84,8 @@ fn verify_segment(
     // If recovery rebuilds this index, it has planned a disk op (a fixup) for the file.
     let is_rebuilt = |op: &DiskOp| *op.path() == index;
     let entries = scan::read(disk, &index, 0, segment.index_size.min(INDEX_BYTES_MAX))?;
-    let (mut check, mut done) = (IndexCheck::new(&entries), 0);
+    let mut check = IndexCheck::new(&entries);
+    let mut done = 0;
     let empty = Segment::empty(segment.start);
     let mut walk = Walk::new(key.partition, empty, segment.size, segment.next);
     scan::run_walk(disk, &log, &mut walk, |position, header| {

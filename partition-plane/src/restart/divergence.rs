@@ -110,7 +110,8 @@ pub(crate) fn in_repair(
     header: &PrepareHeader,
     part: &Partition,
 ) -> Option<Divergence> {
-    let (replica, op) = (&part.replica, header.op());
+    let replica = &part.replica;
+    let op = header.op();
     let is_expected = replica.expected_identity(op) == Some(header.frame.checksum());
     let is_served = from == replica.primary() && op <= replica.commit_max();
     let counts = replica.is_normal() && op > replica.commit_min() && (is_expected || is_served);

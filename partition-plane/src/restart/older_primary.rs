@@ -60,7 +60,8 @@ impl OlderPrimaryQuery {
 
     /// Forgets the pending query, because the replica has a new primary.
     pub(crate) fn on_role_change(&mut self) {
-        (self.asked, self.due) = (None, 0);
+        self.asked = None;
+        self.due = 0;
     }
 
     /// Returns the next tick at which this state machine must run, or `NEVER`.
@@ -77,7 +78,8 @@ impl OlderPrimaryQuery {
     /// Queries the primary, if something depends on its answer. It must not be called during a
     /// state transfer, because a query makes Apache Iggy replace its offer.
     pub(crate) fn tick(&mut self, part: &Partition, cx: &mut Context) {
-        let (replica, primary) = (&part.replica, part.replica.primary());
+        let replica = &part.replica;
+        let primary = part.replica.primary();
         if !replica.is_normal() || replica.leads() || cx.now < self.due {
             return;
         }

@@ -102,7 +102,8 @@ impl Fetch {
 
     /// Requests `hole` from its start. Returns `false` if the peer cannot have it.
     pub(super) fn request_hole(&mut self, hole: &Hole, part: &Partition, cx: &mut Context) -> bool {
-        (self.position, self.bytes) = (hole.bytes.start, Vec::new());
+        self.position = hole.bytes.start;
+        self.bytes = Vec::new();
         self.edge = None;
         self.ask(hole.bytes.end, part, cx) || self.ask_next_edge(hole, part, cx)
     }

@@ -93,12 +93,14 @@ impl Repairer {
     }
 
     pub(super) fn abandon(&mut self) {
-        (self.stage, self.fetch) = (Stage::Idle, None);
+        self.stage = Stage::Idle;
+        self.fetch = None;
     }
 
     /// Restarts the rounds, because new damage was found.
     pub(super) fn start_over(&mut self) {
-        (self.rounds, self.pause_until) = (0, 0);
+        self.rounds = 0;
+        self.pause_until = 0;
     }
 
     /// Starts the next repair if none is running. It prefers a copy in memory, then gap batches
@@ -160,7 +162,8 @@ impl Repairer {
 
     /// Requests the next hole, or moves on to the next peer or round.
     fn ask_next(&mut self, conditions: RepairConditions, part: &mut Partition, cx: &mut Context) {
-        let (peer, from) = (ReplicaId(self.cursor.0), self.cursor.1);
+        let peer = ReplicaId(self.cursor.0);
+        let from = self.cursor.1;
         if peer.0 >= cx.identity.replica_count {
             return self.end_round(part, cx);
         }
@@ -204,7 +207,8 @@ impl Repairer {
 
     /// Counts the round and schedules the next. Gives up lost consumer offsets that no peer has.
     fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
-        (self.cursor, self.fetch) = ((0, (0, 0)), None);
+        self.cursor = (0, (0, 0));
+        self.fetch = None;
         self.has_asked_all = cx.peers.disconnected().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
         // Without peers, further rounds are useless.
@@ -444,7 +448,8 @@ fn in_memory(part: &Partition) -> Option<(Hole, Vec<u8>)> {
 
 /// Shrinks or removes a hole after a part of it was written.
 fn shrink_hole(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Context) {
-    let (group, faults) = (part.id(), &mut part.faults);
+    let group = part.id();
+    let faults = &mut part.faults;
     let contains = |hole: &Hole| {
         hole.segment == filled.segment
             && hole.bytes.start <= filled.bytes.start
@@ -487,7 +492,8 @@ fn shrink_hole(filled: &Hole, patch: Patch, part: &mut Partition, cx: &mut Conte
         // The segment counts as damaged until it has been read back.
         faults.suspects.insert(hole.segment);
     }
-    let (segment, next_offset) = (hole.segment, hole.offsets.end);
+    let segment = hole.segment;
+    let next_offset = hole.offsets.end;
     if is_closed && patch == Patch::Loss {
         cx.findings.record_loss(Loss {
             group,

@@ -88,7 +88,8 @@ pub(super) fn send_manifest(
     let mut entries = Vec::new();
     match decode_if_allowed(requester.1, conditions, part).map(|request| request.segment) {
         Some(CONSUMER_OFFSETS_REQUEST) => {
-            let (op, len) = (part.replica.commit_min().0, offsets(part).len() as u64);
+            let op = part.replica.commit_min().0;
+            let len = offsets(part).len() as u64;
             entries.push(entry(artifact_kind::CONSUMER_OFFSETS, op, len));
         }
         Some(start) => {
@@ -174,7 +175,8 @@ impl Server {
         part: &Partition,
         cx: &mut Context,
     ) {
-        let (requester, mut position) = ((from, request.nonce()), request.offset());
+        let requester = (from, request.nonce());
+        let mut position = request.offset();
         let frame_max = cx.limits.message_bytes_max.saturating_sub(BATCH_HEADER) as u64;
         let start = decode_if_allowed(requester.1, conditions, part).map(|request| request.segment);
         if start == Some(CONSUMER_OFFSETS_REQUEST) {

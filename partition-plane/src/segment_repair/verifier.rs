@@ -293,7 +293,8 @@ impl Job {
             Some(_) => (log, self.walk.next_read(cx.limits.read_chunk_bytes)?),
         };
         if let Some(gathered) = &self.gathered {
-            (at, len) = (at + gathered.len() as u64, len - gathered.len() as u64);
+            at += gathered.len() as u64;
+            len -= gathered.len() as u64;
             len = len.min(BLOCK - at % BLOCK);
         }
         // Align the read to a block, so that it can bypass the page cache.
@@ -343,7 +344,9 @@ impl Job {
             let found = range_check.finish(self.walk, &self.whole, part);
             return report(found, part, storage, cx);
         }
-        let (group, whole, faults) = (part.id(), self.whole, &mut part.faults);
+        let group = part.id();
+        let whole = self.whole;
+        let faults = &mut part.faults;
         // Keep the digest of the last segment's verified bytes, so that a state transfer can
         // continue from it.
         if !self.is_paced
@@ -384,7 +387,8 @@ impl Job {
         segment.index.splice(..0, good.index);
         cx.record_loaded(group, size_of_val(&segment.index[..]));
         if is_whole && segment.size == whole.size {
-            (segment.digest, segment.max_timestamp) = (good.digest, good.max_timestamp);
+            segment.digest = good.digest;
+            segment.max_timestamp = good.max_timestamp;
             faults.estimated_sizes.remove(&whole.start);
         }
         let good_bytes = self

@@ -218,13 +218,12 @@ impl Checkpoints {
             // A drop marker may remove its segments only after this entry, so the entry has it.
             state.dropped_below = applied_drop_marker(newest, part);
             state.next_offset = part.segments.next_offset();
-            (state.prepares, state.is_member) = (Vec::new(), false);
+            state.prepares = Vec::new();
+            state.is_member = false;
             update_views(state, &self.record_views, part);
             self.record_views.retain(|(from, _)| *from > state.op);
-            let (changes, keys) = (
-                &mut part.state.offset_changes,
-                self.unwritten.get_or_insert_default(),
-            );
+            let changes = &mut part.state.offset_changes;
+            let keys = self.unwritten.get_or_insert_default();
             for change in changes.drain(..changes.partition_point(|it| it.op <= state.op)) {
                 apply_offset_change(&change, state, keys);
             }
@@ -268,7 +267,8 @@ impl Checkpoints {
         next.set_prepare(last.message.header());
         next.dropped_below = applied_drop_marker(last, part);
         update_views(&mut next, &self.record_views, part);
-        let (changes, mut keys) = (part.state.offset_changes.iter(), BTreeSet::new());
+        let changes = part.state.offset_changes.iter();
+        let mut keys = BTreeSet::new();
         changes
             .take_while(|it| it.op <= last.op)
             .for_each(|it| apply_offset_change(it, &mut next, &mut keys));
@@ -286,14 +286,16 @@ impl Checkpoints {
             return;
         };
         if state.op != part.replica.commit_min() {
-            (log.prepares, log.is_member) = (Vec::new(), false);
+            log.prepares = Vec::new();
+            log.is_member = false;
         }
         // Thousands of idle partitions stop in the state in which they started, and need no write.
         let used_tail_log = std::mem::take(&mut state.uses_tail_log);
         let is_same = state.is_member && log.is_member && self.file.len() > 0 && !used_tail_log;
         if !is_same || !state.prepares.is_empty() || !log.prepares.is_empty() {
             (state.view, state.log_view) = (log.view, log.log_view);
-            (state.prepares, state.is_member) = (log.prepares, log.is_member);
+            state.prepares = log.prepares;
+            state.is_member = log.is_member;
             self.unwritten.get_or_insert_default();
             self.written_ahead = None;
             self.append(part, cx);
@@ -375,7 +377,8 @@ impl Checkpoints {
         update_views(&mut state, &std::mem::take(&mut self.record_views), part);
         state.invalidates_tail_log = std::mem::take(&mut self.must_invalidate_records);
         part.state.offset_changes.clear();
-        (self.unwritten, self.written_ahead) = (None, None);
+        self.unwritten = None;
+        self.written_ahead = None;
         let state = self.state.insert(Box::new(state));
         state.encode_full(part.spec.created_revision)
     }
@@ -419,7 +422,8 @@ impl Checkpoints {
             (Some(_), None) => self.file.sync(part, cx),
             (Some(state), Some(mut entries)) if self.is_broken() => {
                 entries.extend(entry_beyond(&entries, state, part).unwrap_or_default());
-                (self.unwritten, self.written_ahead) = (None, None);
+                self.unwritten = None;
+                self.written_ahead = None;
                 self.file.replace(entries, part, cx)
             }
             (Some(_), Some(base)) => self.file.draft(base, part, cx),

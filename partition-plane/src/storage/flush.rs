@@ -231,7 +231,8 @@ impl Flusher {
     /// Returns the batches in memory that the segments lack, up to the limits of one flush.
     fn next_batches<'a>(&self, part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
         let most = (self.batches_max.unwrap_or(usize::MAX)).min(limits.flush_batches_max);
-        let (mut bytes, mut batches) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut batches = Vec::new();
         for entry in part.unwritten_batches() {
             if batches.len() >= most || bytes >= limits.flush_bytes_max {
                 break;
@@ -441,7 +442,8 @@ impl Flusher {
             cx.submit(part.queues.files(), write);
         }
         // A full disk fails every retry, so log less and less often.
-        let (group, failures) = (part.id(), self.failures());
+        let group = part.id();
+        let failures = self.failures();
         if failures.is_power_of_two() {
             tracing::warn!(%group, %error, failures, "flush failed, will retry");
         }
@@ -482,7 +484,8 @@ fn sync_end_file(
 /// route of a prepare. It grows by the factor `ring_stretch` while a peer is behind.
 pub(crate) fn evict(part: &mut Partition, is_peer_behind: bool, cx: &mut Context) {
     let is_too_much = |state: &LogState, cx: &Context| {
-        let (limits, bytes) = (&cx.limits, state.resident_bytes);
+        let limits = &cx.limits;
+        let bytes = state.resident_bytes;
         let factor = if is_peer_behind {
             limits.ring_stretch
         } else {

@@ -207,7 +207,8 @@ fn fixup_steps(
     // superblock.
     if let (Some(record), None) = (dormant_record, loaded.record) {
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
-        (loaded.record, loaded.sequence) = (Some(record), 1);
+        loaded.record = Some(record);
+        loaded.sequence = 1;
     }
     if recovered.outcome != RecoveryOutcome::Usable && !cx.is_replicated() {
         recovered.purge_generation = spec.purge_generation;
@@ -267,7 +268,8 @@ fn replacement_steps(paths: &Paths, folder_replacements: u64) -> [DiskOp; 6] {
 /// Returns the operations that make a single node's segments continue at its offset floor. An empty
 /// segment marks where the skipped offsets begin.
 fn offset_floor_steps(paths: &Paths, recovered: &mut Recovered) -> Vec<DiskOp> {
-    let (segments, floor) = (&mut recovered.segments, recovered.offset_floor);
+    let segments = &mut recovered.segments;
+    let floor = recovered.offset_floor;
     let mut steps = Vec::new();
     while let Some(last) = segments.last_mut().filter(|last| last.next < floor) {
         let start = if last.size > 0 { last.next } else { floor };
@@ -316,7 +318,8 @@ pub(crate) fn first_record(
 /// Returns the operations that quarantine a folder, and put an empty one with the same views in its
 /// place. A crash at any step leaves one of the two under a name that recovery reads.
 fn quarantine_steps(paths: &Paths, number: u64, record: Option<SuperblockRecord>) -> Vec<DiskOp> {
-    let (dir, next) = (paths.dir().clone(), paths.replacement_dir());
+    let dir = paths.dir().clone();
+    let next = paths.replacement_dir();
     let sync = || paths::sync_dir(paths.parent());
     let mut steps = vec![
         removal::discard_folder(next.clone()),

@@ -236,7 +236,8 @@ impl Superblock {
             Some(record) => (record.view, record.log_view, record.commit_max),
             None => (status.view_durable, status.log_view_durable, Op::ZERO),
         };
-        (self.views, self.frontier) = (None, frontier);
+        self.views = None;
+        self.frontier = frontier;
         self.persist(self.record(views, part, cx), part, cx);
     }
 
@@ -306,7 +307,8 @@ impl Superblock {
         if let Location::Creating(creating) = &mut self.location
             && creating.0.complete(done, "creating a partition", cx) == Progress::Done
         {
-            let (record, sequence) = (Some(creating.1), 1);
+            let record = Some(creating.1);
+            let sequence = 1;
             let loaded = LoadedSuperblock { record, sequence };
             self.file = SuperblockFile::open(part.paths.dir(), part.queues.superblock(), &loaded)
                 .expect("it fitted when the group was opened");

@@ -213,7 +213,8 @@ impl Syncer {
 
     /// Schedules a round that syncs and records the segments without delay.
     pub(crate) fn schedule_now(&mut self, cx: &Context) {
-        (self.has_new_end, self.due) = (true, Some(cx.now));
+        self.has_new_end = true;
+        self.due = Some(cx.now);
     }
 
     /// Schedules a round now. Returns the number of the first round that covers what is written.
@@ -283,7 +284,8 @@ impl Syncer {
         if !is_due || self.round.is_some() || !self.backoff.is_over(cx.now) {
             return false;
         }
-        (self.due, self.bytes) = (None, 0);
+        self.due = None;
+        self.bytes = 0;
         let table = match self.table.decide(part, is_stopping, cx.now) {
             segment_table::TableAction::Replace(bytes, checksum) => Some((bytes, checksum)),
             segment_table::TableAction::Current => None,
@@ -458,7 +460,8 @@ impl Round {
         let last = self.end.as_ref().map_or(0, |end| end.start);
         let segments = part.segments.iter();
         for segment in segments.filter(|it| (start..=last).contains(&it.start)) {
-            let (unsynced, start_of) = (part.manifest.unsynced(segment), segment.start);
+            let unsynced = part.manifest.unsynced(segment);
+            let start_of = segment.start;
             let size = self.end.as_ref().filter(|_| start_of == last);
             let size = size.map_or(segment.size, |end| end.size);
             let offset = unsynced
@@ -473,7 +476,8 @@ impl Round {
                 part.faults.to_verify.insert(start_of);
                 self.stage = Stage::Rewriting(start_of, offset + len);
                 self.position = offset;
-                let (path, len) = (part.paths.log(start_of), len as u32);
+                let path = part.paths.log(start_of);
+                let len = len as u32;
                 let read = DiskOp::Read { path, offset, len };
                 return self.waiting.push(cx.submit(part.queues.files(), read));
             }
@@ -551,8 +555,8 @@ impl Round {
             return;
         };
         let manifest = &mut part.manifest;
-        (manifest.has_uncertain_bytes, manifest.dir_synced_for) =
-            (false, manifest.dir_synced_for.max(Some(end.start)));
+        manifest.has_uncertain_bytes = false;
+        manifest.dir_synced_for = manifest.dir_synced_for.max(Some(end.start));
         manifest.indexed_below = end.start;
         if (end.start, end.size) >= (manifest.synced.start, manifest.synced.size) {
             manifest.synced = end;

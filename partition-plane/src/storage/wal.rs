@@ -108,7 +108,8 @@ impl PrepareLog {
         let Some(space) = self.space(cx) else {
             return true;
         };
-        let (log, size) = (part.replica.log(), u64::from(prepare.frame.size()));
+        let log = part.replica.log();
+        let size = u64::from(prepare.frame.size());
         let reserve = space.frame_bytes_max as u64 + RECORD_OVERHEAD;
         if space.free_bytes >= size + reserve
             || log.checksum(prepare.op()) == Some(prepare.frame.checksum())
@@ -151,7 +152,8 @@ impl PrepareLog {
 
     pub(crate) fn append(&mut self, prepare: Message, part: &mut Partition, cx: &mut Context) {
         let header = prepare.header::<PrepareHeader>();
-        let (op, checksum) = (header.op(), header.frame.checksum());
+        let op = header.op();
+        let checksum = header.frame.checksum();
         let result = self.call(part, cx, |wal, out| wal.append(prepare, out));
         match result.expect("only groups with a prepare log ask for durable operations") {
             Ok(_) => {}
@@ -359,7 +361,8 @@ mod tests {
     fn appending(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
         let (mut log, mut part, mut cx) = opened(has_group_commit);
         while answer(&mut log, None, &mut part, &mut cx) > 0 {}
-        let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+        let state = &mut part.state;
+        let out = &mut cx.scratch.vsr;
         let _ = part.replica.admit(batch_request(1), 1, 1, state, out);
         let prepare = part.replica.log().get(Op(1)).unwrap().clone();
         log.append(prepare, &mut part, &mut cx);

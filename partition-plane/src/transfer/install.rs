@@ -101,7 +101,9 @@ impl Install {
         old_generation: u64,
         part: &Partition,
     ) -> Self {
-        let (mut segments, mut kept, mut batch_ids) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut kept = BTreeSet::new();
+        let mut batch_ids = Vec::new();
         let mut tails = VecDeque::new();
         let mut contradicts_own = false;
         let mut sums = Sums::default();
@@ -260,7 +262,8 @@ impl Install {
         storage: &mut Storage,
         cx: &mut Context,
     ) -> Option<InstallEvent> {
-        let (paths, superblock) = (&part.paths, &mut storage.superblock);
+        let paths = &part.paths;
+        let superblock = &mut storage.superblock;
         let rename = |base, file: usize| {
             removal::rename_temporary(
                 paths.staged(base)[file].clone(),
@@ -285,7 +288,8 @@ impl Install {
                     steps.push(removal::discard(paths.file(FLOOR_NAME)));
                     part.manifest.purge_floor = Op::ZERO;
                 }
-                let (op, revision) = (part.manifest.purge_floor, part.spec.created_revision);
+                let op = part.manifest.purge_floor;
+                let revision = part.spec.created_revision;
                 steps.extend(paths.record_purge(generation, op, revision));
                 self.write(steps, part);
             }
@@ -293,7 +297,8 @@ impl Install {
             // replica that is behind. An empty "marker file" tells a restart that the install did
             // not finish, as the copy would.
             InstallStep::BackUpPrepareLog => {
-                let (path, data) = (paths.file(INSTALL_BEGUN_FILE), Vec::new());
+                let path = paths.file(INSTALL_BEGUN_FILE);
+                let data = Vec::new();
                 self.write([DiskOp::Replace { path, data }], part);
             }
             InstallStep::RemoveBackup => {
@@ -304,7 +309,8 @@ impl Install {
                 // The replica has its whole state again.
                 part.replica.set_partial(false);
                 part.state.stored_messages.set_matches_log();
-                let (end, generation) = (self.end(), self.generation(part));
+                let end = self.end();
+                let generation = self.generation(part);
                 let header = end.prepare.as_ref().map(Message::header);
                 let checkpoint = part.state.has_memory_log().then(|| {
                     storage
@@ -395,7 +401,8 @@ impl Install {
                     }
                     _ => (commit_op, prepare_checksum),
                 };
-                let (state, out) = (&mut part.state, &mut cx.scratch.vsr);
+                let state = &mut part.state;
+                let out = &mut cx.scratch.vsr;
                 // Tell the replica that its state includes every op up to `op`, the "floor".
                 part.replica
                     .install_floor(op, checksum, commit_max, state, out);
@@ -447,7 +454,8 @@ impl Install {
         };
         let is_removed =
             |segment: &&Segment| !self.kept.contains(&segment.start) && !begins_gap(segment.start);
-        let (paths, mut steps) = (&part.paths, Vec::new());
+        let paths = &part.paths;
+        let mut steps = Vec::new();
         if (part.state.stored_messages.is_diverged() || self.shows_divergence(part))
             && part.stored_segments().any(|it| is_removed(&it))
         {
@@ -548,7 +556,8 @@ impl Install {
         let clamp = |(key, offset): (ConsumerKey, u64)| Some((key, key.clamp_to_end(offset, end)?));
         let rows: Vec<_> = consumers.chain(groups).filter_map(clamp).collect();
         let mut gone = part.take_offset_files();
-        let (paths, state) = (&part.paths, &mut part.state);
+        let paths = &part.paths;
+        let state = &mut part.state;
         gone.retain(|key| rows.iter().all(|row| row.0 != *key));
         let removals = gone.iter().map(|key| removal::discard(paths.offset(*key)));
         let mut steps: Vec<_> = removals.collect();

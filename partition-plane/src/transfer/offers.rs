@@ -157,7 +157,8 @@ impl Offers {
         part: &Partition,
         cx: &mut Context,
     ) {
-        let (purged, mut out) = (gate.purge_generation, Vec::new());
+        let purged = gate.purge_generation;
+        let mut out = Vec::new();
         let gate = Gate::Partition(gate);
         if let Some(ticket) = cx
             .transfer_provider
@@ -189,8 +190,10 @@ impl Offers {
         cx: &mut Context,
     ) {
         self.on_peer_behind(cx);
-        let (view, commit_max) = (part.replica.view(), part.replica.commit_max());
-        let (view, mut out) = (ProviderView { view, commit_max }, Vec::new());
+        let view = part.replica.view();
+        let commit_max = part.replica.commit_max();
+        let view = ProviderView { view, commit_max };
+        let mut out = Vec::new();
         cx.transfer_provider
             .on_chunk_request(from, request, view, &mut out);
         self.carry_out(out, part, cx);
@@ -458,7 +461,8 @@ fn offer(
         dedup: dedup.collect(),
         ..consumer_offsets(part, purge_generation, checkpoint)
     };
-    let (bytes, checksum) = (offsets.encode().ok()?.into(), None);
+    let bytes = offsets.encode().ok()?.into();
+    let checksum = None;
     let mut artifacts = artifacts(scheme, part, cx);
     artifacts.push(ArtifactSpec {
         kind: artifact_kind::CONSUMER_OFFSETS,

@@ -383,7 +383,8 @@ impl Transfer {
             Stage::Fetched(offer) if self.spool.is_idle() && self.puller.is_fetched() => offer,
             _ => return,
         };
-        let (checked, mut out) = (self.check(offer, purged, part, cx), Vec::new());
+        let checked = self.check(offer, purged, part, cx);
+        let mut out = Vec::new();
         match &checked {
             Ok(_) => self.spool.leave_to_install(offer, part, cx),
             Err(OfferRefusal::Forked) => {
@@ -485,7 +486,8 @@ impl Transfer {
     /// Ends the transfer after the last step of the install.
     pub(crate) fn finish_install(&mut self, commit_op: Op, part: &mut Partition, cx: &mut Context) {
         self.stage = Stage::Pulling;
-        let (group, pulled) = (part.id(), self.puller.progress());
+        let group = part.id();
+        let pulled = self.puller.progress();
         let bytes = pulled.map_or(0, |pulled| pulled.bytes_received);
         let millis = pulled.map_or(0, |pulled| pulled.ticks * TICK_MILLIS);
         tracing::info!(%group, %commit_op, bytes, millis, "state transfer installed");
@@ -511,7 +513,8 @@ fn known_committed(replica: &vsr::Replica) -> Op {
 /// install keeps those ops. A primary needs this if it lacks the messages that its log continues:
 /// no peer could apply more than it has.
 fn lowest_acceptable_op(replica: &vsr::Replica) -> Op {
-    let (log, mut lowest) = (replica.log(), known_committed(replica));
+    let log = replica.log();
+    let mut lowest = known_committed(replica);
     let mut above = log.header(lowest.next());
     // An unsure entry is unreadable or not verified yet.
     while lowest > replica.commit_min()
@@ -533,7 +536,8 @@ mod tests {
     #[test]
     fn a_pull_needs_every_tick_and_its_end_is_reported_once() {
         let (mut part, mut cx) = partition(3);
-        let (mut transfer, peer) = (Transfer::new(&part, &cx), ReplicaId(1));
+        let mut transfer = Transfer::new(&part, &cx);
+        let peer = ReplicaId(1);
         transfer.pull(PullCommand::Start(peer), &mut part, &mut cx);
         assert!(transfer.is_active() && transfer.wake() == 0);
         transfer.pull(PullCommand::Cancel, &mut part, &mut cx);

@@ -60,7 +60,8 @@ impl TailCopy {
         let len = BLOCK_BYTES.min(self.staged - self.copied);
         let Some(mut bytes) = self.read.take() else {
             let path = self.from.clone();
-            let (offset, len) = (self.copied, len as u32);
+            let offset = self.copied;
+            let len = len as u32;
             return (len > 0).then_some(DiskOp::Read { path, offset, len });
         };
         // Pad a short read. Bytes that the disk has lost since they were verified are later found

@@ -71,7 +71,8 @@ impl Cursor {
         let index = batches[range.clone()].first().map(|first| {
             let at = self.index_size;
             self.index_size += INDEX_ENTRY_BYTES as u64;
-            let (offset, timestamp) = (first.base_offset, first.base_timestamp);
+            let offset = first.base_offset;
+            let timestamp = first.base_timestamp;
             (
                 at,
                 IndexEntry {

@@ -166,7 +166,8 @@ fn index_entries_survive_a_round_trip_without_their_torn_tail() {
 /// Thinning drops the index entries of most small flushes.
 #[test]
 fn a_thinned_index_has_few_entries_and_none_far_from_the_next() {
-    let (mut segments, mut entries) = (Segments::fresh(0, 1 << 20), Vec::new());
+    let mut segments = Segments::fresh(0, 1 << 20);
+    let mut entries = Vec::new();
     for batch in run(&[400; 3000]) {
         let mut plan = segments.plan(vec![batch]);
         plan.thin_index();

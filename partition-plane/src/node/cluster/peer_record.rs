@@ -34,7 +34,9 @@ impl PeerRecord {
     /// Forgets the barriers, because a link to the peer began or ended. The peer's last status is
     /// kept.
     pub fn reset_link(&mut self) {
-        (self.sent, self.received, self.due) = (0, 0, 0);
+        self.sent = 0;
+        self.received = 0;
+        self.due = 0;
     }
 
     /// Records that the peer has sent a barrier with this topology revision.
@@ -51,7 +53,8 @@ impl PeerRecord {
     pub fn take_due_barrier(&mut self, revision: u64, interval: u64, now: u64) -> bool {
         let is_due = self.sent < revision || self.due <= now;
         if is_due {
-            (self.sent, self.due) = (revision, now + interval);
+            self.sent = revision;
+            self.due = now + interval;
         }
         is_due
     }
@@ -64,7 +67,9 @@ impl PeerRecord {
 
     /// Records the peer's wall clock, and the nodes to which it has no link.
     pub fn hear_status(&mut self, wall_micros: u64, unlinked: ReplicaSet, now: u64) {
-        (self.clock, self.unlinked, self.heard_at) = (Some(wall_micros), unlinked, now);
+        self.clock = Some(wall_micros);
+        self.unlinked = unlinked;
+        self.heard_at = now;
     }
 
     /// Returns the tick of the peer's last status, or 0 before the first.

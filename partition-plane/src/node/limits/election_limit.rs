@@ -123,7 +123,8 @@ impl ElectionLimit {
     /// Begins a tick. Removes and returns the groups at the head of the queue for which there may
     /// be capacity. Each of them calls [`Self::admit`] again.
     pub(crate) fn next_queued(&mut self, now: u64) -> Vec<GroupId> {
-        (self.tick, self.probes) = (now, 0);
+        self.tick = now;
+        self.probes = 0;
         self.expire_slow();
         if self.queue.is_empty() {
             return Vec::new();

@@ -75,7 +75,8 @@ impl SharedFiles {
     /// and the registry lacks that partition. A partition is registered before it accepts any op,
     /// so such a folder is left over from an interrupted removal or creation.
     pub(crate) fn mark_leftovers_stale(&self, spec: &GroupSpec, found: &mut Recovered) {
-        let (group, revision) = (spec.group, spec.created_revision);
+        let group = spec.group;
+        let revision = spec.created_revision;
         // Recovery sets `disposal_if_foreign` only for a folder that names no partition. It says
         // whether to remove or to quarantine the folder.
         if let (Some(disposal), Some(key)) = (found.disposal_if_foreign, group.unpack())

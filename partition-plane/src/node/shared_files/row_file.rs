@@ -64,7 +64,8 @@ pub(crate) struct Change<R> {
 
 impl<R: Row> Change<R> {
     fn put(group: GroupId, row: R) -> Self {
-        let (revision, row) = (row.revision(), Some(row));
+        let revision = row.revision();
+        let row = Some(row);
         Self {
             group,
             revision,
@@ -155,7 +156,8 @@ impl<R: Row> SharedFile<R> {
 
     /// Takes over what [`Self::read`] found.
     pub(crate) fn take_over(&mut self, mut read: Self) {
-        (self.is_loaded, self.was_found) = (true, read.was_found);
+        self.is_loaded = true;
+        self.was_found = read.was_found;
         self.rows.append(&mut read.rows);
         self.damage = read.damage;
     }

@@ -12,10 +12,8 @@ use crate::recovery::{Recovered, RecoveryOutcome};
 #[test]
 fn after_a_failed_sync_nothing_is_recorded_and_the_bytes_are_read_back() {
     let ((mut part, mut cx), mut syncer) = (partition(3), Syncer::default());
-    let (found, mut checkpoints) = (
-        Recovered::empty(RecoveryOutcome::Absent),
-        Checkpoints::default(),
-    );
+    let found = Recovered::empty(RecoveryOutcome::Absent);
+    let mut checkpoints = Checkpoints::default();
     // The round needs a superblock. This one is that of a partition that has no folder yet.
     let file = SuperblockFile::open(part.paths.dir(), part.queues.files(), &found.superblock);
     let superblock = Superblock::new(file.unwrap(), None, &found, Op::ZERO);

@@ -99,7 +99,9 @@ impl Fixture {
     /// Runs the install to its end. The disk request with the index `failing` fails once.
     fn run(mut self, failing: Option<usize>) -> Self {
         for _ in 0..1_000 {
-            let (part, storage, cx) = (&mut self.part, &mut self.storage, &mut self.cx);
+            let part = &mut self.part;
+            let storage = &mut self.storage;
+            let cx = &mut self.cx;
             if let Some(InstallEvent::Done(_)) = self.install.advance(part, storage, cx) {
                 return self;
             }

@@ -109,7 +109,8 @@ pub(super) fn decode<R: Row>(
     identity: NodeIdentity,
 ) -> Result<BTreeMap<GroupId, R>, FormatError> {
     let mut rows: BTreeMap<GroupId, R> = BTreeMap::new();
-    let (mut at, mut batch) = (0, 0);
+    let mut at = 0;
+    let mut batch = 0;
     while at < bytes.len() {
         let damaged = FormatError::Damaged { batch, at };
         let Some((number, header, entries)) = intact_batch::<R>(&bytes[at..]) else {

@@ -68,7 +68,8 @@ impl<R: Row> SharedFile<R> {
         self.rows = own.map(|(group, row)| (*group, *row)).collect();
         self.damage.clone_from(&writer.damage);
         self.was_found = writer.was_found;
-        (self.is_loaded, self.role) = (true, Role::Follower);
+        self.is_loaded = true;
+        self.role = Role::Follower;
     }
 
     /// Returns the changes that the host must relay to other planes.

@@ -135,7 +135,8 @@ impl Manifest {
 
     fn remove(&mut self, cx: &mut TailContext<'_>) {
         if self.remove_at.is_none_or(|tick| cx.now >= tick) {
-            (self.free, self.is_unsynced) = (0..0, false);
+            self.free = 0..0;
+            self.is_unsynced = false;
             // An interrupted replacement may have left this temporary file.
             let draft = manifest::path().with_suffix(".tmp");
             cx.submit(
@@ -166,7 +167,8 @@ impl Manifest {
             Task::Remove => self.start(Task::SyncRemoval, paths::sync_dir(tail_log::folder()), cx),
             Task::SyncRemoval => {
                 self.listed.clear();
-                (self.must_remove, self.remove_at) = (false, None);
+                self.must_remove = false;
+                self.remove_at = None;
             }
         }
     }
