@@ -62,7 +62,7 @@ use biplane_vsr::{self as vsr, TransferNotice};
 use biplane_wire::{Op, PrepareHeader, ReplicaFrame, ReplicaId, StateTransferTargetHeader, Typed};
 
 pub use self::memory::{Kept, MemoryUse, PollSource};
-use self::recency::Freshness;
+use self::recency::LagStatus;
 use self::waking::WakeState;
 pub use self::writes::QueueUse;
 use crate::clients::polls::{FinishedPoll, Polls};
@@ -108,7 +108,7 @@ pub(crate) struct Group {
     /// The checks for following a primary that runs an older release or Apache Iggy.
     older_primary: OlderPrimaryQuery,
     /// The committed ops that the next view must contain, to detect divergence.
-    fork_detector: DivergenceDetector,
+    divergence_detector: DivergenceDetector,
     /// Whether this replica is a member or amnesic, as the registry records it.
     membership: Membership,
     /// Journal repair.
@@ -121,7 +121,7 @@ pub(crate) struct Group {
     torn_folders: TornFolders,
     wake_state: WakeState,
     /// What this replica knows of its lag, for read barriers.
-    freshness: Freshness,
+    lag_status: LagStatus,
 }
 
 impl Group {
@@ -222,7 +222,7 @@ impl Group {
         match frame {
             _ if SegmentRepair::owns(&frame) => self.on_segment_repair_frame(from, &frame, cx),
             ReplicaFrame::Commit(ref heartbeat) => {
-                self.freshness.on_heartbeat(heartbeat.header().commit());
+                self.lag_status.on_heartbeat(heartbeat.header().commit());
                 let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
                 // Most heartbeats change nothing, and an idle group must not pay for `settle`.
                 if stays_idle || cx.scratch.vsr.is_empty() && self.are_tasks_idle(cx) {
@@ -483,7 +483,7 @@ impl Group {
         // The next op to apply may have changed, so the purge must find its marker again.
         self.purge.forget_marker();
         self.older_primary.on_role_change();
-        self.fork_detector.on_role_change(&self.part);
+        self.divergence_detector.on_role_change(&self.part);
         self.on_elected(cx);
         self.publish_role(cx);
     }

@@ -370,13 +370,13 @@ impl Clients {
         let Some(token) = applied.token.filter(|token| *token != SERVER_REQUEST_TOKEN) else {
             return;
         };
-        let confirmations = &mut cx.scratch.confirmations;
+        let send_replies = &mut cx.scratch.send_replies;
         let request = self.take_admitted(token).map(|admitted| admitted.header);
         let mut reply_header = *prepare;
         if let Some(request) = &request {
             reply_header.set_request_checksum(request.request_checksum());
         }
-        let reply = reply::committed(&reply_header, part.key, applied.base_offset, confirmations);
+        let reply = reply::committed(&reply_header, part.key, applied.base_offset, send_replies);
         let wait = if cx.is_replicated() {
             None
         } else if prepare.operation() == Operation::SendMessages {

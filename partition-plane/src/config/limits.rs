@@ -161,7 +161,7 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns the backoff before a failed disk request is retried. It doubles up to the limit.
-    pub(crate) fn disk_pause(&self) -> Pause {
+    pub(crate) fn disk_backoff(&self) -> Pause {
         Pause::DoublingTo(self.disk_retry_ticks_max)
     }
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::OnceLock;
 
-use self::cursor::Cursor;
+use self::cursor::WritePosition;
 use self::totals::Totals;
 use super::gap_runs::GapRuns;
 pub use super::segment::{
@@ -265,7 +265,7 @@ impl Segments {
             }
         };
         let mut parts = Vec::new();
-        let mut cursor = Cursor::at(self.active());
+        let mut cursor = WritePosition::at(self.active());
         // A recovered active segment may already be full: it is sealed before the append.
         let mut creates = cursor.roll(full_at(0));
         let mut from = 0;

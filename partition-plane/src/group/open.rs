@@ -12,7 +12,7 @@ use biplane_vsr as vsr;
 use biplane_wire::{Op, PrepareHeader};
 
 use super::Group;
-use super::recency::Freshness;
+use super::recency::LagStatus;
 use super::waking::WakeState;
 use crate::clients::polls::Polls;
 use crate::clients::requests::Clients;
@@ -176,13 +176,13 @@ impl Group {
             transfer: Transfer::new(&part, cx).resume(&mut recovered),
             offers: Offers::default(),
             older_primary: OlderPrimaryQuery::new(may_lack_base),
-            fork_detector: DivergenceDetector::recovered(&recovered, &part),
+            divergence_detector: DivergenceDetector::recovered(&recovered, &part),
             membership: Membership::new(registry_row),
             repair: Repair::new(&part, cx),
             segment_repair,
             pending_offer: None,
             torn_folders: TornFolders::new(recovered.torn_folders, cx),
-            freshness: Freshness::Unknown,
+            lag_status: LagStatus::Unknown,
             wake_state: WakeState::new(cx.now),
             part,
         };

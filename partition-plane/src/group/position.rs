@@ -27,7 +27,9 @@ impl Group {
             return;
         }
         if let ReplicaFrame::StartView(start_view) = &frame
-            && let Some(reason) = self.fork_detector.in_start_view(start_view, &self.part)
+            && let Some(reason) = self
+                .divergence_detector
+                .in_start_view(start_view, &self.part)
         {
             return self.on_divergence(Some(reason), cx);
         }

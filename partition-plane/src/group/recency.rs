@@ -23,7 +23,7 @@ pub enum Recency {
 
 /// What a partition's replica has learnt of its lag since it opened.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Freshness {
+pub(crate) enum LagStatus {
     #[default]
     Unknown,
     /// The first heartbeat named this commit point.
@@ -34,7 +34,7 @@ pub(crate) enum Freshness {
     TimedOut,
 }
 
-impl Freshness {
+impl LagStatus {
     pub(super) fn on_heartbeat(&mut self, commit: Op) {
         if *self == Self::Unknown {
             *self = Self::FirstHeartbeat(commit);
@@ -59,13 +59,13 @@ impl Group {
         if !cx.is_replicated() || cx.is_cut_off {
             return false;
         }
-        match (recency, self.freshness) {
+        match (recency, self.lag_status) {
             // A new primary must first apply the ops that its view inherited.
             _ if replica.is_primary() => recency == Recency::Arrival && !replica.has_applied_view(),
-            (Recency::Start, Freshness::FirstHeartbeat(commit)) => !self.can_read_through(commit),
-            (Recency::Start, Freshness::CaughtUp | Freshness::TimedOut) => false,
+            (Recency::Start, LagStatus::FirstHeartbeat(commit)) => !self.can_read_through(commit),
+            (Recency::Start, LagStatus::CaughtUp | LagStatus::TimedOut) => false,
             // After a timeout, do not make every read wait in vain while the cause lasts.
-            (_, Freshness::TimedOut) => {
+            (_, LagStatus::TimedOut) => {
                 self.primary_to_ask(cx).is_some() && !self.has_unreliable_data()
             }
             _ => true,
@@ -97,8 +97,8 @@ impl Group {
         Some(replica.primary()).filter(|primary| is_backup && reachable.contains(*primary))
     }
 
-    pub(crate) fn set_freshness(&mut self, freshness: Freshness) {
-        self.freshness = freshness;
+    pub(crate) fn set_lag_status(&mut self, lag_status: LagStatus) {
+        self.lag_status = lag_status;
     }
 
     /// Tells a backup which op its read must wait for, and sends the commit point so that the

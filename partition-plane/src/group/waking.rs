@@ -126,10 +126,10 @@ impl Group {
             segment_repair: _,
             pending_offer: _,
             // These have no timers. They act only on an input, or in the `settle` after it.
-            fork_detector: _,
+            divergence_detector: _,
             membership: _,
             torn_folders: _,
-            freshness: _,
+            lag_status: _,
             // This stores the result.
             wake_state: _,
         } = self;

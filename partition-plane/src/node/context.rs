@@ -135,7 +135,7 @@ pub(crate) struct Scratch {
     pub(crate) pull: Vec<transfer::PullOutput>,
     pub(crate) disk: Vec<DiskRequest>,
     /// The pool of buffers for the replies to committed sends.
-    pub(crate) confirmations: SendReplyPool,
+    pub(crate) send_replies: SendReplyPool,
 }
 
 impl Context {

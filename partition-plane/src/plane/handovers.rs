@@ -103,7 +103,7 @@ pub(super) struct Handovers {
     /// The partitions of spread topics.
     spread: BTreeSet<GroupId>,
     /// The peers that may currently lead the spread partitions that prefer them.
-    hosts: ReplicaSet,
+    spread_peers: ReplicaSet,
 }
 
 impl Handovers {
@@ -145,9 +145,9 @@ impl PartitionPlane {
         };
     }
 
-    pub(super) fn change_spread_hosts(&mut self, hosts: ReplicaSet) {
+    pub(super) fn change_spread_hosts(&mut self, spread_peers: ReplicaSet) {
         let handovers = &mut self.handovers;
-        let is_new = std::mem::replace(&mut handovers.hosts, hosts) != hosts;
+        let is_new = std::mem::replace(&mut handovers.spread_peers, spread_peers) != spread_peers;
         if is_new && !handovers.spread.is_empty() && !handovers.is_stopping {
             self.plan_handovers();
         }
@@ -167,12 +167,13 @@ impl PartitionPlane {
     fn successor(&self, group: GroupId) -> Option<ReplicaId> {
         let Handovers {
             lead,
-            hosts,
+            spread_peers,
             is_stopping,
             ..
         } = self.handovers;
         let gathers = matches!(lead, Lead::Gather(_)) && !is_stopping;
-        let may_lead = |it: &ReplicaId| *it == self.cx.identity.replica || hosts.contains(*it);
+        let may_lead =
+            |it: &ReplicaId| *it == self.cx.identity.replica || spread_peers.contains(*it);
         let preferred = self.preferred_primary(group);
         preferred
             .filter(|it| gathers && may_lead(it))

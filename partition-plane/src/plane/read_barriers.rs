@@ -17,7 +17,7 @@ use biplane_wire::{GroupId, Op, StateTransferTargetHeader, View};
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
-use crate::group::recency::{Freshness, Recency};
+use crate::group::recency::{LagStatus, Recency};
 use crate::node::context::Context;
 use crate::node::io::Outputs;
 
@@ -77,7 +77,7 @@ impl Barrier {
         }
         let limit = match self.stage {
             Stage::Applying(_, op) if group.can_read_through(op) => {
-                group.set_freshness(Freshness::CaughtUp);
+                group.set_lag_status(LagStatus::CaughtUp);
                 return true;
             }
             Stage::Applying(..) => CATCH_UP_TICKS,
@@ -85,7 +85,7 @@ impl Barrier {
         };
         let is_late = cx.now >= self.since + limit;
         if is_late {
-            group.set_freshness(Freshness::TimedOut);
+            group.set_lag_status(LagStatus::TimedOut);
         }
         is_late || !group.needs_barrier(self.recency, cx)
     }

@@ -43,12 +43,12 @@ impl KeptWrites {
         self.damaged.push(file.clone());
     }
 
-    fn add_marker(&mut self, file: &DiskPath, log: &DiskPath) {
-        let marker = paths::replace(paths::kept_writes_flag_file(file), log.as_str());
-        self.records.push(marker);
+    fn add_flag_file(&mut self, file: &DiskPath, log: &DiskPath) {
+        let write = paths::replace(paths::kept_writes_flag_file(file), log.as_str());
+        self.records.push(write);
     }
 
-    fn remove_marker(&mut self, file: &DiskPath) {
+    fn remove_flag_file(&mut self, file: &DiskPath) {
         self.steps.extend([
             removal::discard(paths::kept_writes_flag_file(file)),
             paths::sync_dir(DiskPath::root()),
@@ -95,7 +95,7 @@ pub fn kept_writes(replay: &Replay, disk: &dyn DiskView) -> Result<KeptWrites, D
     for (folder, (log, mut bytes)) in kept {
         let file = paths::kept_writes(&folder);
         bytes.extend(xxh3(&bytes).to_le_bytes());
-        plan.add_marker(&file, log);
+        plan.add_flag_file(&file, log);
         plan.steps.push(DiskOp::CreateDirs {
             path: paths::kept_writes_dir(),
         });
@@ -131,7 +131,7 @@ fn check_missing(
             plan.add_damaged(file);
         }
     }
-    plan.remove_marker(file);
+    plan.remove_flag_file(file);
     Ok(())
 }
 
@@ -146,7 +146,7 @@ fn put_back(file: DiskPath, disk: &dyn DiskView, plan: &mut KeptWrites) -> Resul
         && missing_folder(first.path(), disk)?.is_some()
     {
         if disk.len(&paths::kept_writes_flag_file(&file))?.is_none() {
-            plan.add_marker(&file, first.path());
+            plan.add_flag_file(&file, first.path());
         }
         return Ok(());
     }
@@ -160,7 +160,7 @@ fn put_back(file: DiskPath, disk: &dyn DiskView, plan: &mut KeptWrites) -> Resul
     // The logs must be durable before the only other copy is removed.
     plan.steps
         .extend(written.into_iter().map(|path| DiskOp::Sync { path }));
-    plan.remove_marker(&file);
+    plan.remove_flag_file(&file);
     plan.steps.extend([
         removal::discard(file),
         paths::sync_dir(paths::kept_writes_dir()),
@@ -173,7 +173,7 @@ fn put_back(file: DiskPath, disk: &dyn DiskView, plan: &mut KeptWrites) -> Resul
 fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     let name = format!("{}.{:016x}.fenced", file.name(), xxh3(bytes));
     plan.add_damaged(&file);
-    plan.remove_marker(&file);
+    plan.remove_flag_file(&file);
     plan.steps.extend([
         match DiskPath::new(&name) {
             Ok(fenced) => RemovalReason::Damaged.move_away(file, fenced),

@@ -238,7 +238,7 @@ impl Verifier {
                 job.on_data(&vec![0; asked as usize], asked, cx);
             }
             Err(error) => {
-                job.backoff.fail(cx.now, cx.limits.disk_pause());
+                job.backoff.fail(cx.now, cx.limits.disk_backoff());
                 if job.backoff.failures().is_power_of_two() {
                     tracing::warn!(%error, "verifying a segment failed, will retry");
                 }

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use biplane_journal::{Chunk, DiskCompletion, DiskOp};
 use biplane_wire::{Op, PrepareHeader, View, prefetch};
 
-use self::file::{Condition, File};
+use self::file::{File, FileState};
 use crate::format::checkpoint::{Checkpoint, OpViews};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::marker::Marker;
@@ -65,8 +65,8 @@ impl Checkpoints {
     /// Continues a file whose last entry is `state`. `len` is `None` if there is no file.
     pub(crate) fn new(state: Option<Checkpoint>, len: Option<u64>, is_unsynced: bool) -> Self {
         let condition = match (&state, len) {
-            (None, None) => Condition::Absent,
-            _ => Condition::Intact,
+            (None, None) => FileState::Absent,
+            _ => FileState::Intact,
         };
         Self {
             state: state.map(Box::new),
@@ -77,7 +77,7 @@ impl Checkpoints {
 
     /// Whether the replica lacks a position because an older release wrote its folder.
     pub(crate) fn is_absent(&self) -> bool {
-        self.file.is(Condition::Absent)
+        self.file.is(FileState::Absent)
     }
 
     /// Returns the next tick that the checkpoint needs. It needs none while it waits for an
@@ -112,7 +112,7 @@ impl Checkpoints {
             state.op.next() == header.op() && state.tail_log_parent() == Some(header.parent())
         };
         self.state.as_deref().is_some_and(is_parent)
-            && self.file.is(Condition::Intact)
+            && self.file.is(FileState::Intact)
             && self.unwritten.is_none()
             && self.writing_since().is_none()
             && !self.ends_install
@@ -174,12 +174,12 @@ impl Checkpoints {
 
     /// Whether flushes must wait, because the file is being replaced and cannot get their entries.
     pub(super) fn blocks_flush(&self) -> bool {
-        self.file.is(Condition::Replacing)
+        self.file.is(FileState::Replacing)
     }
 
     /// Whether only a sync round can bring the file up to date.
     pub(super) fn is_broken(&self) -> bool {
-        self.file.is(Condition::Broken)
+        self.file.is(FileState::Broken)
     }
 
     /// Whether a write of the file has failed, so that a restart would not find the later entries.
@@ -231,7 +231,7 @@ impl Checkpoints {
         // An entry that was written ahead of the flush already has this state.
         let reached = self.state.as_ref().map(|state| state.op);
         let is_in_file = |(op, _): &mut (Op, Chunk)| Some(*op) == reached;
-        if self.file.is(Condition::Intact) && self.written_ahead.take_if(is_in_file).is_some() {
+        if self.file.is(FileState::Intact) && self.written_ahead.take_if(is_in_file).is_some() {
             self.unwritten = None;
         }
         self.append(part, cx)
@@ -241,7 +241,7 @@ impl Checkpoints {
     /// if the segments reach that far.
     pub(super) fn write_ahead(&mut self, end: u64, part: &mut Partition, cx: &mut Context) {
         self.advance(part, cx);
-        if self.state.is_none() || !self.file.is(Condition::Intact) {
+        if self.state.is_none() || !self.file.is(FileState::Intact) {
             return;
         }
         let resident = &part.state.resident;
@@ -303,7 +303,7 @@ impl Checkpoints {
     }
 
     fn append(&mut self, part: &Partition, cx: &mut Context) -> bool {
-        let keys = self.unwritten.take_if(|_| self.file.is(Condition::Intact));
+        let keys = self.unwritten.take_if(|_| self.file.is(FileState::Intact));
         let (Some(state), Some(keys)) = (&self.state, keys) else {
             return false;
         };
@@ -452,7 +452,7 @@ impl Checkpoints {
 
     /// Records that the operations of [`Self::closing_steps`] are done.
     pub(super) fn on_round_completed(&mut self) {
-        self.ends_install &= !self.file.is(Condition::Intact);
+        self.ends_install &= !self.file.is(FileState::Intact);
     }
 
     /// Handles a disk completion that may belong to the file.

@@ -429,7 +429,7 @@ impl Flusher {
 
     /// Prepares the retry of a failed flush.
     fn on_failure(&mut self, error: &DiskError, part: &mut Partition, cx: &mut Context) {
-        self.backoff.fail(cx.now, cx.limits.disk_pause());
+        self.backoff.fail(cx.now, cx.limits.disk_backoff());
         // If not even one batch fits, later segments must give back the space that it needs.
         if error.kind == DiskErrorKind::NoSpace && self.batches_max.replace(1) == Some(1) {
             self.free_unfinished(part, cx);

@@ -140,7 +140,7 @@ impl OffsetWriter {
         self.track_file(key, kind, done.result.is_ok(), part);
         if let Err(error) = &done.result {
             tracing::warn!(group = %part.id(), %error, "offset write failed");
-            self.backoff.fail(cx.now, cx.limits.disk_pause());
+            self.backoff.fail(cx.now, cx.limits.disk_backoff());
             part.state.offsets.mark_dirty(key);
             self.completing = None;
         } else {

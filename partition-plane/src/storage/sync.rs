@@ -442,7 +442,7 @@ impl Syncer {
             }
         }
         self.backlog = self.backlog.plus(round.backlog);
-        self.backoff.fail(cx.now, cx.limits.disk_pause());
+        self.backoff.fail(cx.now, cx.limits.disk_backoff());
         self.schedule_now(cx);
     }
 }

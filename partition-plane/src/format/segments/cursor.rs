@@ -7,14 +7,14 @@ use std::ops::Range;
 use super::{BatchMeta, FlushPart, INDEX_ENTRY_BYTES, IndexEntry, Segment};
 
 /// The write position of a plan: a copy of the fields of the last segment that appending changes.
-pub(super) struct Cursor {
+pub(super) struct WritePosition {
     start: u64,
     size: u64,
     next: u64,
     index_size: u64,
 }
 
-impl Cursor {
+impl WritePosition {
     pub(super) fn at(segment: &Segment) -> Self {
         let Segment {
             start,

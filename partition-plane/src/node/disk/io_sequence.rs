@@ -106,7 +106,7 @@ impl IoSequence {
             && !(self.is_removal && error.kind == DiskErrorKind::NotFound)
         {
             tracing::warn!(%error, "{task} failed, will retry");
-            self.steps.fail(cx.now, cx.limits.disk_pause());
+            self.steps.fail(cx.now, cx.limits.disk_backoff());
             return Progress::Running;
         }
         self.steps.succeed();

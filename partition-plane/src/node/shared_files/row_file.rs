@@ -291,7 +291,7 @@ impl<R: Row> SharedFile<R> {
         }
         if let Err(error) = &done.result {
             tracing::warn!(%error, file = R::NAME, "a write failed, will retry");
-            self.steps.fail(now, limits.disk_pause());
+            self.steps.fail(now, limits.disk_backoff());
             return Vec::new();
         }
         self.steps.succeed();

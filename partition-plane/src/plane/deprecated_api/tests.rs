@@ -111,7 +111,7 @@ fn deprecated_wrappers_keep_their_effects() {
     let state = format!("{:?} {:?}", plane.handovers, plane.scrub);
     for field in [
         "lead: Leave(None)",
-        &format!("hosts: {peers:?}"),
+        &format!("spread_peers: {peers:?}"),
         "others: 6",
     ] {
         assert!(state.contains(field), "{field} is not in {state}");

@@ -21,7 +21,7 @@ const DRAFT_FILE: &str = "checkpoints.tmp";
 
 /// Whether entries can be appended to the file.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum FileState {
     #[default]
     Intact,
     /// The file does not exist, because an older release wrote the partition's folder.
@@ -55,7 +55,7 @@ enum SyncStage {
 /// for. The round then calls [`Self::continue_sync`] until that returns none.
 #[derive(Debug, Default)]
 pub(super) struct File {
-    condition: Condition,
+    state: FileState,
     len: u64,
     is_unsynced: bool,
     stage: SyncStage,
@@ -66,17 +66,17 @@ pub(super) struct File {
 }
 
 impl File {
-    pub(super) fn new(condition: Condition, len: u64, is_unsynced: bool) -> Self {
+    pub(super) fn new(state: FileState, len: u64, is_unsynced: bool) -> Self {
         Self {
-            condition,
+            state,
             len,
             is_unsynced,
             ..Self::default()
         }
     }
 
-    pub(super) fn is(&self, condition: Condition) -> bool {
-        self.condition == condition
+    pub(super) fn is(&self, state: FileState) -> bool {
+        self.state == state
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -98,13 +98,13 @@ impl File {
 
     /// Marks the file for replacement, because its entries do not describe the group's state.
     pub(super) fn mark_broken(&mut self) {
-        self.condition = Condition::Broken;
+        self.state = FileState::Broken;
     }
 
     /// Returns the disk operation that atomically replaces the file's content with `entry`. The
     /// caller submits it.
     pub(super) fn restart_with(&mut self, entry: Vec<u8>, part: &Partition) -> DiskOp {
-        self.condition = Condition::Intact;
+        self.state = FileState::Intact;
         self.len = entry.len() as u64;
         self.is_unsynced = false;
         paths::replace(part.paths.checkpoints(), entry)
@@ -161,7 +161,7 @@ impl File {
                 },
             );
         }
-        self.condition = Condition::Replacing;
+        self.state = FileState::Replacing;
         self.len = entries.len() as u64;
         let replace = paths::replace(part.paths.checkpoints(), entries);
         self.submit(SyncStage::Syncing, part.queues.files(), [replace], cx)
@@ -176,9 +176,9 @@ impl File {
         cx: &mut Context,
     ) -> Vec<u64> {
         let stage = std::mem::take(&mut self.stage);
-        match self.condition {
-            Condition::Broken | Condition::Absent => return Vec::new(),
-            Condition::Intact | Condition::Replacing => self.condition = Condition::Intact,
+        match self.state {
+            FileState::Broken | FileState::Absent => return Vec::new(),
+            FileState::Intact | FileState::Replacing => self.state = FileState::Intact,
         }
         match stage {
             SyncStage::Idle | SyncStage::Syncing => Vec::new(),
@@ -207,7 +207,7 @@ impl File {
         if entries.is_empty() {
             return self.rename_draft(offset, part, cx);
         }
-        self.condition = Condition::Replacing;
+        self.state = FileState::Replacing;
         self.is_unsynced = true;
         let stage = SyncStage::Completing(offset + Chunk::total(&entries));
         let write = paths::write(draft_path(part), offset, entries, false);
@@ -216,7 +216,7 @@ impl File {
 
     fn rename_draft(&mut self, len: u64, part: &Partition, cx: &mut Context) -> Vec<u64> {
         // Block appends: if the rename failed, one would land in the middle of the old file.
-        self.condition = Condition::Replacing;
+        self.state = FileState::Replacing;
         let rename = removal::rename_temporary(draft_path(part), part.paths.checkpoints());
         self.submit(SyncStage::Renaming(len), part.queues.files(), [rename], cx)
     }
@@ -269,7 +269,7 @@ impl File {
             {
                 self.stage = SyncStage::DroppingDraft;
             }
-            _ => self.condition = Condition::Broken,
+            _ => self.state = FileState::Broken,
         }
     }
 }

@@ -61,7 +61,7 @@ impl TailContext<'_> {
 
 /// The stage of a file's life cycle. Only an open file accepts records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Condition {
+enum FileState {
     Open,
     /// The file accepts no more records.
     Sealed,
@@ -101,7 +101,7 @@ enum Task {
 pub(super) struct File {
     name: Name,
     path: DiskPath,
-    condition: Condition,
+    state: FileState,
     /// Whether an earlier process wrote the file, and its removal has not begun.
     is_from_earlier_run: bool,
     damage: Option<Damage>,
@@ -137,7 +137,7 @@ impl File {
         Self {
             name,
             path: name.path(),
-            condition: Condition::Open,
+            state: FileState::Open,
             is_from_earlier_run: false,
             damage: None,
             is_pinned: false,
@@ -197,18 +197,15 @@ impl File {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.condition == Condition::Open
+        self.state == FileState::Open
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        matches!(
-            self.condition,
-            Condition::WriteFailed | Condition::SyncFailed
-        )
+        matches!(self.state, FileState::WriteFailed | FileState::SyncFailed)
     }
 
     pub(super) fn is_removed(&self) -> bool {
-        self.condition == Condition::Removed
+        self.state == FileState::Removed
     }
 
     pub(super) fn is_rewriting(&self) -> bool {
@@ -244,7 +241,7 @@ impl File {
     /// Whether the first `records` records would survive if the process were killed.
     pub(super) fn has_written(&self, records: u64) -> bool {
         self.has_synced(records)
-            || self.written.records >= records && self.condition != Condition::SyncFailed
+            || self.written.records >= records && self.state != FileState::SyncFailed
     }
 
     /// Whether the first `records` records would survive a power cut, or are no longer needed.
@@ -255,7 +252,7 @@ impl File {
     /// Closes the file to new records.
     pub(super) fn seal(&mut self) {
         if self.is_open() {
-            self.condition = Condition::Sealed;
+            self.state = FileState::Sealed;
         }
     }
 
@@ -343,7 +340,7 @@ impl File {
     }
 
     fn begin_sync(&mut self, cx: &mut TailContext<'_>) {
-        if self.task.is_none() && !self.is_rewrite_due && self.condition != Condition::SyncFailed {
+        if self.task.is_none() && !self.is_rewrite_due && self.state != FileState::SyncFailed {
             let path = self.path.clone();
             let token = cx.submit(SYNCS, DiskOp::Sync { path });
             self.task = Some((token, Task::Sync(self.written)));
@@ -409,7 +406,7 @@ impl File {
             match done.result {
                 Ok(_) => self.written = end,
                 Err(_) if self.has_failed() => {}
-                Err(_) => self.condition = Condition::WriteFailed,
+                Err(_) => self.state = FileState::WriteFailed,
             }
         } else if let Some((_, task)) = self.task.take_if(|(token, _)| *token == done.token) {
             match &done.result {
@@ -437,10 +434,10 @@ impl File {
         let is_sync = matches!(task, Task::Sync(_) | Task::SyncName(_));
         // After a failed rewrite, the path may name either the old or the new file.
         if is_sync || self.has_failed() {
-            self.condition = Condition::SyncFailed;
+            self.state = FileState::SyncFailed;
         }
         if !is_sync {
-            self.backoff.fail(cx.now, cx.limits.disk_pause());
+            self.backoff.fail(cx.now, cx.limits.disk_backoff());
         }
     }
 
@@ -455,7 +452,7 @@ impl File {
                 self.synced = end;
             }
             Task::Rewrite { record_bytes, len } => {
-                self.condition = Condition::Sealed;
+                self.state = FileState::Sealed;
                 self.since = None;
                 self.bytes = record_bytes;
                 self.synced.len = len;
@@ -464,7 +461,7 @@ impl File {
             }
             Task::Remove => self.task = Some((sync_folder(MAINTENANCE), Task::SyncRemoval)),
             Task::SyncRemoval => {
-                self.condition = Condition::Removed;
+                self.state = FileState::Removed;
                 if self.needs_quarantine() {
                     log_quarantined(&self.name.quarantine_path());
                 }

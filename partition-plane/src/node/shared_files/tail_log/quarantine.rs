@@ -53,7 +53,7 @@ impl Quarantine {
             return;
         };
         if let Err(error) = &done.result {
-            self.backoff.fail(cx.now, cx.limits.disk_pause());
+            self.backoff.fail(cx.now, cx.limits.disk_backoff());
             if self.backoff.failures().is_power_of_two() {
                 tracing::warn!(%error, "cannot quarantine records of the tail log; will retry");
             }
