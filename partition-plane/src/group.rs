@@ -438,7 +438,7 @@ impl Group {
                 |it: BatchHeader| it.meta().next_offset() > self.membership.reserved_until();
             // A single node must first *reserve* these offsets, by recording an upper bound in the
             // registry. Otherwise a crash could make it assign them again.
-            if !cx.is_replicated() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
+            if !cx.has_peers() && BatchHeader::of_prepare(&prepare).is_some_and(is_unreserved) {
                 return;
             }
             match part.check_committed(&prepare, cx) {

@@ -409,7 +409,7 @@ impl Storage {
 
     fn fails_without_peers(&self, cx: &Context) -> bool {
         let failures = self.flusher.failures().max(self.syncer.failures());
-        !cx.is_replicated() && failures.max(self.offsets.failures()) >= FAILURES_MAX
+        !cx.has_peers() && failures.max(self.offsets.failures()) >= FAILURES_MAX
     }
 
     /// Removes this partition's part from the plane's write backlog.

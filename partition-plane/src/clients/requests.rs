@@ -342,7 +342,7 @@ impl Clients {
     ) -> Submitted {
         let reply = reply::duplicate(&request, &replica_fields(part, cx));
         let answer = pending_reply(token, request, reply, part);
-        if cx.is_replicated() || part.state.offsets.committed(key).is_none() {
+        if cx.has_peers() || part.state.offsets.committed(key).is_none() {
             self.pending_replies.send_or_queue(None, answer, cx);
             return Submitted::Answered;
         }
@@ -377,7 +377,7 @@ impl Clients {
             reply_header.set_request_checksum(request.request_checksum());
         }
         let reply = reply::committed(&reply_header, part.key, applied.base_offset, send_replies);
-        let wait = if cx.is_replicated() {
+        let wait = if cx.has_peers() {
             None
         } else if prepare.operation() == Operation::SendMessages {
             (!part.is_flushed()).then_some(AwaitedWrite::Flush(part.state.committed_next))

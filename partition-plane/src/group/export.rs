@@ -102,7 +102,7 @@ impl Group {
             && part.faults.lost_consumer_offsets.is_empty();
         let segments = &part.segments;
         // A single node acknowledges and serves only what it has written.
-        let end = if cx.is_replicated() {
+        let end = if cx.has_peers() {
             part.state.committed_next
         } else {
             segments.next_offset()

@@ -165,7 +165,7 @@ impl Group {
             |last: &Message| last.header::<PrepareHeader>().operation() == Operation::SendMessages;
         // Peers understand a no-op marker if they understand drop markers. A single node has no
         // peers to consider.
-        (cx.retention.uses_drop_markers || !cx.is_replicated())
+        (cx.retention.uses_drop_markers || !cx.has_peers())
             && self.accepts_requests()
             && !self.offers.is_queueing_writes()
             && self.part.has_applied_whole_log()

@@ -61,13 +61,13 @@ impl Group {
         let mut recovered = opening.recovered;
         let mut wal = None;
         let mut wal_out = Vec::new();
-        if cx.is_replicated() && spec.options.needs_prepare_log() {
+        if cx.has_peers() && spec.options.needs_prepare_log() {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
             wal = Some(recovered.log.open(config, &cx.options, &mut wal_out)?);
         }
         let log_storage = match wal {
             Some(_) => LogStorage::PrepareLog,
-            None if cx.is_replicated() => LogStorage::Memory,
+            None if cx.has_peers() => LogStorage::Memory,
             None => LogStorage::SingleNode,
         };
         let in_memory = log_storage == LogStorage::Memory;
@@ -294,7 +294,7 @@ fn boot_state(
     let record = record.map(|record| recovered.views.map_or(record, |it| it.applied_to(record)));
     let record = record.unwrap_or_else(|| opening::first_record(spec, begin, None, cx));
     let start = match begin {
-        _ if !cx.is_replicated() => vsr::Start::Single,
+        _ if !cx.has_peers() => vsr::Start::Single,
         StartKind::NewPartition => vsr::Start::Fresh { view },
         StartKind::MayHaveRun => vsr::Start::Used {
             await_transfer: false,
@@ -308,14 +308,14 @@ fn boot_state(
     // Ops before a purge need not be applied again.
     let purged = recovered
         .purge_floor
-        .filter(|_| !log_lost && cx.is_replicated());
+        .filter(|_| !log_lost && cx.has_peers());
     let purged = purged.map_or(Op::ZERO, |floor| floor.op);
     let timestamps = recovered
         .segments
         .iter()
         .map(|segment| segment.max_timestamp);
     vsr::Boot {
-        log_lost: log_lost && cx.is_replicated(),
+        log_lost: log_lost && cx.has_peers(),
         view: record.view,
         log_view: record.log_view,
         commit_min: record.checkpoint_op.max(purged),

@@ -56,7 +56,7 @@ impl Group {
     /// Whether a read might miss writes, and waiting could change that.
     pub(crate) fn needs_barrier(&self, recency: Recency, cx: &Context) -> bool {
         let replica = &self.part.replica;
-        if !cx.is_replicated() || cx.is_cut_off {
+        if !cx.has_peers() || cx.is_cut_off {
             return false;
         }
         match (recency, self.lag_status) {

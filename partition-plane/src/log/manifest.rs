@@ -21,7 +21,7 @@ impl Partition {
     /// nor a prepare log, so nothing else distinguishes an acknowledged `persisted` message from a
     /// torn write.
     pub(crate) fn syncs_end_file_on_flush(&self, cx: &Context) -> bool {
-        !cx.is_replicated() && self.spec.options.needs_prepare_log()
+        !cx.has_peers() && self.spec.options.needs_prepare_log()
     }
 
     /// Returns the next write of the end file. All such writes must use the disk queue that also
@@ -32,8 +32,8 @@ impl Partition {
         // While one is unsynced, it is overwritten again, so that a power cut cannot tear both.
         manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
         manifest.written_end = manifest.written_end.max(self.segments.next_offset());
-        manifest.is_end_unsynced = cx.is_replicated() && !sync;
-        manifest.needs_end_sync_at_stop = !cx.is_replicated() && !sync;
+        manifest.is_end_unsynced = cx.has_peers() && !sync;
+        manifest.needs_end_sync_at_stop = !cx.has_peers() && !sync;
         let end = EndRecord {
             sequence: manifest.sequence,
             page_cache_id: cx.options.page_cache_id,
@@ -128,7 +128,7 @@ impl Partition {
     /// single node a message is visible only once it is written, because after a crash its offset
     /// could go to another message.
     pub(crate) fn last_visible(&self, cx: &Context) -> Option<u64> {
-        if cx.is_replicated() {
+        if cx.has_peers() {
             self.last_committed()
         } else {
             self.segments.last_offset()

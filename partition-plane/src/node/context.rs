@@ -239,7 +239,7 @@ impl Context {
     }
 
     /// Whether the cluster has other nodes.
-    pub(crate) fn is_replicated(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         self.identity.replica_count > 1
     }
 

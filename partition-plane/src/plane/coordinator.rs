@@ -147,7 +147,7 @@ impl Coordinator {
             // expiry.
             clock: MajorityClock::of(nodes, own_micros, clocks, 0).awaiting_peers(),
             disk_pace,
-            is_cut_off: cx.is_replicated() && self.unready.is_some(),
+            is_cut_off: cx.has_peers() && self.unready.is_some(),
             linked_elsewhere: PeerRecord::reached(absent, linked.map(|(_, peer)| peer.record)),
             next_round: cx.now + 1,
             confirmed_round: confirmed.max().unwrap_or(0),

@@ -132,7 +132,7 @@ impl PartitionPlane {
     #[deprecated(note = "use `tick`; unset, retention goes by options that may be outdated")]
     #[must_use]
     pub fn set_read_index(&mut self, next: u64, confirmed: u64) -> bool {
-        if self.cx.is_replicated() {
+        if self.cx.has_peers() {
             self.cx.read_index.update(next, confirmed);
         }
         self.wants_round()

@@ -177,7 +177,7 @@ impl PartitionPlane {
         if let Some(micros) = conditions.since_boot_micros {
             self.cx.retention.set_since_boot(micros);
         }
-        self.change_jumps(features.jumps && self.cx.is_replicated());
+        self.change_jumps(features.jumps && self.cx.has_peers());
         self.cx.fingerprints.are_in_prepares = features.fingerprints;
         self.cx.peers.all_support_sums = features.segment_sums;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
@@ -230,7 +230,7 @@ impl PartitionPlane {
                 cx.clock = clock;
                 cx.retention.set_clock(clock.majority_time());
                 cx.disk.pace = disk_pace;
-                if cx.is_replicated() {
+                if cx.has_peers() {
                     cx.read_index.update(next_round, confirmed_round);
                 }
                 self.change_linked_elsewhere(linked_elsewhere);

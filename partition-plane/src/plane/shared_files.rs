@@ -78,7 +78,7 @@ impl LossDetector {
         if let Some(reason) = cx.files.views.discard_damage() {
             tracing::error!(%reason, "view state is lost; partitions recover from the peers");
             self.may_lack_rows = true;
-            if cx.is_replicated() {
+            if cx.has_peers() {
                 // One write marks all partitions as amnesic, even those that the host has not
                 // opened yet.
                 cx.files
@@ -89,7 +89,7 @@ impl LossDetector {
         }
         // A single node has no peer that knows the views of dormant partitions, so it discards
         // their damaged file only on an operator's command.
-        if (cx.is_replicated() || !matches!(cx.options.force_lead, ForceLead::None))
+        if (cx.has_peers() || !matches!(cx.options.force_lead, ForceLead::None))
             && let Some(reason) = cx.files.dormant.discard_damage()
         {
             // The registry still shows which partitions had their views in this file.
@@ -188,7 +188,7 @@ impl LossDetector {
             .data_loss_revision
             .unwrap_or(self.may_have_run_through);
         Facts {
-            has_peers: cx.is_replicated(),
+            has_peers: cx.has_peers(),
             registration: match row {
                 None => Registration::Unlisted,
                 Some(row) if row.is_amnesic => Registration::Amnesic,

@@ -324,7 +324,7 @@ impl PartitionPlane {
         let spec = opening.spec.clone();
         let cx = &mut self.cx;
         let end = opening.recovered.segments.last().map(|last| last.next);
-        let next_offset = (!cx.is_replicated()).then(|| end.unwrap_or(0));
+        let next_offset = (!cx.has_peers()).then(|| end.unwrap_or(0));
         // A single node also reserves offsets in its registry row, and the row is outdated when
         // that reservation must be renewed.
         let known = cx.files.registry.row(group, spec.created_revision);

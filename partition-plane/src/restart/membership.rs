@@ -62,7 +62,7 @@ impl Membership {
     ) {
         // Take the highest next offset of any unapplied op, even if a purge marker follows it.
         let next_offset = match is_purging {
-            _ if cx.is_replicated() => None,
+            _ if cx.has_peers() => None,
             true => Some(
                 part.state
                     .next_offset

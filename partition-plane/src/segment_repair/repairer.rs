@@ -212,20 +212,20 @@ impl Repairer {
         self.has_asked_all = cx.peers.disconnected().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
         // Without peers, further rounds are useless.
-        self.rounds = if cx.is_replicated() {
+        self.rounds = if cx.has_peers() {
             self.rounds.saturating_add(part.replica.is_normal().into())
         } else {
             ROUNDS_MAX
         };
         let pause = u64::from(cx.limits.repair_retry_ticks).div_ceil(2).max(1);
-        self.pause_until = match cx.is_replicated() {
+        self.pause_until = match cx.has_peers() {
             _ if was_out_of_rounds => cx.now + pause * SLOWDOWN,
             true => cx.now + pause,
             false => cx.now,
         };
         let has_no_copy =
             self.has_asked_all && self.rounds >= ROUNDS_OFFSETS && self.offered.is_none();
-        if !cx.is_replicated() || has_no_copy {
+        if !cx.has_peers() || has_no_copy {
             for key in std::mem::take(&mut part.faults.lost_consumer_offsets) {
                 tracing::warn!(group = %part.id(), file = key.file(), "no intact copy is left");
                 part.report_loss(LossCause::ConsumerOffsetLost, cx);

@@ -436,7 +436,7 @@ impl Flusher {
         }
         // A single node may have recorded the messages in `segments.end` already. A restart would
         // report them as lost, although no client has seen them.
-        if !cx.is_replicated() && !part.syncs_end_file_on_flush(cx) {
+        if !cx.has_peers() && !part.syncs_end_file_on_flush(cx) {
             part.manifest.written_end = part.segments.next_offset();
             let write = part.write_end_file(false, cx);
             cx.submit(part.queues.files(), write);
@@ -453,7 +453,7 @@ impl Flusher {
 /// On a single node, writes `segments.end` with the last step of a flush. If the end of the segment
 /// is lost, that file still shows which offsets were used.
 fn write_end_file(end: u64, requests: &mut Requests, part: &mut Partition, cx: &mut Context) {
-    if !cx.is_replicated() && requests.later_steps() == 0 {
+    if !cx.has_peers() && requests.later_steps() == 0 {
         part.manifest.written_end = end;
         let write = part.write_end_file(false, cx);
         requests.push(write, part, cx);

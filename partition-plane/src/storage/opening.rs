@@ -86,7 +86,7 @@ impl Opening {
         let first = first_record(&spec, start_kind, row, cx);
         // In a cluster, only an op in the log purges. A single node has no log that would tell a
         // new folder of an earlier purge.
-        let generation = if cx.is_replicated() {
+        let generation = if cx.has_peers() {
             0
         } else {
             spec.purge_generation
@@ -210,7 +210,7 @@ fn fixup_steps(
         loaded.record = Some(record);
         loaded.sequence = 1;
     }
-    if recovered.outcome != RecoveryOutcome::Usable && !cx.is_replicated() {
+    if recovered.outcome != RecoveryOutcome::Usable && !cx.has_peers() {
         recovered.purge_generation = spec.purge_generation;
         steps.extend(generation_step(
             paths,
@@ -221,7 +221,7 @@ fn fixup_steps(
     // A checkpoint without any bytes in its file is the state before the first op. The empty file
     // tells this folder from one of an older release.
     let is_at_start = recovered.checkpoint.is_some() && recovered.checkpoints_len == Some(0);
-    if is_at_start && cx.is_replicated() && !spec.options.needs_prepare_log() {
+    if is_at_start && cx.has_peers() && !spec.options.needs_prepare_log() {
         steps.push(paths::write(
             paths.file(CHECKPOINTS_FILE),
             0,
@@ -242,7 +242,7 @@ fn fixup_steps(
 /// Returns how often this node has replaced the folder of a partition.
 fn folder_replacements(spec: &GroupSpec, cx: &Context) -> u64 {
     let row = cx.files.registry.row(spec.group, spec.created_revision);
-    row.filter(|_| cx.is_replicated())
+    row.filter(|_| cx.has_peers())
         .map_or(0, |row| row.folder_replacements())
 }
 

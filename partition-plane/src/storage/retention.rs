@@ -222,7 +222,7 @@ impl Retention {
         let drops = part.state.drop_markers;
         // If there are peers, repeat a client's request: a restart forgets the last marker, and a
         // backup may have crashed before it removed the segments.
-        if is_pass && cx.is_replicated() && part.spec.deleted_up_to > 0 {
+        if is_pass && cx.has_peers() && part.spec.deleted_up_to > 0 {
             let requested = part.spec.deleted_up_to.saturating_add(1);
             below = below.max(requested.min(part.segments.start()));
         }

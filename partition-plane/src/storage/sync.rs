@@ -565,7 +565,7 @@ impl Round {
         // `segments.end` has two copies of its record. Where flushes sync one, an unsynced write of
         // the other would leave no durable record. A single node otherwise syncs the file only to
         // record a newly sealed segment, or the length with which the node stops.
-        let is_due = !cx.is_replicated() && (self.table.is_some() || cx.is_stopping);
+        let is_due = !cx.has_peers() && (self.table.is_some() || cx.is_stopping);
         let write = part.write_end_file(part.syncs_end_file_on_flush(cx) || is_due, cx);
         self.stage = Stage::Recording(Some(part.manifest.sequence));
         self.waiting.push(cx.submit(part.queues.files(), write));

@@ -24,7 +24,7 @@ pub(crate) struct TornFolders {
 
 impl TornFolders {
     pub(crate) fn new(mut waiting: Vec<TornFolder>, cx: &Context) -> Self {
-        if !cx.is_replicated() {
+        if !cx.has_peers() {
             // A single node has no peer that could send these messages again.
             for folder in waiting.drain(..) {
                 torn_folders::log_kept(&folder.path);
