@@ -15,9 +15,9 @@
 //! every generation is whole wherever a run is interrupted.
 
 pub(super) mod chunk;
+mod confirmation;
 pub(super) mod generations;
 pub(super) mod merged;
-mod pulse;
 pub(super) mod superseded;
 pub(super) mod sweep;
 pub(super) mod transfers;

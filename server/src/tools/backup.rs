@@ -87,7 +87,7 @@ struct BackupArgs {
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
     #[error(transparent)]
-    Standby(#[from] super::restore::held::StandbyReadError),
+    Standby(#[from] super::restore::standby_reader::StandbyReadError),
     #[error(
         "a backup needs an administrator's login: set BIPLANE_USERNAME and BIPLANE_PASSWORD, or \
          BIPLANE_TOKEN"
@@ -159,7 +159,7 @@ fn back_up(args: &BackupArgs) -> Result<(), BackupError> {
     let plan = Plan::single(args);
     let watch = FreezeWatch::new(&client);
     let outcome = run::run(&client, &archive, &plan, &watch)?;
-    outcome.tidy(&archive, Sweep::InTurn, &watch);
+    outcome.tidy(&archive, Sweep::Periodic, &watch);
     report::in_full(&outcome, &location, args.format);
     Ok(())
 }

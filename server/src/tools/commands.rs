@@ -7,7 +7,6 @@ mod headers;
 mod list;
 mod login;
 mod members;
-mod place;
 mod produce;
 mod profile;
 mod release;
@@ -15,6 +14,7 @@ mod rights;
 mod stream;
 mod token;
 mod topic;
+mod topic_address;
 mod user;
 mod values;
 

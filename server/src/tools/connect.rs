@@ -13,6 +13,7 @@
 
 mod access;
 mod address;
+mod balancers;
 mod changes;
 mod error;
 mod frozen;
@@ -20,12 +21,11 @@ pub(super) mod home;
 mod http;
 pub(super) mod link;
 mod logins;
+mod name_tracker;
 mod nodes;
 mod other_nodes;
 mod session;
-mod trail;
 mod tunnel;
-mod turns;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -42,10 +42,10 @@ pub(super) use self::address::{Address, unresolved};
 pub(super) use self::changes::of_incarnation;
 use self::error::Silence;
 pub(super) use self::error::{Error, NOT_ASKED, Outcome};
+use self::http::HttpClient;
 pub(super) use self::http::Request;
-use self::http::Web;
 use self::logins::Logins;
-use self::nodes::{LIST, Way};
+use self::nodes::{LIST, NodePath};
 use self::other_nodes::OtherNodes;
 pub(super) use self::session::{Attempts, Session};
 pub(super) use crate::driver::http::{NodeEntry as Node, NodeList};
@@ -60,7 +60,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// A client of all nodes of one cluster.
 pub(super) struct Cluster {
     settings: Settings,
-    web: Web,
+    web: HttpClient,
     logins: Logins,
     known: Mutex<Known>,
     /// A link has gone to a TCP port because a proxy passes no upgrade.
@@ -73,7 +73,7 @@ struct Known {
     /// Without nodes until one has answered.
     list: Arc<NodeList>,
     /// By replica id.
-    ways: HashMap<u8, Way>,
+    paths: HashMap<u8, NodePath>,
     /// The refusal of the certificate at a node's address, for when no other way leads to it.
     untrusted: HashMap<u8, Error>,
 }
@@ -86,7 +86,7 @@ impl Cluster {
 
     pub(super) fn connect_with(settings: Settings) -> Outcome<Self> {
         let cluster = Self::open(settings)?;
-        cluster.patiently(RETRY_TIMEOUT, || cluster.learn())?;
+        cluster.with_retries(RETRY_TIMEOUT, || cluster.learn())?;
         Ok(cluster)
     }
 
@@ -102,7 +102,7 @@ impl Cluster {
 
     /// Looks the addresses up, and sends no credential yet.
     pub(super) fn open(settings: Settings) -> Outcome<Self> {
-        let web = Web::new(&settings)?;
+        let web = HttpClient::new(&settings)?;
         let entry = match block_on(web.resolve()) {
             Ok(seeds) => block_on(web.first_serving(&seeds)),
             // In a container network, the name of a node that is down does not resolve.
@@ -113,7 +113,7 @@ impl Cluster {
         let known = Known {
             entry,
             list: Arc::default(),
-            ways: HashMap::new(),
+            paths: HashMap::new(),
             untrusted: HashMap::new(),
         };
         Ok(Self {
@@ -195,7 +195,7 @@ impl Cluster {
         };
         let request = Request::change(method, target, &body);
         let attempt = |address| block_on(self.change_at(address, request));
-        let mut answer = self.patiently(RETRY_TIMEOUT, || self.at_each_address(attempt));
+        let mut answer = self.with_retries(RETRY_TIMEOUT, || self.at_each_address(attempt));
         if !answer.as_ref().is_err_and(Error::is_frozen)
             && let Err(Error::Refused {
                 status: 503,
@@ -244,7 +244,7 @@ impl Cluster {
     /// Calls `read` for the nodes that a majority confirms, the primary first, until it finds one
     /// that is not [`Error::Stale`] either.
     pub(super) fn at_current_node<T>(&self, read: impl Fn(&Node) -> Outcome<T>) -> Outcome<T> {
-        self.patiently(CURRENT_NODE_TIMEOUT, || {
+        self.with_retries(CURRENT_NODE_TIMEOUT, || {
             let list = self.list();
             let mut nodes: Vec<&Node> = list.nodes.iter().collect();
             nodes.sort_by_key(|node| Some(node.replica_id) != list.primary);
@@ -255,7 +255,9 @@ impl Cluster {
                     Err(Error::Stale(_)) => troubles.push(format!("{name:?} is cut off or behind")),
                     Err(Error::NoAnswer(_)) => troubles.push(format!("{name:?} does not answer")),
                     Err(error @ Error::OutOfReach(_)) => troubles.push(error.to_string()),
-                    Err(error) if error.is_passing() => troubles.push(format!("{name:?}: {error}")),
+                    Err(error) if error.is_transient() => {
+                        troubles.push(format!("{name:?}: {error}"))
+                    }
                     outcome => return outcome,
                 }
             }
@@ -264,9 +266,9 @@ impl Cluster {
     }
 
     /// Repeats `attempt` while its trouble may pass. A wrong address fails at once.
-    pub(super) fn patiently<T>(
+    pub(super) fn with_retries<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         attempt: impl Fn() -> Outcome<T>,
     ) -> Outcome<T> {
         let began = Instant::now();
@@ -274,7 +276,7 @@ impl Cluster {
             let is_there = self.settings.is_dev || !self.list().nodes.is_empty();
             match attempt() {
                 Err(error @ Error::NoAnswer(_)) if !is_there => return Err(error),
-                Err(error) if error.is_passing() && began.elapsed() < patience => {}
+                Err(error) if error.is_transient() && began.elapsed() < timeout => {}
                 outcome => return outcome,
             }
             std::thread::sleep(PAUSE);
@@ -303,7 +305,7 @@ impl Cluster {
             match attempt(address) {
                 Err(Error::NoAnswer(more)) => silence.add(more),
                 Err(error) if error.is_other_cluster() => stranger = Some(error),
-                Err(error) if error.is_passing() => refusal = refusal.or(Some(error)),
+                Err(error) if error.is_transient() => refusal = refusal.or(Some(error)),
                 outcome => {
                     self.known.lock().entry = address;
                     return outcome;

@@ -19,18 +19,18 @@ const GRACE: Duration = Duration::from_secs(5);
 static INSTANT: OnceLock<Option<Instant>> = OnceLock::new();
 static HAS_PASSED: AtomicBool = AtomicBool::new(false);
 /// What is said if the grace passes too; `None` for a command that gets none.
-static LAST_WORDS: Mutex<Option<String>> = Mutex::new(None);
+static TIMEOUT_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
 /// For a command that ends by itself once the deadline [`has_passed`].
-pub(super) fn ask_for_grace(last_words: String) {
-    *LAST_WORDS.lock() = Some(last_words);
+pub(super) fn ask_for_grace(timeout_message: String) {
+    *TIMEOUT_MESSAGE.lock() = Some(timeout_message);
 }
 
 /// Returns when the command has failed to end by itself, and its last words are said.
 pub(super) fn wait_out_grace() {
-    if LAST_WORDS.lock().is_some() {
+    if TIMEOUT_MESSAGE.lock().is_some() {
         std::thread::sleep(GRACE);
-        LAST_WORDS.lock().iter().for_each(words::complain);
+        TIMEOUT_MESSAGE.lock().iter().for_each(words::complain);
     }
 }
 

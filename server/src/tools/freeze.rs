@@ -61,18 +61,18 @@ fn order(args: &FreezeArgs) -> Outcome<()> {
     if args.undo {
         // Only an order that is refused for good needs no warning.
         if let Err(error) = ask(&cluster, "DELETE")
-            && !may_pass(&error)
+            && !is_retryable(&error)
         {
             return Err(error);
         }
         words::complain(UNDO_WARNING);
-        let report = insist(&cluster, "DELETE", FreezeState::Open)?;
+        let report = repeat_until_done(&cluster, "DELETE", FreezeState::Open)?;
         let text = format!("{} serves applications.", cluster.title());
         args.format
             .show(&result(&cluster, &report), [text.as_str(), FEED_ADVICE]);
         return Ok(());
     }
-    let report = insist(&cluster, "PUT", FreezeState::Frozen)?;
+    let report = repeat_until_done(&cluster, "PUT", FreezeState::Frozen)?;
     let text = format!(
         "{} is frozen since {}. A backup that begins now is final.",
         cluster.title(),
@@ -89,7 +89,11 @@ fn result(cluster: &Cluster, report: &FreezeReport) -> Value {
 }
 
 /// Repeats the order until it is carried out. Only `--timeout` ends the wait.
-fn insist(cluster: &Cluster, method: &'static str, wanted: FreezeState) -> Outcome<FreezeReport> {
+fn repeat_until_done(
+    cluster: &Cluster,
+    method: &'static str,
+    wanted: FreezeState,
+) -> Outcome<FreezeReport> {
     let mut pause = PAUSE_MIN;
     let mut said = (Instant::now(), String::new());
     loop {
@@ -98,7 +102,7 @@ fn insist(cluster: &Cluster, method: &'static str, wanted: FreezeState) -> Outco
                 return Ok(report);
             }
             Ok(report) => format!("waiting for {}", report.waits_for.unwrap_or_default()),
-            Err(error) if may_pass(&error) => error.to_string(),
+            Err(error) if is_retryable(&error) => error.to_string(),
             Err(error) => return Err(error),
         };
         if said.0.elapsed() >= SILENCE && said.1 != trouble {
@@ -110,8 +114,8 @@ fn insist(cluster: &Cluster, method: &'static str, wanted: FreezeState) -> Outco
     }
 }
 
-fn may_pass(error: &Error) -> bool {
-    error.is_passing() || matches!(error, Error::Uncertain(_))
+fn is_retryable(error: &Error) -> bool {
+    error.is_transient() || matches!(error, Error::Uncertain(_))
 }
 
 fn ask(cluster: &Cluster, method: &'static str) -> Outcome<FreezeReport> {

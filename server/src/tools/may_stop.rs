@@ -204,12 +204,12 @@ impl LinkCheck {
 }
 
 /// How one configuration reaches the nodes.
-struct Way {
+struct Dialer {
     nodes: Vec<RosterNode>,
     trusted: Option<PathBuf>,
 }
 
-impl Way {
+impl Dialer {
     /// `None` without a cluster that serves HTTP.
     fn of(config: &Config, args: &MayStopArgs) -> Option<Self> {
         let tls = &config.http.tls;
@@ -237,11 +237,11 @@ async fn check(
 ) -> Result<StopDecision, Box<dyn std::error::Error>> {
     let variables = Variables::of_process()?;
     let config = Config::without_secrets(args.config.as_deref(), &variables)?;
-    let edited = Way::of(&config, args)
+    let edited = Dialer::of(&config, args)
         .ok_or("the configuration names no cluster that serves HTTP: check --config")?;
     let data = args.data.clone().unwrap_or(config.path.clone().into());
     let in_effect = running_config(&config, &data);
-    let running = in_effect.as_ref().and_then(|it| Way::of(it, args));
+    let running = in_effect.as_ref().and_then(|it| Dialer::of(it, args));
     let own = Identity::new(&config, args.replica_id)?.replica;
     // Waiting does not help here, so this comes first.
     let hidden = hidden_variables(&config, &variables, &data);
@@ -267,9 +267,9 @@ async fn check(
     };
     loop {
         // The running node's certificate may be gone by now.
-        let mut ways = Vec::from_iter(running.as_ref().and_then(|way| way.open().ok()));
-        ways.push(edited.open()?);
-        let asking = majority_without(own.0, &ways);
+        let mut dialers = Vec::from_iter(running.as_ref().and_then(|dialer| dialer.open().ok()));
+        dialers.push(edited.open()?);
+        let asking = majority_without(own.0, &dialers);
         let majority = match time_left() {
             Some(left) => runtime::timeout(left, asking).await,
             None => Some(asking.await),
@@ -278,7 +278,7 @@ async fn check(
             None => return Ok(verdict),
             Some(Ok(())) => {
                 // A node that does not serve may be the one that differs from the majority.
-                if !links.changes.is_empty() && is_serving(own.0, &ways).await {
+                if !links.changes.is_empty() && is_serving(own.0, &dialers).await {
                     notes.set_problems(links.changes);
                     return Ok(StopDecision::LinkSecurityChanges);
                 }
@@ -376,10 +376,10 @@ fn is_out_of_reach(problem: &TlsError, sees_data_folder: bool) -> bool {
 }
 
 /// The first way has the roster. The error has a line for each node that is not ready.
-async fn majority_without(own: u8, ways: &[(&[RosterNode], Peers)]) -> Result<(), Vec<String>> {
-    let (roster, _) = ways[0];
+async fn majority_without(own: u8, dialers: &[(&[RosterNode], Peers)]) -> Result<(), Vec<String>> {
+    let (roster, _) = dialers[0];
     let others = roster.iter().filter(|node| node.replica_id != own);
-    let mut answers: FuturesUnordered<_> = others.map(|node| ask(node, READY, ways)).collect();
+    let mut answers: FuturesUnordered<_> = others.map(|node| ask(node, READY, dialers)).collect();
     let mut ready = 0;
     let mut troubles = Vec::new();
     while let Some(answer) = answers.next().await {
@@ -394,10 +394,10 @@ async fn majority_without(own: u8, ways: &[(&[RosterNode], Peers)]) -> Result<()
     Err(troubles)
 }
 
-async fn is_serving(replica: u8, ways: &[(&[RosterNode], Peers)]) -> bool {
-    let (roster, _) = ways[0];
+async fn is_serving(replica: u8, dialers: &[(&[RosterNode], Peers)]) -> bool {
+    let (roster, _) = dialers[0];
     match roster.iter().find(|node| node.replica_id == replica) {
-        Some(node) => ask(node, SERVING, ways).await.is_ok(),
+        Some(node) => ask(node, SERVING, dialers).await.is_ok(),
         None => false,
     }
 }
@@ -406,10 +406,10 @@ async fn is_serving(replica: u8, ways: &[(&[RosterNode], Peers)]) -> bool {
 async fn ask(
     node: &RosterNode,
     route: &'static str,
-    ways: &[(&[RosterNode], Peers)],
+    dialers: &[(&[RosterNode], Peers)],
 ) -> Result<(), String> {
     let mut answers = FuturesUnordered::new();
-    for (roster, peers) in ways {
+    for (roster, peers) in dialers {
         let same = roster.iter().find(|row| row.replica_id == node.replica_id);
         answers.extend(same.map(|row| readiness(row, route, peers)));
     }

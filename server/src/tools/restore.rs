@@ -5,26 +5,26 @@
 //! have run before. The result depends only on the source and on the node's identity. So nodes that
 //! are restored from one source start like a cluster that was stopped with nothing in flight.
 
-mod alone;
-mod cuts;
+mod complete_generation;
 mod expiry;
 mod finish;
 mod follow;
 mod gauges;
-pub(super) mod held;
 mod history;
 mod keys;
+mod local_finish;
 mod metadata;
-mod pursuit;
 mod record;
 mod report;
+mod retry_limit;
 mod round;
 mod scrub;
+mod segmentation;
 mod segments;
 mod space;
+pub(super) mod standby_reader;
 mod sweep;
 mod target;
-mod whole;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -32,13 +32,13 @@ use std::process::ExitCode;
 use biplane_partition_plane::recovery::NodeIdentity;
 use clap::{ArgMatches, Args, FromArgMatches as _};
 
-use self::held::{Finished, StandbyReadError, StandbyReader};
 use self::history::Direction;
-use self::pursuit::Pursuit;
 use self::record::Record;
 use self::report::Report;
+use self::retry_limit::RetryLimit;
 use self::round::{Run, Standby};
 use self::space::Budget;
+use self::standby_reader::{Finished, StandbyReadError, StandbyReader};
 use self::target::{State, Target};
 use super::archive::Manifest;
 use super::archive::generations::Generation;
@@ -235,22 +235,22 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         _ => target::read_record(&node.data)?,
     };
     match record.whole.filter(|_| record.is_followed) {
-        Some(whole) => alone::finish(&node, &location, whole, args),
+        Some(whole) => local_finish::finish(&node, &location, whole, args),
         None => from_source(&node, &location, args),
     }
 }
 
 /// Copies what the folder lacks from the place that the command names, and finishes the folder.
 fn from_source(node: &Node, location: &Location, args: &RestoreArgs) -> Result<(), RestoreError> {
-    let mut pursuit = Pursuit::default();
+    let mut retry_limit = RetryLimit::default();
     loop {
-        match attempt(node, location, args, &mut pursuit) {
+        match attempt(node, location, args, &mut retry_limit) {
             Ok(Attempt::Finished) => return Ok(()),
-            Ok(Attempt::Outlasted) => {}
+            Ok(Attempt::GenerationRemoved) => {}
             Err(RestoreError::Source(error))
                 if error.is_removal()
                     && args.choice.generation.is_none()
-                    && pursuit.goes_on(u64::MAX) => {}
+                    && retry_limit.allows_retry(u64::MAX) => {}
             Err(error) => return Err(error),
         }
         args.format
@@ -261,14 +261,14 @@ fn from_source(node: &Node, location: &Location, args: &RestoreArgs) -> Result<(
 enum Attempt {
     Finished,
     /// The generation is gone, and the folder keeps what it has for the next one.
-    Outlasted,
+    GenerationRemoved,
 }
 
 fn attempt(
     node: &Node,
     location: &Location,
     args: &RestoreArgs,
-    pursuit: &mut Pursuit,
+    retry_limit: &mut RetryLimit,
 ) -> Result<Attempt, RestoreError> {
     let record = target::read_record(&node.data)?;
     let held = StandbyReader::open(
@@ -295,7 +295,7 @@ fn attempt(
             node,
             &source,
             args,
-            pursuit,
+            retry_limit,
         )
     };
     match &held {
@@ -322,7 +322,7 @@ fn check_order(
     }
     check_generation(node, State::of(node)?, &record, source, args)?;
     if record.is_followed {
-        record.aim_at(source.manifest());
+        record.return_to_whole_if_wanted(source.manifest());
         history::check_metadata(&record, source, Direction::Either)?;
     }
     Ok(())
@@ -356,14 +356,14 @@ fn complete(
     node: &Node,
     source: &Source<'_>,
     args: &RestoreArgs,
-    pursuit: &mut Pursuit,
+    retry_limit: &mut RetryLimit,
 ) -> Result<Attempt, RestoreError> {
     let state = standby.target.state;
     check_generation(node, state, &standby.record, source, args)?;
     // An interrupted plain restore leaves no generation that has to be preserved.
     let is_kept = standby.record.is_followed;
     if is_kept {
-        standby.record.aim_at(source.manifest())
+        standby.record.return_to_whole_if_wanted(source.manifest())
     } else {
         standby.record.whole = None
     }
@@ -394,13 +394,13 @@ fn complete(
     if let (Err(RestoreError::Removed(_)), None) = (&finished, &args.choice.generation) {
         let held = standby.record.all_pieces().map(|piece| piece.size).sum();
         let wanted = source.manifest().map_or(0, Manifest::bytes);
-        if pursuit.goes_on(wanted.saturating_sub(held)) {
-            return Ok(Attempt::Outlasted);
+        if retry_limit.allows_retry(wanted.saturating_sub(held)) {
+            return Ok(Attempt::GenerationRemoved);
         }
     }
     if finished.is_err() {
         let _ = if is_kept {
-            standby.target.give_back()
+            standby.target.restore_ownership()
         } else {
             standby.target.abandon()
         };

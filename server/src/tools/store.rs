@@ -58,7 +58,7 @@ impl StoreError {
     }
 
     /// Whether the same command may succeed later, with nothing changed on this side.
-    pub(super) fn is_passing(&self) -> bool {
+    pub(super) fn is_transient(&self) -> bool {
         match self {
             Self::Unavailable(..) | Self::Full(..) | Self::InUse(_) | Self::Overtaken(_) => true,
             Self::File(error) => matches!(

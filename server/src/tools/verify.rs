@@ -11,7 +11,7 @@ use clap::{ArgMatches, Args, FromArgMatches as _};
 
 use self::report::{Report, Summary};
 use super::progress::Progress;
-use super::restore::held::{Finished, StandbyReadError, StandbyReader};
+use super::restore::standby_reader::{Finished, StandbyReadError, StandbyReader};
 use super::source::{Checked, Choice, Finding, Origin, Severity, Source, SourceError};
 use super::store::Location;
 use super::terminal::Format;

@@ -69,13 +69,13 @@ pub(super) fn roster(cluster: &Cluster, problems: &mut Problems) {
                 format!("{}:{port} is used twice", node.ip),
             );
         }
-        told(index, node, problems);
+        check_advertised(index, node, problems);
     }
-    twice_told(cluster, problems);
+    check_distinct_advertised(cluster, problems);
 }
 
 /// What one node has clients told.
-fn told(index: usize, node: &RosterNode, problems: &mut Problems) {
+fn check_advertised(index: usize, node: &RosterNode, problems: &mut Problems) {
     let neither = "is neither an IP address nor a host name";
     if let Some(address) = &node.advertised_address {
         let key = format!("cluster.nodes[{index}].advertised_address");
@@ -107,7 +107,7 @@ fn told(index: usize, node: &RosterNode, problems: &mut Problems) {
 }
 
 /// Two nodes that tell the same clients the same place cannot both be found there.
-fn twice_told(cluster: &Cluster, problems: &mut Problems) {
+fn check_distinct_advertised(cluster: &Cluster, problems: &mut Problems) {
     for (index, later) in cluster.nodes.iter().enumerate() {
         for earlier in &cluster.nodes[..index] {
             let ports = |node: &RosterNode| {
@@ -120,7 +120,7 @@ fn twice_told(cluster: &Cluster, problems: &mut Problems) {
             if ports(earlier).is_disjoint(&ports(later)) {
                 continue;
             }
-            let (ours, theirs) = (places(later), places(earlier));
+            let (ours, theirs) = (advertised_by_network(later), advertised_by_network(earlier));
             let clash = ours.iter().any(|(network, host)| {
                 theirs.iter().any(|(other, same)| {
                     let meet = meet((*network, &ours), (*other, &theirs));
@@ -139,26 +139,26 @@ fn twice_told(cluster: &Cluster, problems: &mut Problems) {
     }
 }
 
-type Told = (Option<Network>, String);
+type Advertised = (Option<Network>, String);
 
 /// The addresses of a node by the clients that are told them; `None` is everybody else.
-fn places(node: &RosterNode) -> Vec<Told> {
+fn advertised_by_network(node: &RosterNode) -> Vec<Advertised> {
     let default = node.advertised_address.as_ref().unwrap_or(&node.ip);
-    let mut places = vec![(None, advertised::canonical(default))];
+    let mut addresses = vec![(None, advertised::canonical(default))];
     for selector in &node.advertised_addresses {
         if let Some(network) = Network::parse(&selector.client_cidr) {
-            places.push((Some(network), advertised::canonical(&selector.address)));
+            addresses.push((Some(network), advertised::canonical(&selector.address)));
         }
     }
-    places
+    addresses
 }
 
 /// True when some client may be told both. A default does not reach a network that another entry of
 /// its node covers.
-fn meet(one: (Option<Network>, &[Told]), other: (Option<Network>, &[Told])) -> bool {
-    let reaches = |network: Network, places: &[Told]| {
-        let covered = |(place, _): &Told| place.is_some_and(|place| place.covers(network));
-        !places.iter().any(covered)
+fn meet(one: (Option<Network>, &[Advertised]), other: (Option<Network>, &[Advertised])) -> bool {
+    let reaches = |network: Network, addresses: &[Advertised]| {
+        let covered = |(clients, _): &Advertised| clients.is_some_and(|it| it.covers(network));
+        !addresses.iter().any(covered)
     };
     match (one.0, other.0) {
         (None, None) => true,

@@ -66,7 +66,7 @@ impl Chunk {
     }
 
     /// A number that spreads chunks evenly.
-    pub(in crate::tools) fn lot(&self) -> u64 {
+    pub(in crate::tools) fn check_slot(&self) -> u64 {
         u64::from_le_bytes(*self.hash.as_bytes().first_chunk().expect("32 bytes"))
     }
 

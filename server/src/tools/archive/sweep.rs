@@ -24,7 +24,7 @@ const REMOVALS_PER_STEP: usize = 2 * TRANSFERS;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::tools) enum Sweep {
     /// By the number of the run, as [`MANIFESTS_PER_RUN`] says.
-    InTurn,
+    Periodic,
     Now,
     Later,
 }
@@ -47,7 +47,7 @@ impl Archive {
         self.remove_surplus(&mut kept, latest.keep)?;
         let period = kept.len().div_ceil(MANIFESTS_PER_RUN).max(1) as u64;
         let is_due = match sweep {
-            Sweep::InTurn => latest.number.is_multiple_of(period) || keeps_fewer,
+            Sweep::Periodic => latest.number.is_multiple_of(period) || keeps_fewer,
             Sweep::Now => true,
             Sweep::Later => false,
         };

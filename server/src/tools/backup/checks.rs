@@ -68,11 +68,11 @@ impl Share {
     }
 
     pub(super) fn includes(&self, chunk: &Chunk) -> bool {
-        self.has_lot(chunk.lot())
+        self.has_slot(chunk.check_slot())
     }
 
-    fn has_lot(&self, lot: u64) -> bool {
-        (lot % self.cycle + self.cycle - self.first) % self.cycle < self.length
+    fn has_slot(&self, check_slot: u64) -> bool {
+        (check_slot % self.cycle + self.cycle - self.first) % self.cycle < self.length
     }
 }
 
@@ -84,9 +84,9 @@ mod tests {
     fn runs_by_time_read_each_file_once_in_a_cycle() {
         let step = DAY_MICROS / 24;
         let starts = (0..CYCLE_MAX * 24).map(|run| 1_234_567 + run * step);
-        for lot in [0, 1_234_567, 7 * DAY_MICROS, u64::MAX] {
-            let has_lot = |then: &u64| Share::by_time(*then, then + step).has_lot(lot);
-            assert_eq!(starts.clone().filter(has_lot).count(), 1);
+        for check_slot in [0, 1_234_567, 7 * DAY_MICROS, u64::MAX] {
+            let has_slot = |then: &u64| Share::by_time(*then, then + step).has_slot(check_slot);
+            assert_eq!(starts.clone().filter(has_slot).count(), 1);
         }
     }
 }

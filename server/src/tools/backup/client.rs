@@ -103,7 +103,7 @@ impl Client {
         let answer_max = FRAME_SIZE_MAX_LIMIT as usize + 2 * READ_BYTES_MAX;
         let connection = opened.with_limits(answer_max, args.timeout);
         let query = body(&SurveyQuery::default());
-        let own = connection.patiently(args.timeout, || {
+        let own = connection.with_retries(args.timeout, || {
             connection.learn()?;
             let request = Request::query(SURVEY, &query);
             runtime::block_on(connection.at(connection.entry(), request))

@@ -39,7 +39,7 @@ pub(super) enum Effort {
     /// partition that has not grown has the same messages.
     Light,
     /// As thorough, in a store that was full: it writes only what the generation needs.
-    Frugal,
+    SpaceSaving,
 }
 
 pub(super) struct Copier<'a> {
@@ -85,7 +85,7 @@ impl<'a> Copier<'a> {
         Ok(Self {
             stored: match (plan.effort, is_hurried) {
                 (Effort::Light, _) | (Effort::Thorough, true) => named.collect(),
-                (Effort::Frugal, _) | (Effort::Thorough, false) => archive.chunks()?,
+                (Effort::SpaceSaving, _) | (Effort::Thorough, false) => archive.chunks()?,
             },
             share,
             client,
@@ -117,7 +117,7 @@ impl<'a> Copier<'a> {
             .filter(|(partition, primary)| self.earlier.differs(partition, &primary.lead))
             .map(|(partition, _)| *partition)
             .collect();
-        durable::secure(client, snapshot, &mut second, changed)?;
+        durable::wait_until_synced(client, snapshot, &mut second, changed)?;
         let leads = second.values().map(|primary| &primary.lead);
         let total = leads.map(|lead| lead.count(lead.first..lead.end)).sum();
         let progress = (self.plan.start_progress)("Backing up", total, words::messages);
@@ -232,7 +232,7 @@ impl<'a> Job<'a> {
             let mut found = client.primaries(snapshot, &[self.partition])?;
             if found.values().any(|now| now.lead.first > part.first) {
                 // The goal is about to move to this end.
-                durable::secure(client, snapshot, &mut found, vec![self.partition])?;
+                durable::wait_until_synced(client, snapshot, &mut found, vec![self.partition])?;
             }
             match found.pop_first() {
                 Some((_, primary)) => self.primary = primary,
@@ -277,7 +277,11 @@ impl<'a> Job<'a> {
         let mut at = self.primary.lead.first;
         part.first = at;
         self.check_continues_earlier()?;
-        let mut stock = if at < goal { self.stock()? } else { Vec::new() };
+        let mut reusable = if at < goal {
+            self.reusable_chunks()?
+        } else {
+            Vec::new()
+        };
         let skips = self.primary.lead.skips.clone();
         // A damaged chunk is copied again with the same end. That gives it the same name, which
         // repairs the earlier generations too.
@@ -290,10 +294,10 @@ impl<'a> Job<'a> {
             // Retention ends at a batch, and seldom where a chunk does.
             let begins_here =
                 |it: &Chunk| it.first == at || it.first < at && part.chunks.is_empty();
-            stock.retain(|it| it.end > at && (it.first > at || begins_here(it)));
-            let longest = (0..stock.len()).filter(|index| stock[*index].first <= at);
-            match longest.max_by_key(|index| stock[*index].end) {
-                Some(index) => match stock.swap_remove(index) {
+            reusable.retain(|it| it.end > at && (it.first > at || begins_here(it)));
+            let longest = (0..reusable.len()).filter(|index| reusable[*index].first <= at);
+            match longest.max_by_key(|index| reusable[*index].end) {
+                Some(index) => match reusable.swap_remove(index) {
                     chunk if self.is_intact(&chunk)? => part.push(chunk),
                     chunk => {
                         damaged_ends.push(chunk.end);
@@ -301,7 +305,7 @@ impl<'a> Job<'a> {
                     }
                 },
                 None => {
-                    let starts = stock.iter().map(|chunk| chunk.first);
+                    let starts = reusable.iter().map(|chunk| chunk.first);
                     let starts = starts.chain(skips.iter().map(|skip| skip.start));
                     let starts = starts.chain(damaged_ends.iter().copied());
                     let until = starts.filter(|start| *start > at).fold(goal, u64::min);
@@ -328,7 +332,7 @@ impl<'a> Job<'a> {
     }
 
     /// The chunks in the store whose batches the primary has too, after small ones are merged.
-    fn stock(&mut self) -> Result<Vec<Chunk>, Interruption> {
+    fn reusable_chunks(&mut self) -> Result<Vec<Chunk>, Interruption> {
         let mut listed = self.listed.to_vec();
         listed.retain(|chunk| self.primary.may_have_end_of(chunk));
         // The chunks of one manifest are of one history, so if the newest chunk matches, the older
@@ -347,27 +351,27 @@ impl<'a> Job<'a> {
                 others.push(*chunk);
             }
         }
-        let may_merge = !self.copier.is_frozen && self.copier.plan.effort != Effort::Frugal;
-        let rows = may_merge.then(|| merge::rows(&listed));
-        for row in rows.unwrap_or_default() {
-            let end = row[row.len() - 1].end;
-            let covers = |chunk: &Chunk| chunk.first == row[0].first && chunk.end == end;
+        let may_merge = !self.copier.is_frozen && self.copier.plan.effort != Effort::SpaceSaving;
+        let sequences = may_merge.then(|| merge::sequences(&listed));
+        for sequence in sequences.unwrap_or_default() {
+            let end = sequence[sequence.len() - 1].end;
+            let covers = |chunk: &Chunk| chunk.first == sequence[0].first && chunk.end == end;
             if !others.iter().any(covers) {
-                others.extend(self.merge(row)?);
+                others.extend(self.merge(sequence)?);
             }
         }
         listed.append(&mut others);
         Ok(listed)
     }
 
-    fn merge(&mut self, row: &[Chunk]) -> Result<Option<Chunk>, Interruption> {
+    fn merge(&mut self, sequence: &[Chunk]) -> Result<Option<Chunk>, Interruption> {
         self.check_wanted()?;
         let group = GroupId(self.partition.group);
         let outcome = merge::join(
             self.copier.archive,
             self.uploads,
             group,
-            row,
+            sequence,
             self.copier.watch,
         );
         match outcome.map_err(Interruption::Store)? {

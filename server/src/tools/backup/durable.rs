@@ -36,7 +36,7 @@ enum EndDurability {
 
 /// Waits until no crash can take back the ends of the `changed` partitions, or warns that one can.
 /// After a failover a partition gets its new primary and end. A deleted or purged one is removed.
-pub(super) fn secure(
+pub(super) fn wait_until_synced(
     client: &Client,
     snapshot: &Snapshot,
     primaries: &mut BTreeMap<Incarnation, Primary>,

@@ -87,7 +87,7 @@ fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<
                 pause = pause.max(interval.saturating_sub(began.elapsed()));
                 connected = Some(client);
             }
-            Err(error) if is_passing(&error) => {
+            Err(error) if is_transient(&error) => {
                 if complained_at.is_none_or(|at| at.elapsed() >= COMPLAIN_EVERY) {
                     complained_at = Some(Instant::now());
                     words::complain(format_args!("{error}; trying again"));
@@ -215,17 +215,17 @@ impl Feed<'_> {
 
 /// Whether a later run may succeed without an operator. Each begins with a new login, which finds
 /// out about credentials and about another cluster at the address.
-fn is_passing(error: &BackupError) -> bool {
+fn is_transient(error: &BackupError) -> bool {
     match error {
         // The settings were good at the start, so it is a name that does not resolve now.
         BackupError::Stalled(_) | BackupError::Connect(_) => true,
-        BackupError::Cluster(Failure::Other(error)) => error.is_passing(),
+        BackupError::Cluster(Failure::Other(error)) => error.is_transient(),
         BackupError::Cluster(failure) => matches!(
             failure,
             Failure::NoAnswer(_) | Failure::NoBatch | Failure::Unexpected(..)
         ),
         BackupError::Store(error) | BackupError::Archive(ArchiveError::Store(error)) => {
-            error.is_passing()
+            error.is_transient()
         }
         _ => false,
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::BackupError;
 use crate::tools::archive::{Archive, ArchiveError, Manifest};
-use crate::tools::restore::held::{Finished, StandbyReader};
+use crate::tools::restore::standby_reader::{Finished, StandbyReader};
 use crate::tools::store::{Access, Location};
 use crate::tools::terminal::Format;
 use crate::tools::words;

@@ -14,9 +14,9 @@ use crate::tools::archive::transfers::{Downloads, Uploads};
 use crate::tools::store::StoreError;
 
 /// Fewer chunks are not merged.
-const ROW_MIN: usize = 8;
+const SEQUENCE_MIN: usize = 8;
 /// Larger chunks stay as they are.
-const SMALL_BYTES_MAX: u64 = (CHUNK_BYTES_MAX / ROW_MIN) as u64;
+const SMALL_BYTES_MAX: u64 = (CHUNK_BYTES_MAX / SEQUENCE_MIN) as u64;
 /// A merge multiplies the size of its oldest chunk by at least this, so no byte is written often.
 const GROWTH_MIN: u64 = 4;
 
@@ -30,8 +30,8 @@ pub(super) enum Outcome {
 }
 
 /// The rows of consecutive chunks that are worth merging. `chunks` ascend.
-pub(super) fn rows(mut chunks: &[Chunk]) -> Vec<&[Chunk]> {
-    let mut rows = Vec::new();
+pub(super) fn sequences(mut chunks: &[Chunk]) -> Vec<&[Chunk]> {
+    let mut sequences = Vec::new();
     while let Some(oldest) = chunks.first() {
         let mut length = 0;
         let mut bytes = 0;
@@ -45,28 +45,31 @@ pub(super) fn rows(mut chunks: &[Chunk]) -> Vec<&[Chunk]> {
             bytes += next.bytes;
             end = next.end;
         }
-        if length >= ROW_MIN && bytes >= GROWTH_MIN * oldest.bytes {
-            rows.push(&chunks[..length]);
+        if length >= SEQUENCE_MIN && bytes >= GROWTH_MIN * oldest.bytes {
+            sequences.push(&chunks[..length]);
             chunks = &chunks[length..];
         } else {
             chunks = &chunks[1..];
         }
     }
-    rows
+    sequences
 }
 
-/// Writes one of the [`rows`] as one chunk.
+/// Writes one of the [`sequences`] as one chunk.
 pub(super) fn join(
     archive: &Archive,
     uploads: &Uploads<'_>,
     group: GroupId,
-    row: &[Chunk],
+    sequence: &[Chunk],
     watch: &FreezeWatch<'_>,
 ) -> Result<Outcome, StoreError> {
-    let mut downloads = Downloads::new(archive, row.iter().map(|chunk| (group, *chunk)).collect());
-    let mut builder = uploads.builder(row[0].first);
+    let mut downloads = Downloads::new(
+        archive,
+        sequence.iter().map(|chunk| (group, *chunk)).collect(),
+    );
+    let mut builder = uploads.builder(sequence[0].first);
     let mut damaged = Vec::new();
-    for chunk in row {
+    for chunk in sequence {
         if watch.has_seen_freeze() {
             return Ok(Outcome::Abandoned);
         }

@@ -106,7 +106,7 @@ pub(super) fn run(
         Err(BackupError::Store(error)) if error.is_full() => {
             space::free(client, archive, plan)?;
             let frugal = Plan {
-                effort: Effort::Frugal,
+                effort: Effort::SpaceSaving,
                 ..*plan
             };
             attempt(client, archive, &frugal, watch)
@@ -171,7 +171,7 @@ fn attempt(
         history: client.history().id,
         // Otherwise the generations of nightly runs would be gone in minutes.
         is_interim: plan.is_feed && plan.keep.is_none() && freeze.is_none(),
-        superseded: if plan.replace || plan.effort == Effort::Frugal {
+        superseded: if plan.replace || plan.effort == Effort::SpaceSaving {
             Superseded::new()
         } else {
             archive.next_superseded(clock::wall_micros(), plan.is_feed)

@@ -24,7 +24,7 @@ use self::member::Member;
 use self::output::{Format, Output, Written};
 use self::reader::Reader;
 use super::Common;
-use super::place::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
+use super::topic_address::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::values::{self, Position};
 use crate::driver::os::signals;
 use crate::tools::connect::{Attempts, Cluster, Outcome, Session};
@@ -34,7 +34,7 @@ use crate::tools::{deadline, words};
 #[derive(Args)]
 pub(super) struct ConsumeArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     /// Where to begin: start, end, an offset, an age such as 2h, a time such as
     /// 2026-01-31T09:00:00Z, or a timestamp of --json
     #[arg(
@@ -80,17 +80,21 @@ pub(super) struct ConsumeArgs {
 
 impl ConsumeArgs {
     fn resolve(&self, cluster: &Cluster) -> Outcome<(TopicAddress, Option<Target>)> {
-        let place = self.place.resolve(cluster, Intent::Use)?;
-        let resolver = self.place.numbers.resolver(cluster, Intent::Use);
-        let resolve = |word| resolver.group(&place.stream, &place.topic, word);
+        let topic_address = self.topic_address.resolve(cluster, Intent::Use)?;
+        let resolver = self.topic_address.numbers.resolver(cluster, Intent::Use);
+        let resolve = |word| resolver.group(&topic_address.stream, &topic_address.topic, word);
         let group = self.group.as_deref().map(resolve).transpose()?;
-        Ok((place, group))
+        Ok((topic_address, group))
     }
 }
 
 /// Says which group a number stands for, because the user may have meant a new one of that name.
-fn announce(cluster: &Cluster, place: &TopicAddress, group: &Target) {
-    let path = format!("{}/consumer-groups/{}", place.path(), group.segment());
+fn announce(cluster: &Cluster, topic_address: &TopicAddress, group: &Target) {
+    let path = format!(
+        "{}/consumer-groups/{}",
+        topic_address.path(),
+        group.segment()
+    );
     if !matches!(group, Target::Name(_))
         && let Ok(record) = cluster.read(&path)
     {
@@ -112,14 +116,20 @@ fn group_identifier(group: &Target) -> Identifier<'_> {
 pub(super) fn run(args: &ConsumeArgs) -> Outcome<()> {
     span::check_order(args.from, args.until)?;
     let cluster = args.common.connect()?;
-    let (place, group) = cluster.patiently(FAILOVER_TIMEOUT, || args.resolve(&cluster))?;
+    let (topic_address, group) =
+        cluster.with_retries(FAILOVER_TIMEOUT, || args.resolve(&cluster))?;
     if let Some(group) = &group {
-        announce(&cluster, &place, group);
+        announce(&cluster, &topic_address, group);
     }
-    let session = Session::new(&cluster, place.identifiers())?;
-    let reader = Reader::open(session, args, &place, group.as_ref().map(group_identifier));
+    let session = Session::new(&cluster, topic_address.identifiers())?;
+    let reader = Reader::open(
+        session,
+        args,
+        &topic_address,
+        group.as_ref().map(group_identifier),
+    );
     let outcome = reader.and_then(|reader| copy(reader, args));
-    outcome.map_err(|error| place.explain(error, "read"))?;
+    outcome.map_err(|error| topic_address.explain(error, "read"))?;
     if deadline::has_passed() {
         Err("stopped reading".into())
     } else {

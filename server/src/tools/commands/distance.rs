@@ -7,7 +7,7 @@ use crate::tools::connect::Outcome;
 
 /// The offset `distance` away from `from`, not counting the gaps in which the move would begin or
 /// end. `first_from` finds the first message at or after an offset, else `end`.
-pub(super) fn travel(
+pub(super) fn move_by(
     mut from: u64,
     distance: i64,
     end: u64,
@@ -70,7 +70,7 @@ mod tests {
                 |offset: u64| Outcome::Ok(MESSAGES.get(rank(offset)).copied().unwrap_or(end));
             for from in 0..=end {
                 for distance in -9..=9_i64 {
-                    let to = travel(from, distance, end, first_from).unwrap();
+                    let to = move_by(from, distance, end, first_from).unwrap();
                     let expected = (rank(from) as i64 + distance).clamp(0, 7);
                     assert_eq!(rank(to) as i64, expected, "{distance} from {from}");
                 }

@@ -3,14 +3,14 @@
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
 mod apply;
-mod holds;
+mod retention;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::list::{self, ListArgs};
-use super::place::{TopicAddress, TopicArgs};
+use super::topic_address::{TopicAddress, TopicArgs};
 use super::values::{self, Destination, Position};
 use super::{Common, distance, members};
 use crate::driver::os::runtime::block_on;
@@ -45,7 +45,7 @@ pub(super) struct DeleteArgs {
 #[derive(Args)]
 pub(super) struct GroupArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     /// The consumer group, by name or id
     #[arg(value_parser = values::name)]
     group: String,
@@ -142,15 +142,18 @@ impl Group {
 
 impl GroupArgs {
     fn resolve(&self, cluster: &Cluster, intent: Intent) -> Outcome<GroupAddress> {
-        let place = self.place.resolve(cluster, intent)?;
-        let resolver = self.place.numbers.resolver(cluster, intent);
-        let group = resolver.group(&place.stream, &place.topic, &self.group)?;
-        Ok(GroupAddress { place, group })
+        let topic_address = self.topic_address.resolve(cluster, intent)?;
+        let resolver = self.topic_address.numbers.resolver(cluster, intent);
+        let group = resolver.group(&topic_address.stream, &topic_address.topic, &self.group)?;
+        Ok(GroupAddress {
+            topic_address,
+            group,
+        })
     }
 }
 
 struct GroupAddress {
-    place: TopicAddress,
+    topic_address: TopicAddress,
     group: Target,
 }
 
@@ -183,12 +186,17 @@ impl GroupAddress {
     }
 
     fn read(&self, cluster: &Cluster, node: &Node) -> Outcome<Group> {
-        let (place, name) = (&self.place, &self.group);
-        let topic_record = block_on(cluster.get(node, &place.path()))?;
+        let (topic_address, name) = (&self.topic_address, &self.group);
+        let topic_record = block_on(cluster.get(node, &topic_address.path()))?;
         let list = format!("consumers?partitions={}", u32::MAX);
-        let figures = block_on(place.reader(cluster).figures_of(node, &list))?.exact()?;
-        let missing = || format!("{place} has no group {name}; `biplane lag` lists the groups");
-        let target = format!("{}/consumer-groups/{}", place.path(), name.segment());
+        let figures = block_on(topic_address.reader(cluster).figures_of(node, &list))?.exact()?;
+        let missing =
+            || format!("{topic_address} has no group {name}; `biplane lag` lists the groups");
+        let target = format!(
+            "{}/consumer-groups/{}",
+            topic_address.path(),
+            name.segment()
+        );
         let record = match block_on(cluster.get(node, &target)) {
             Err(error) if error.has_status(404) => return Err(missing().into()),
             record => record?,
@@ -249,7 +257,7 @@ fn describe(args: &GroupArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
     let address = args.resolve(&cluster, Intent::Use)?;
     let group = cluster.at_current_node(|node| address.read(&cluster, node));
-    let group = group.map_err(|error| address.place.explain(error, "read"))?;
+    let group = group.map_err(|error| address.topic_address.explain(error, "read"))?;
     let clients = match group.members {
         0 => Vec::new(),
         _ => members::of_group(&cluster, [&group.stream, &group.topic, &group.group]),
@@ -286,7 +294,11 @@ impl SeekArgs {
         let group = address.read(cluster, node)?;
         let exists = |id: &&u64| group.partitions.iter().any(|it| it.partition == **id);
         if let Some(id) = self.partition.iter().find(|id| !exists(id)) {
-            return Err(format!("--partition: {} has no partition {id}", address.place).into());
+            return Err(format!(
+                "--partition: {} has no partition {id}",
+                address.topic_address
+            )
+            .into());
         }
         let mut moves = Vec::new();
         for progress in &group.partitions {
@@ -307,7 +319,7 @@ impl SeekArgs {
                 Destination::At(position) => position,
                 Destination::By(count) => {
                     let by_offset = |offset: u64| first_from("offset", offset);
-                    Position::Offset(distance::travel(from, count, end_offset, by_offset)?)
+                    Position::Offset(distance::move_by(from, count, end_offset, by_offset)?)
                 }
             };
             let to = match position {
@@ -340,7 +352,7 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
     let cluster = common.connect()?;
     let address = args.of.resolve(&cluster, Intent::Use)?;
     let plan = cluster.at_current_node(|node| args.plan(&cluster, &address, node));
-    let (group, moves) = plan.map_err(|error| address.place.explain(error, "manage"))?;
+    let (group, moves) = plan.map_err(|error| address.topic_address.explain(error, "manage"))?;
     if group.members > 0 && !args.dry_run {
         return Err(address.has_members());
     }
@@ -357,7 +369,7 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
         address.confirm(&cluster, &args.consent, &group, &action)?;
         apply::moves(&cluster, &group, &moves, |error| match error {
             Error::Refused { id: 409, .. } => address.has_members(),
-            error => address.place.explain(error, "manage"),
+            error => address.topic_address.explain(error, "manage"),
         })?;
     }
     let json = json!({
@@ -377,8 +389,8 @@ fn seek(args: &SeekArgs) -> Outcome<()> {
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.of.common.connect()?;
     let address = args.of.resolve(&cluster, Intent::DeleteOrGrant)?;
-    let place = &address.place;
-    let explain = |error| place.explain(error, "manage");
+    let topic_address = &address.topic_address;
+    let explain = |error| topic_address.explain(error, "manage");
     let group = cluster
         .at_current_node(|node| address.read(&cluster, node))
         .map_err(explain)?;
@@ -387,7 +399,8 @@ fn delete(args: &DeleteArgs) -> Outcome<()> {
     }
     let name = group.group.as_str().unwrap_or_default();
     let unread = words::messages(group.lag);
-    let action = format!("delete group {name:?} of {place} and its offsets, with {unread} to read");
+    let action =
+        format!("delete group {name:?} of {topic_address} and its offsets, with {unread} to read");
     address.confirm(&cluster, &args.consent, &group, &action)?;
     cluster
         .delete(&group.topic_record, &group.path())

@@ -23,7 +23,7 @@ use serde_json::json;
 use self::input::{Batcher, Chunk, Framing, Input, Spread};
 use self::sender::Sender;
 use self::stop::{CHECK_PERIOD, STOPPED, Stop};
-use super::place::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
+use super::topic_address::{FAILOVER_TIMEOUT, TopicAddress, TopicArgs};
 use super::{Common, topic, values};
 use crate::tools::connect::{Cluster, Error, Outcome, Session};
 use crate::tools::names::Intent;
@@ -39,7 +39,7 @@ const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Args)]
 pub(super) struct ProduceArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     /// Read this file in place of standard input
     #[arg(long)]
     file: Option<PathBuf>,
@@ -114,16 +114,16 @@ impl ProduceArgs {
         }
     }
 
-    fn spread(&self, place: &TopicAddress, partitions: u32) -> Outcome<Spread> {
+    fn spread(&self, topic_address: &TopicAddress, partitions: u32) -> Outcome<Spread> {
         Ok(match (self.partition, &self.key, &self.key_separator) {
             (Some(id), ..) if id >= partitions => {
                 let last = partitions - 1;
-                return Err(format!("--partition: {place} has 0 to {last}").into());
+                return Err(format!("--partition: {topic_address} has 0 to {last}").into());
             }
             (Some(id), ..) => Spread::One(id),
             (_, Some(key), _) => Spread::Key(key.clone().into_bytes()),
             (.., Some(separator)) => Spread::ByKey(separator.clone().into_bytes()),
-            _ => Spread::InTurn,
+            _ => Spread::RoundRobin,
         })
     }
 
@@ -131,13 +131,13 @@ impl ProduceArgs {
     fn find_topic(
         &self,
         cluster: &Cluster,
-        place: &TopicAddress,
+        topic_address: &TopicAddress,
         session: &mut Session<'_>,
     ) -> Outcome<u32> {
-        let found = session.patiently(Session::partitions);
+        let found = session.with_retries(Session::partitions);
         if found.is_err() && self.create {
-            topic::ensure(cluster, place, &topic::Shape::default())?;
-            return session.patiently(Session::partitions);
+            topic::ensure(cluster, topic_address, &topic::Shape::default())?;
+            return session.with_retries(Session::partitions);
         }
         found
     }
@@ -146,17 +146,17 @@ impl ProduceArgs {
 pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     let (headers, input) = (args.headers()?, Input::open(args.file.as_deref())?);
     let cluster = args.common.connect()?;
-    let place = cluster.patiently(FAILOVER_TIMEOUT, || {
-        args.place.resolve(&cluster, Intent::Use)
+    let topic_address = cluster.with_retries(FAILOVER_TIMEOUT, || {
+        args.topic_address.resolve(&cluster, Intent::Use)
     })?;
-    let explain = |error| place.explain(error, "send to");
-    let mut session = Session::new(&cluster, place.identifiers())?;
+    let explain = |error| topic_address.explain(error, "send to");
+    let mut session = Session::new(&cluster, topic_address.identifiers())?;
     let partitions = args
-        .find_topic(&cluster, &place, &mut session)
+        .find_topic(&cluster, &topic_address, &mut session)
         .map_err(explain)?;
     let request_capacity = cluster.list().request_size_max as usize;
     let request_capacity = request_capacity.saturating_sub(REQUEST_OVERHEAD + headers.len());
-    let spread = args.spread(&place, partitions)?;
+    let spread = args.spread(&topic_address, partitions)?;
     let partitions = Arc::new(AtomicU32::new(partitions));
     let mut progress = Progress::default();
     // Without a grace period, a signal would end the process with the first lines unsent.

@@ -5,7 +5,7 @@ use biplane_wire::checksum::xxh32;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::place::TopicArgs;
+use super::topic_address::TopicArgs;
 use super::{Common, values};
 use crate::tools::connect::{Cluster, Outcome, of_incarnation};
 use crate::tools::names::{Entry, Intent, Kind, Resolver, Target};
@@ -16,7 +16,7 @@ use crate::tools::words;
 #[derive(Args)]
 pub(super) struct ReleaseArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     /// Delete the offsets of this consumer (name or id) in the partitions where they block
     /// retention
     #[arg(long, required_unless_present = "group", conflicts_with = "group")]
@@ -66,13 +66,20 @@ fn find<'a>(
 
 pub(super) fn run(args: &ReleaseArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let resolver = args.place.numbers.resolver(&cluster, Intent::DeleteOrGrant);
-    let place = args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
+    let resolver = args
+        .topic_address
+        .numbers
+        .resolver(&cluster, Intent::DeleteOrGrant);
+    let topic_address = args
+        .topic_address
+        .resolve(&cluster, Intent::DeleteOrGrant)?;
     let (kind, word) = match &args.group {
         Some(group) => (Kind::Group, group.as_str()),
         None => (Kind::Consumer, args.consumer.as_deref().unwrap_or_default()),
     };
-    let figures = place.reader(&cluster).consumers(kind == Kind::Consumer)?;
+    let figures = topic_address
+        .reader(&cluster)
+        .consumers(kind == Kind::Consumer)?;
     figures.check_complete()?;
     let (row, name) = find(resolver, &figures.rows, kind, word)?;
     let held = number(&row["held_bytes"]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::place::TopicAddress;
+use super::topic_address::TopicAddress;
 use super::values;
 use crate::tools::connect::{Cluster, Outcome};
 use crate::tools::names::{Kind, Resolver, Target};
@@ -197,10 +197,10 @@ impl Rights {
                     rights[of_stream] = is_granted.into();
                     continue;
                 };
-                let place = TopicAddress::within(resolver, stream, topic)?;
+                let topic_address = TopicAddress::within(resolver, stream, topic)?;
                 let found = cluster
-                    .read(&place.path())
-                    .map_err(|it| place.explain(it, "read"))?;
+                    .read(&topic_address.path())
+                    .map_err(|it| topic_address.explain(it, "read"))?;
                 entry(&mut rights["topics"], &found["id"], &OF_TOPIC)[of_topic] = is_granted.into();
             }
         }

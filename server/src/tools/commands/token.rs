@@ -4,7 +4,7 @@ use biplane_wire::ErrorCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::place::{explain_managed, segment};
+use super::topic_address::{explain_managed, segment};
 use super::{Common, values};
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::names::{Intent, Numbers, Target};

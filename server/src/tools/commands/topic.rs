@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use self::description::{OptionText, description, with_numbers};
 use self::losses::Losses;
 use super::list::{self, ListArgs};
-use super::place::{TopicAddress, TopicArgs};
+use super::topic_address::{TopicAddress, TopicArgs};
 use super::{Common, members, values};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Outcome};
@@ -75,7 +75,7 @@ pub(super) struct Shape {
 #[derive(Args)]
 pub(super) struct CreateArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     #[command(flatten)]
     shape: Shape,
     /// Succeed if the topic exists already, and leave it as it is; warn of options that differ
@@ -88,7 +88,7 @@ pub(super) struct CreateArgs {
 #[derive(Args)]
 pub(super) struct DescribeArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     #[command(flatten)]
     common: Common,
 }
@@ -96,7 +96,7 @@ pub(super) struct DescribeArgs {
 #[derive(Args)]
 pub(super) struct AlterArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     #[command(flatten)]
     limits: Limits,
     /// The new number of partitions; keys then map to other partitions. A lower number deletes the
@@ -115,7 +115,7 @@ pub(super) struct AlterArgs {
 #[derive(Args)]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    place: TopicArgs,
+    topic_address: TopicArgs,
     #[command(flatten)]
     consent: Consent,
     #[command(flatten)]
@@ -149,7 +149,10 @@ pub(super) fn run(command: TopicCommand) -> Outcome<()> {
         TopicCommand::Create(args) => create(&args),
         TopicCommand::Describe(args) => {
             let cluster = args.common.connect()?;
-            let topic = details(&cluster, &args.place.resolve(&cluster, Intent::Use)?)?;
+            let topic = details(
+                &cluster,
+                &args.topic_address.resolve(&cluster, Intent::Use)?,
+            )?;
             args.common
                 .show(&with_numbers(&topic), || description(&topic));
             Ok(())
@@ -226,22 +229,22 @@ impl Shape {
 /// Creates the topic and its stream. `None` if the topic exists already.
 pub(super) fn ensure(
     cluster: &Cluster,
-    place: &TopicAddress,
+    topic_address: &TopicAddress,
     shape: &Shape,
 ) -> Outcome<Option<Value>> {
-    if matches!(place.topic, Target::Found { .. }) {
+    if matches!(topic_address.topic, Target::Found { .. }) {
         return Ok(None);
     }
     let body = json!({
-        "name": values::new_name(&place.topic.word())?,
+        "name": values::new_name(&topic_address.topic.word())?,
         "partitions_count": shape.partitions.unwrap_or(1),
         "options": shape.options(),
     });
-    let topics = place.topics_path();
+    let topics = topic_address.topics_path();
     // After a lost answer, a topic counts as created only if it was missing before.
     let is_missing = |error: &Error| error.has_status(404) || error.has_status(403);
-    let was_missing = (cluster.read(&place.path())).is_err_and(|error| is_missing(&error));
-    let check = |_: &Error| match cluster.read(&place.path()) {
+    let was_missing = (cluster.read(&topic_address.path())).is_err_and(|error| is_missing(&error));
+    let check = |_: &Error| match cluster.read(&topic_address.path()) {
         Err(error) if is_missing(&error) => Ok(None),
         found => found.map(|topic| was_missing.then_some(topic)),
     };
@@ -257,7 +260,7 @@ pub(super) fn ensure(
         .as_ref()
         .is_err_and(|error| lacks_stream(error.code()))
     {
-        let stream = json!({ "name": values::new_name(&place.stream.word())? });
+        let stream = json!({ "name": values::new_name(&topic_address.stream.word())? });
         created = match cluster.repeat(|| cluster.ask("POST", "/streams", &stream)) {
             Err(error) if error.code() != Some(ErrorCode::StreamNameAlreadyExists) => Err(error),
             _ => create(),
@@ -267,53 +270,57 @@ pub(super) fn ensure(
         Err(error) if error.code() == Some(ErrorCode::TopicNameAlreadyExists) => Ok(None),
         created => created
             .map(Some)
-            .map_err(|error| place.explain(error, "create")),
+            .map_err(|error| topic_address.explain(error, "create")),
     }
 }
 
 fn create(args: &CreateArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let place = &args.place.resolve(&cluster, Intent::Use)?;
-    let (topic, sentence) = match ensure(&cluster, place, &args.shape)? {
-        Some(topic) => (topic, format!("Created {place}.")),
+    let topic_address = &args.topic_address.resolve(&cluster, Intent::Use)?;
+    let (topic, sentence) = match ensure(&cluster, topic_address, &args.shape)? {
+        Some(topic) => (topic, format!("Created {topic_address}.")),
         None if args.if_not_exists => {
-            let topic = details(&cluster, place)?;
+            let topic = details(&cluster, topic_address)?;
             for difference in args.shape.differences(&topic) {
                 words::complain(format_args!("the existing topic differs: {difference}"));
             }
-            (topic, format!("The {place} exists."))
+            (topic, format!("The {topic_address} exists."))
         }
-        None => return Err(format!("{place} exists already; --if-not-exists allows that").into()),
+        None => {
+            return Err(
+                format!("{topic_address} exists already; --if-not-exists allows that").into(),
+            );
+        }
     };
     args.common.show(&with_numbers(&topic), || sentence);
     Ok(())
 }
 
 /// The topic with its partitions, from a node whose counts are current.
-pub(super) fn details(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value> {
+pub(super) fn details(cluster: &Cluster, topic_address: &TopicAddress) -> Outcome<Value> {
     let found = cluster.at_current_node(|node| {
-        let topic = block_on(cluster.get(node, &place.path()))?;
-        block_on(place.reader(cluster).figures_of(node, "topics?"))?.exact()?;
+        let topic = block_on(cluster.get(node, &topic_address.path()))?;
+        block_on(topic_address.reader(cluster).figures_of(node, "topics?"))?.exact()?;
         Ok(topic)
     });
-    found.map_err(|error| place.explain(error, "read"))
+    found.map_err(|error| topic_address.explain(error, "read"))
 }
 
 /// The topic without its counts, which a partition in trouble must not keep from being changed.
-fn record(cluster: &Cluster, place: &TopicAddress) -> Outcome<Value> {
-    (cluster.read(&place.path())).map_err(|error| place.explain(error, "manage"))
+fn record(cluster: &Cluster, topic_address: &TopicAddress) -> Outcome<Value> {
+    (cluster.read(&topic_address.path())).map_err(|error| topic_address.explain(error, "manage"))
 }
 
 /// By its id, which a new name does not change.
-fn path_of(place: &TopicAddress, topic: &Value) -> String {
-    format!("{}/{}", place.topics_path(), topic["id"])
+fn path_of(topic_address: &TopicAddress, topic: &Value) -> String {
+    format!("{}/{}", topic_address.topics_path(), topic["id"])
 }
 
 /// Purges or resizes the topic only while its partitions are as `seen`, so that a repeat after a
 /// lost answer changes nothing. `is_done` tells by the topic's record that the change was made.
 fn change_once(
     cluster: &Cluster,
-    place: &TopicAddress,
+    topic_address: &TopicAddress,
     seen: &Value,
     (method, target, body): (&'static str, &str, Value),
     is_done: impl Fn(&Value) -> bool,
@@ -327,7 +334,7 @@ fn change_once(
         target = format!("{target}&if_incarnation={last}");
     }
     let check = |error: &Error| {
-        let now = cluster.read(&path_of(place, seen))?;
+        let now = cluster.read(&path_of(topic_address, seen))?;
         if now["created_at"] == seen["created_at"] && is_done(&now) {
             return Ok(Some(()));
         }
@@ -367,25 +374,36 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
         return Err("say what to change: --retention, --max-size, --partitions or --name".into());
     }
     let cluster = args.common.connect()?;
-    let place = &args.place.resolve(&cluster, Intent::Use)?;
-    let topic = record(&cluster, place)?;
-    let place = &named(place, &topic);
-    let (before, path) = (number(&topic["partitions_count"]), path_of(place, &topic));
+    let topic_address = &args.topic_address.resolve(&cluster, Intent::Use)?;
+    let topic = record(&cluster, topic_address)?;
+    let topic_address = &named(topic_address, &topic);
+    let (before, path) = (
+        number(&topic["partitions_count"]),
+        path_of(topic_address, &topic),
+    );
     let after = args.partitions.map_or(before, u64::from);
     let losses = Losses::of(&topic, &args.limits, after);
     let deleted = losses.parts.join(", and ");
     if !deleted.is_empty() {
-        args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
-        losses.explain_delays(&cluster, place);
-        let action = format!("alter {place}, and delete {deleted}");
+        args.topic_address
+            .resolve(&cluster, Intent::DeleteOrGrant)?;
+        losses.explain_delays(&cluster, topic_address);
+        let action = format!("alter {topic_address}, and delete {deleted}");
         args.consent.require_for(&cluster, &path, &topic, &action)?;
         // A later step may fail after partitions have been deleted.
         words::complain(format_args!("this will {action}"));
     }
-    let explain = |error| place.explain(error, "manage");
+    let explain = |error| topic_address.explain(error, "manage");
     let resize = |method, target: &str, body| {
         let is_done = |now: &Value| now["partitions_count"] == after;
-        change_once(&cluster, place, &topic, (method, target, body), is_done).map_err(explain)
+        change_once(
+            &cluster,
+            topic_address,
+            &topic,
+            (method, target, body),
+            is_done,
+        )
+        .map_err(explain)
     };
     let partitions = format!("{path}/partitions");
     let count = after.abs_diff(before);
@@ -407,40 +425,45 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     }
     let altered = with_numbers(&cluster.read(&path)?);
     args.common.show(&altered, || match deleted.as_str() {
-        "" => format!("Altered {place}."),
-        _ => format!("Altered {place}. This deletes {deleted}."),
+        "" => format!("Altered {topic_address}."),
+        _ => format!("Altered {topic_address}. This deletes {deleted}."),
     });
     Ok(())
 }
 
 fn delete(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let place = &args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
-    let topic = record(&cluster, place)?;
-    let place = &named(place, &topic);
+    let topic_address = &args
+        .topic_address
+        .resolve(&cluster, Intent::DeleteOrGrant)?;
+    let topic = record(&cluster, topic_address)?;
+    let topic_address = &named(topic_address, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
-    let action = format!("delete {place} and its consumer groups, with {messages}");
-    members::warn(&cluster, &place.stream, &[&topic]);
+    let action = format!("delete {topic_address} and its consumer groups, with {messages}");
+    members::warn(&cluster, &topic_address.stream, &[&topic]);
     args.consent
-        .require_for(&cluster, &path_of(place, &topic), &topic, &action)?;
-    let deleted = cluster.delete(&topic, &path_of(place, &topic));
-    deleted.map_err(|error| place.explain(error, "manage"))?;
-    let json = json!({ "stream": place.stream.word(), "topic": topic["name"], "deleted": true });
+        .require_for(&cluster, &path_of(topic_address, &topic), &topic, &action)?;
+    let deleted = cluster.delete(&topic, &path_of(topic_address, &topic));
+    deleted.map_err(|error| topic_address.explain(error, "manage"))?;
+    let json =
+        json!({ "stream": topic_address.stream.word(), "topic": topic["name"], "deleted": true });
     args.common.show(&json, || {
-        format!("Deleted {place} and its consumer groups, with {messages}.")
+        format!("Deleted {topic_address} and its consumer groups, with {messages}.")
     });
     Ok(())
 }
 
 fn purge(args: &DeleteArgs) -> Outcome<()> {
     let cluster = args.common.connect()?;
-    let place = &args.place.resolve(&cluster, Intent::DeleteOrGrant)?;
-    let topic = record(&cluster, place)?;
-    let place = &named(place, &topic);
-    let path = path_of(place, &topic);
+    let topic_address = &args
+        .topic_address
+        .resolve(&cluster, Intent::DeleteOrGrant)?;
+    let topic = record(&cluster, topic_address)?;
+    let topic_address = &named(topic_address, &topic);
+    let path = path_of(topic_address, &topic);
     let messages = words::messages(number(&topic["messages_count"]));
-    let action = format!("delete the {messages} of {place}");
-    members::warn(&cluster, &place.stream, &[&topic]);
+    let action = format!("delete the {messages} of {topic_address}");
+    members::warn(&cluster, &topic_address.stream, &[&topic]);
     args.consent.require_for(&cluster, &path, &topic, &action)?;
     // Another purge while the question was open does not stand for this one.
     let latest = cluster.read(&path).ok();
@@ -455,23 +478,24 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     let target = format!("{path}/purge");
     let purged = change_once(
         &cluster,
-        place,
+        topic_address,
         seen,
         ("DELETE", &target, Value::Null),
         is_done,
     );
-    purged.map_err(|error| place.explain(error, "manage"))?;
-    let json = json!({ "stream": place.stream.word(), "topic": topic["name"], "purged": true });
+    purged.map_err(|error| topic_address.explain(error, "manage"))?;
+    let json =
+        json!({ "stream": topic_address.stream.word(), "topic": topic["name"], "purged": true });
     args.common.show(&json, || {
-        format!("Purged {place}, which deleted {messages}.")
+        format!("Purged {topic_address}, which deleted {messages}.")
     });
     Ok(())
 }
 
 /// The user may have given an id.
-fn named(place: &TopicAddress, topic: &Value) -> TopicAddress {
+fn named(topic_address: &TopicAddress, topic: &Value) -> TopicAddress {
     TopicAddress {
-        stream: place.stream.clone(),
+        stream: topic_address.stream.clone(),
         topic: Target::Found {
             id: number(&topic["id"]) as u32,
             name: topic["name"].as_str().unwrap_or_default().to_owned(),

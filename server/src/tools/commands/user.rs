@@ -6,8 +6,8 @@ use biplane_wire::ErrorCode;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::place::{explain_managed, is_forbidden, segment};
 use super::rights::{self, Rights};
+use super::topic_address::{explain_managed, is_forbidden, segment};
 use super::{Common, token, values};
 use crate::tools::connect::{Cluster, Credential, Error, Outcome, random_text};
 use crate::tools::names::{Intent, Numbers, Target};

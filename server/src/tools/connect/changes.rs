@@ -73,14 +73,14 @@ impl Cluster {
                 if !may_be_of_repeat(&error) {
                     return Err(error);
                 }
-                let found = self.patiently(RETRY_TIMEOUT, || check(&error));
+                let found = self.with_retries(RETRY_TIMEOUT, || check(&error));
                 return found.ok().flatten().ok_or(error);
             };
             let time_left = RETRY_TIMEOUT.saturating_sub(since.elapsed());
             let is_lost = matches!(error, Error::Uncertain(_));
-            match self.patiently(time_left, || check(&error)) {
+            match self.with_retries(time_left, || check(&error)) {
                 Ok(Some(result)) => return Ok(result),
-                Ok(None) if !is_lost && !error.is_passing() => return Err(error),
+                Ok(None) if !is_lost && !error.is_transient() => return Err(error),
                 Ok(None) if attempts < ATTEMPTS_MAX && since.elapsed() < RETRY_TIMEOUT => {}
                 // The first request may still take effect.
                 _ => return Err(Error::Uncertain(address)),

@@ -160,7 +160,7 @@ impl Error {
     }
 
     /// Whether the same request may succeed later, or at another node.
-    pub(in crate::tools) fn is_passing(&self) -> bool {
+    pub(in crate::tools) fn is_transient(&self) -> bool {
         match self {
             Self::NoAnswer(_) | Self::Stale(_) | Self::Broken(_) => true,
             Self::Refused { status, .. } => matches!(status, 307 | 429 | 502..=504),

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::address::Given;
+use super::balancers::{Balancers, RetryBudget};
 use super::error::Silence;
-use super::turns::{Balancers, Turns};
 use super::{Credential, Error, Outcome, Settings, frozen, parsed, random};
 use crate::driver::http::{Handed, Handover, Opening, Peers};
 use crate::driver::net::tls::{self, TlsError};
@@ -78,7 +78,7 @@ impl<'a> Request<'a> {
     }
 }
 
-pub(super) struct Web {
+pub(super) struct HttpClient {
     peers: Peers,
     given: Given,
     pub(super) balancers: Balancers,
@@ -95,7 +95,7 @@ pub(super) struct Web {
     limit_max: Duration,
 }
 
-impl Web {
+impl HttpClient {
     pub(super) fn new(settings: &Settings) -> Outcome<Self> {
         let pinned = settings
             .cert_file
@@ -274,7 +274,7 @@ impl Web {
                     runtime::sleep(READ_LIMIT * number).await;
                 }
                 match self.succeed(address, login, None).await {
-                    Err(error) if number > 0 && error.is_passing() => pending().await,
+                    Err(error) if number > 0 && error.is_transient() => pending().await,
                     answer => answer,
                 }
             })
@@ -298,16 +298,16 @@ impl Web {
     }
 
     /// How often a token is tried before its refusal counts.
-    pub(super) fn token_turns(&self, address: SocketAddr) -> usize {
+    pub(super) fn token_attempts(&self, address: SocketAddr) -> usize {
         if self.has_password() {
-            self.balancers.token_turns(address)
+            self.balancers.token_attempts(address)
         } else {
             1
         }
     }
 
-    pub(super) fn turns(&self, address: SocketAddr) -> Turns {
-        self.balancers.turns(address, self.limit_max)
+    pub(super) fn retry_budget(&self, address: SocketAddr) -> RetryBudget {
+        self.balancers.retry_budget(address, self.limit_max)
     }
 
     pub(super) async fn succeed(
@@ -341,7 +341,7 @@ impl Web {
         request: Request<'_>,
         token: Option<&str>,
     ) -> Outcome<(u16, Vec<u8>)> {
-        for _ in (1..self.token_turns(address)).filter(|_| token.is_some()) {
+        for _ in (1..self.token_attempts(address)).filter(|_| token.is_some()) {
             match self
                 .exchange_with_live_node(address, request, token)
                 .await?
@@ -360,7 +360,7 @@ impl Web {
         request: Request<'_>,
         token: Option<&str>,
     ) -> Outcome<(u16, Vec<u8>)> {
-        let mut turns = self.turns(address);
+        let mut retries = self.retry_budget(address);
         let mut opening = self.opening(address, request);
         if opening != Opening::Request && self.balancers.has(address) && random::<1>()?[0] < 128 {
             // An HTTP balancer spends a turn on each ping, and would give all requests to every
@@ -390,7 +390,7 @@ impl Web {
                 }
                 _ => return answer,
             }
-            if !turns.take_another() {
+            if !retries.allows_retry() {
                 return answer;
             }
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::lock::Mutex;
 
-use super::http::{Request, Web};
+use super::http::{HttpClient, Request};
 use super::nodes::LIST;
 use super::{Outcome, parsed};
 
@@ -34,7 +34,7 @@ impl Logins {
     /// The address and the token to try for `node`. Only a balancer can use that node's token.
     pub(super) async fn bearer(
         &self,
-        web: &Web,
+        web: &HttpClient,
         address: SocketAddr,
         node: u8,
     ) -> (SocketAddr, Option<String>) {
@@ -48,7 +48,7 @@ impl Logins {
     /// Sends a request that another node relays to `node`, which must accept the token too.
     pub(super) async fn relay(
         &self,
-        web: &Web,
+        web: &HttpClient,
         address: SocketAddr,
         node: u8,
         request: Request<'_>,
@@ -79,7 +79,7 @@ impl Logins {
     /// Sends `request` with a token of `node`, or with any token if that node cannot be found.
     pub(super) async fn send(
         &self,
-        web: &Web,
+        web: &HttpClient,
         address: SocketAddr,
         node: u8,
         request: Request<'_>,
@@ -97,7 +97,12 @@ impl Logins {
         web.send(address, request).await
     }
 
-    async fn token_of(&self, web: &Web, address: SocketAddr, node: u8) -> Outcome<Option<String>> {
+    async fn token_of(
+        &self,
+        web: &HttpClient,
+        address: SocketAddr,
+        node: u8,
+    ) -> Outcome<Option<String>> {
         let mut found = self.0.lock().await;
         let is_paused = found
             .last_miss

@@ -16,9 +16,9 @@ use futures::stream::FuturesUnordered;
 use serde_json::Value;
 
 use super::address::look_up;
+use super::balancers::ATTEMPTS_MAX;
 use super::error::Silence;
 use super::http::PROBE_LIMIT;
-use super::turns::TURNS_MAX;
 use super::{Cluster, Error, Node, NodeList, Outcome, Request, parsed};
 use crate::core::cluster_identity::is_same;
 use crate::driver::os::runtime::{block_on, timeout};
@@ -31,7 +31,7 @@ const HEALTH_LIMIT: Duration = Duration::from_secs(5);
 const BALANCER_PROBES: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum NodePath {
     Direct(SocketAddr),
     /// Through another node.
     Relayed,
@@ -60,7 +60,7 @@ impl Cluster {
                 && self.web.identity.set(identity.clone()).is_ok()
             {
                 // The nodes' own addresses can be checked now.
-                self.known.lock().ways.clear();
+                self.known.lock().paths.clear();
             }
             let is_current = list.current;
             let answering = list.nodes.iter().find(|node| node.replica_id == list.node);
@@ -68,10 +68,12 @@ impl Cluster {
                 || answering.is_none_or(|node| block_on(self.leads_only_to(node, address)));
             let mut known = self.known.lock();
             // A load balancer may have led to another node before.
-            known.ways.retain(|_, way| *way != Way::Direct(address));
+            known
+                .paths
+                .retain(|_, node_path| *node_path != NodePath::Direct(address));
             if is_own {
                 self.web.balancers.record(address, false);
-                known.ways.insert(list.node, Way::Direct(address));
+                known.paths.insert(list.node, NodePath::Direct(address));
             }
             (known.entry, known.list) = (address, Arc::new(list));
             has_answer.set(true);
@@ -239,9 +241,9 @@ impl Cluster {
 
     /// A read of one node, by whichever way.
     pub(in crate::tools) async fn of(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
-        let answer = match self.way_to(node).await {
-            Way::Direct(address) => self.web.send(address, request).await,
-            Way::Relayed => self.relay(node, request).await,
+        let answer = match self.path_to(node).await {
+            NodePath::Direct(address) => self.web.send(address, request).await,
+            NodePath::Relayed => self.relay(node, request).await,
         };
         if answer.as_ref().is_err_and(|error| {
             matches!(
@@ -294,14 +296,14 @@ impl Cluster {
             self.logins
                 .relay(&self.web, carrier, node.replica_id, request)
         };
-        let mut turns = (1..TURNS_MAX).filter(|_| self.web.balancers.has(carrier));
+        let mut retries = (1..ATTEMPTS_MAX).filter(|_| self.web.balancers.has(carrier));
         loop {
             let began = Instant::now();
             match send().await {
                 Err(error)
                     if error.has_status(502)
                         && began.elapsed() < PROBE_LIMIT
-                        && turns.next().is_some() => {}
+                        && retries.next().is_some() => {}
                 Err(error @ Error::NoAnswer(_)) if carrier == self.entry() => {
                     self.replace_entry(carrier).await;
                     return Err(error);
@@ -314,10 +316,13 @@ impl Cluster {
     /// A node that answered when it was last asked, else the entry, as a load balancer.
     pub(super) fn carrier(&self) -> SocketAddr {
         let known = self.known.lock();
-        let direct = known.ways.values().filter_map(|way| match way {
-            Way::Direct(address) => Some(*address),
-            Way::Relayed => None,
-        });
+        let direct = known
+            .paths
+            .values()
+            .filter_map(|node_path| match node_path {
+                NodePath::Direct(address) => Some(*address),
+                NodePath::Relayed => None,
+            });
         direct
             .min_by_key(|address| *address != known.entry)
             .unwrap_or(known.entry)
@@ -333,7 +338,7 @@ impl Cluster {
 
     /// The same by whichever way.
     pub(in crate::tools) async fn reasons_of(&self, node: &Node) -> Outcome<Vec<Value>> {
-        if let Way::Direct(address) = self.way_to(node).await {
+        if let NodePath::Direct(address) = self.path_to(node).await {
             return self.reasons(address).await;
         }
         let carrier = self.carrier();
@@ -350,9 +355,9 @@ impl Cluster {
 
     /// Where the node was found, else what it advertises.
     pub(in crate::tools) async fn address_of(&self, node: &Node) -> Option<SocketAddr> {
-        let way = self.known.lock().ways.get(&node.replica_id).copied();
-        match way {
-            Some(Way::Direct(address)) => Some(address),
+        let node_path = self.known.lock().paths.get(&node.replica_id).copied();
+        match node_path {
+            Some(NodePath::Direct(address)) => Some(address),
             _ if node.http == 0 => None,
             _ => look_up(node.hosts.first()?, node.http).await.ok(),
         }
@@ -360,26 +365,27 @@ impl Cluster {
 
     pub(super) async fn direct_addresses(&self) -> Vec<SocketAddr> {
         let list = self.list();
-        let ways = join_all(list.nodes.iter().map(|node| self.way_to(node))).await;
-        let direct = ways.into_iter().filter_map(|way| match way {
-            Way::Direct(address) => Some(address),
-            Way::Relayed => None,
+        let paths = join_all(list.nodes.iter().map(|node| self.path_to(node))).await;
+        let direct = paths.into_iter().filter_map(|node_path| match node_path {
+            NodePath::Direct(address) => Some(address),
+            NodePath::Relayed => None,
         });
         direct.collect()
     }
 
     pub(super) fn is_primary_relayed(&self) -> bool {
         let known = self.known.lock();
-        (known.list.primary).is_some_and(|primary| known.ways.get(&primary) == Some(&Way::Relayed))
+        (known.list.primary)
+            .is_some_and(|primary| known.paths.get(&primary) == Some(&NodePath::Relayed))
     }
 
     pub(super) fn forget_way(&self, node: &Node) {
-        self.known.lock().ways.remove(&node.replica_id);
+        self.known.lock().paths.remove(&node.replica_id);
     }
 
-    pub(super) async fn way_to(&self, node: &Node) -> Way {
-        if let Some(way) = self.known.lock().ways.get(&node.replica_id) {
-            return *way;
+    pub(super) async fn path_to(&self, node: &Node) -> NodePath {
+        if let Some(node_path) = self.known.lock().paths.get(&node.replica_id) {
+            return *node_path;
         }
         let can_check = node.http != 0 && self.web.identity.get().is_some();
         let hosts = node.hosts.iter().filter(|_| can_check);
@@ -400,9 +406,9 @@ impl Cluster {
         } else {
             select_ok(probes).await
         };
-        let way = found.map_or(Way::Relayed, |(address, _)| Way::Direct(address));
-        self.known.lock().ways.insert(node.replica_id, way);
-        way
+        let node_path = found.map_or(NodePath::Relayed, |(address, _)| NodePath::Direct(address));
+        self.known.lock().paths.insert(node.replica_id, node_path);
+        node_path
     }
 
     async fn is_at(&self, node: &Node, address: SocketAddr) -> bool {

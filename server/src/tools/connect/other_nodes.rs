@@ -10,8 +10,8 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::address::look_up_all;
-use super::http::{PROBE_LIMIT, Web};
-use super::nodes::Way;
+use super::http::{HttpClient, PROBE_LIMIT};
+use super::nodes::NodePath;
 use super::{Address, Cluster, Node, parsed};
 use crate::core::cluster_identity::is_same;
 use crate::driver::os::runtime::block_on;
@@ -27,7 +27,7 @@ pub(in crate::tools) struct OtherNodes {
 impl OtherNodes {
     /// The addresses that lead to the same cluster now. If there is one, every later request of
     /// `web` names the identity.
-    pub(super) async fn confirmed(&self, web: &Web) -> Vec<SocketAddr> {
+    pub(super) async fn confirmed(&self, web: &HttpClient) -> Vec<SocketAddr> {
         let checks = self.addresses.iter().map(|text| self.check(web, text));
         let found = Vec::from_iter(join_all(checks).await.into_iter().flatten());
         if !found.is_empty() {
@@ -36,7 +36,7 @@ impl OtherNodes {
         found
     }
 
-    async fn check(&self, web: &Web, text: &str) -> Option<SocketAddr> {
+    async fn check(&self, web: &HttpClient, text: &str) -> Option<SocketAddr> {
         let remembered: Address = text.parse().ok()?;
         for address in look_up_all(&remembered.host, remembered.port).await.ok()? {
             web.record_name(address, &remembered.host);
@@ -66,10 +66,12 @@ impl Cluster {
             let owner = owner_of(typed, &list.nodes).await?;
             others.retain(|node| node.replica_id != owner.replica_id);
         }
-        let ways = join_all(others.iter().map(|node| self.way_to(node))).await;
+        let paths = join_all(others.iter().map(|node| self.path_to(node))).await;
         let mut addresses = Vec::new();
-        for way in ways {
-            let Way::Direct(address) = way else { continue };
+        for node_path in paths {
+            let NodePath::Direct(address) = node_path else {
+                continue;
+            };
             // A load balancer has taken the place of the typed node.
             if self.seeds().contains(&address) {
                 return None;

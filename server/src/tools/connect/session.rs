@@ -10,7 +10,7 @@ use biplane_wire::v12::{self, Context, GetRoute, Route, code};
 use biplane_wire::{ClientCode, Codec as _, ErrorCode, Identifier, Message, Operation};
 
 use super::link::{Client, Link, payload};
-use super::trail::Trail;
+use super::name_tracker::NameTracker;
 use super::{Cluster, Error, Outcome, frozen};
 
 /// How long a session goes on without any progress.
@@ -35,8 +35,8 @@ pub(in crate::tools) struct Session<'a> {
     routes: HashMap<u32, Route>,
     /// The last of each partition. Another one may belong to another topic.
     incarnations: HashMap<u32, u64>,
-    stream_trail: Trail,
-    topic_trail: Trail,
+    stream_tracker: NameTracker,
+    topic_tracker: NameTracker,
 }
 
 /// The attempts at one thing.
@@ -74,8 +74,8 @@ impl<'a> Session<'a> {
             links: HashMap::new(),
             routes: HashMap::new(),
             incarnations: HashMap::new(),
-            stream_trail: Trail::default(),
-            topic_trail: Trail::default(),
+            stream_tracker: NameTracker::default(),
+            topic_tracker: NameTracker::default(),
         })
     }
 
@@ -165,9 +165,9 @@ impl<'a> Session<'a> {
     fn follow(&mut self) -> Outcome<bool> {
         let before = (self.stream, self.topic);
         let stream = self
-            .stream_trail
+            .stream_tracker
             .follow(self.cluster, "/streams", &mut self.stream)?;
-        self.topic_trail
+        self.topic_tracker
             .follow(self.cluster, &format!("{stream}/topics"), &mut self.topic)?;
         Ok(before != (self.stream, self.topic))
     }
@@ -176,9 +176,11 @@ impl<'a> Session<'a> {
     /// request then has the present names.
     pub(in crate::tools) fn may_be_of_another_topic(&mut self, error: &Error) -> bool {
         matches!(error, Error::Status(_))
-            && !error.is_passing()
+            && !error.is_transient()
             && !self.incarnations.is_empty()
-            && self.follow().unwrap_or_else(|trouble| trouble.is_passing())
+            && self
+                .follow()
+                .unwrap_or_else(|trouble| trouble.is_transient())
     }
 
     /// Prepares the next attempt after `error`, or gives it back if there is no hope.
@@ -190,10 +192,10 @@ impl<'a> Session<'a> {
         if error.is_missing_topic() && !self.incarnations.is_empty() {
             match self.follow() {
                 Ok(false) if attempts.began.elapsed() >= RECREATE_TIMEOUT => return Err(error),
-                Err(error) if !error.is_passing() => return Err(error),
+                Err(error) if !error.is_transient() => return Err(error),
                 _ => {}
             }
-        } else if !error.is_passing() && !self.may_be_of_another_topic(&error) {
+        } else if !error.is_transient() && !self.may_be_of_another_topic(&error) {
             // The client protocol does not say that a token has ended.
             let is_refusal = matches!(error, Error::Evicted(_) | Error::Status(_));
             let cause = is_refusal.then(|| self.cluster.learn().err()).flatten();
@@ -217,13 +219,13 @@ impl<'a> Session<'a> {
         attempts.pause = PAUSE_MAX.min(2 * attempts.pause);
         self.forget_routes();
         match self.cluster.learn() {
-            Err(error) if !error.is_passing() => Err(error),
+            Err(error) if !error.is_transient() => Err(error),
             _ => Ok(()),
         }
     }
 
     /// Repeats what is harmless to repeat, through a failover.
-    pub(in crate::tools) fn patiently<T>(
+    pub(in crate::tools) fn with_retries<T>(
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> Outcome<T>,
     ) -> Outcome<T> {
@@ -242,7 +244,7 @@ impl<'a> Session<'a> {
         let leader = self.leader();
         self.links
             .retain(|node, (link, _)| *node == leader || ping(link).is_ok());
-        self.patiently(|session| session.at(session.leader(), ping))
+        self.with_retries(|session| session.at(session.leader(), ping))
             .map(drop)
     }
 

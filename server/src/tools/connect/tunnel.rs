@@ -19,7 +19,7 @@ use super::address::look_up_all;
 use super::error::Silence;
 use super::http::{PROBE_LIMIT, refusal};
 use super::link::{self, Client, Link, Stream};
-use super::nodes::{LIST, Way};
+use super::nodes::{LIST, NodePath};
 use super::{Cluster, Credential, Error, Node, Outcome, Request};
 use crate::core::cluster_identity::KEYWORD;
 use crate::driver::net::tls::{self, TlsError};
@@ -37,8 +37,11 @@ impl Cluster {
             let why = "serves no TCP clients (tcp.enabled), or runs an earlier release";
             return Err(format!("node {:?} {why}", node.name).into());
         }
-        let (way, credentials) = (block_on(self.way_to(node)), self.credentials()?);
-        let link = match (self.tunnel(node, way), self.tcp_address(node, way)) {
+        let (node_path, credentials) = (block_on(self.path_to(node)), self.credentials()?);
+        let link = match (
+            self.tunnel(node, node_path),
+            self.tcp_address(node, node_path),
+        ) {
             (Ok(tunnel), direct) => Link::log_in(tunnel, client, &credentials).map(|link| {
                 let bound = direct.map(|address| link.bind(self.dial_tcp(address)?));
                 bound.and_then(Result::ok).unwrap_or(link)
@@ -140,12 +143,12 @@ impl Cluster {
     }
 
     /// None where TCP would lack the TLS that the user asked for, or cannot be checked.
-    fn tcp_address(&self, node: &Node, way: Way) -> Option<SocketAddr> {
+    fn tcp_address(&self, node: &Node, node_path: NodePath) -> Option<SocketAddr> {
         self.web.identity.get()?;
-        match way {
-            Way::Direct(_) if self.web.has_tls && !self.list().tcp_tls => None,
-            Way::Direct(address) => Some(SocketAddr::new(address.ip(), node.tcp)),
-            Way::Relayed => None,
+        match node_path {
+            NodePath::Direct(_) if self.web.has_tls && !self.list().tcp_tls => None,
+            NodePath::Direct(address) => Some(SocketAddr::new(address.ip(), node.tcp)),
+            NodePath::Relayed => None,
         }
     }
 
@@ -171,10 +174,10 @@ impl Cluster {
         Link::check_cluster(stream?, identity)
     }
 
-    fn tunnel(&self, node: &Node, way: Way) -> Outcome<Box<dyn Stream>> {
-        let address = match way {
-            Way::Direct(address) => address,
-            Way::Relayed => self.carrier(),
+    fn tunnel(&self, node: &Node, node_path: NodePath) -> Outcome<Box<dyn Stream>> {
+        let address = match node_path {
+            NodePath::Direct(address) => address,
+            NodePath::Relayed => self.carrier(),
         };
         // This renews a token that has expired.
         block_on(self.at(address, Request::get(LIST)))?;
@@ -206,27 +209,27 @@ impl Cluster {
             }
         };
         // A load balancer may pick a dead node, or a node that did not issue the token.
-        let mut turns = self.web.turns(address);
-        let mut token_turns = 1..self.web.token_turns(address);
+        let mut retries = self.web.retry_budget(address);
+        let mut token_attempts = 1..self.web.token_attempts(address);
         let stream = loop {
             let began = Instant::now();
             match attempt() {
-                Err(error) if error.has_status(401) && token_turns.next().is_some() => {}
+                Err(error) if error.has_status(401) && token_attempts.next().is_some() => {}
                 // The carrier has waited for `node` in vain, and so would the next carrier.
                 Err(error) if error.has_status(502) && began.elapsed() >= PROBE_LIMIT => {
                     return Err(error);
                 }
-                Err(error) if error.is_passing() && turns.take_another() => {}
+                Err(error) if error.is_transient() && retries.allows_retry() => {}
                 outcome => break outcome?,
             }
         };
         if !self.list().tcp_tls {
             return Ok(stream);
         }
-        let trust = match way {
+        let trust = match node_path {
             // The node at the other end has connected to itself.
-            Way::Direct(_) => Arc::new(tls::trusting_the_carrier()),
-            Way::Relayed => self.web.trust(),
+            NodePath::Direct(_) => Arc::new(tls::trusting_the_carrier()),
+            NodePath::Relayed => self.web.trust(),
         };
         let name = node
             .hosts

@@ -223,7 +223,7 @@ impl Lookup<'_> {
 fn ask(cluster: &Cluster, code: ClientCode, body: &[u8]) -> Outcome<Vec<u8>> {
     // The session asks for no route, so it never uses its own stream and topic.
     let unused = Identifier::Numeric(0);
-    let reply = Session::new(cluster, (unused, unused))?.patiently(|session| {
+    let reply = Session::new(cluster, (unused, unused))?.with_retries(|session| {
         session.at(session.leader(), |link| {
             link.read(code.as_u32(), Context::default(), body)
         })

@@ -9,7 +9,7 @@ use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::Contents;
 use serde_json::{Value, json};
 
-use super::cuts::Piece;
+use super::segmentation::SegmentRecord;
 use super::segments::Folder;
 use crate::config::Config;
 use crate::driver::os::clock;
@@ -50,7 +50,7 @@ impl Forecast {
         &mut self,
         state: &MetadataState,
         spec: &GroupSpec,
-        (folder, pieces): (&Folder, &[Piece]),
+        (folder, pieces): (&Folder, &[SegmentRecord]),
         contents: &Contents,
     ) -> Result<(), FileError> {
         let streams = state.streams();

@@ -7,10 +7,10 @@ use biplane_partition_plane::offline::{Contents, restored_files, summary_files};
 use biplane_partition_plane::{ConsumerKey, GroupSpec};
 use biplane_wire::{GroupId, View, xxh3};
 
-use super::cuts::Piece;
 use super::expiry::Forecast;
 use super::metadata::Restored;
 use super::round::Standby;
+use super::segmentation::SegmentRecord;
 use super::segments::lengths;
 use super::target::{Target, create_dirs_unsynced};
 use super::{Node, RestoreError};
@@ -87,7 +87,7 @@ fn write_partition(
     target: &Target,
     node: &Node,
     spec: &GroupSpec,
-    (pieces, contents): (&[Piece], &Contents),
+    (pieces, contents): (&[SegmentRecord], &Contents),
     verified_at: u64,
 ) -> Result<(), FileError> {
     let folder = target.folder(spec.group);
@@ -108,12 +108,16 @@ fn write_partition(
 
 /// An empty segment begins the offsets that the source has skipped, and another says where they go
 /// on if no message does.
-fn with_gaps(pieces: &[Piece], end: u64) -> Vec<Piece> {
-    let mut chain: Vec<Piece> = Vec::new();
-    let goes_on = (pieces.last().map(|piece| piece.next) != Some(end)).then(|| Piece::empty(end));
+fn with_gaps(pieces: &[SegmentRecord], end: u64) -> Vec<SegmentRecord> {
+    let mut chain: Vec<SegmentRecord> = Vec::new();
+    let goes_on =
+        (pieces.last().map(|piece| piece.next) != Some(end)).then(|| SegmentRecord::empty(end));
     for piece in pieces.iter().cloned().chain(goes_on) {
         let next = chain.last().map(|before| before.next);
-        chain.extend(next.filter(|next| *next < piece.start).map(Piece::empty));
+        chain.extend(
+            next.filter(|next| *next < piece.start)
+                .map(SegmentRecord::empty),
+        );
         chain.push(piece);
     }
     chain

@@ -86,7 +86,7 @@ pub(super) fn follow(
             Err(error) if !has_been_there && (began.elapsed() > timeout || !is_absence(&error)) => {
                 return Err(error);
             }
-            Err(error) if follower.may_pass(&error) => {
+            Err(error) if follower.is_retryable(&error) => {
                 if matches!(error, RestoreError::Unusable(..)) {
                     pause = PAUSE_MAX;
                 }
@@ -124,7 +124,7 @@ fn tell_event(format: Format, event: &str, line: &str) {
 /// Whether the backup may only be starting at the same time.
 fn is_absence(error: &RestoreError) -> bool {
     matches!(error, RestoreError::Store(error)
-        if error.is_passing() || matches!(error, StoreError::NoBackup(_)))
+        if error.is_transient() || matches!(error, StoreError::NoBackup(_)))
 }
 
 struct Follower<'a> {
@@ -207,7 +207,7 @@ impl Follower<'_> {
     }
 
     /// Whether a later poll may succeed without an operator.
-    fn may_pass(&self, error: &RestoreError) -> bool {
+    fn is_retryable(&self, error: &RestoreError) -> bool {
         match error {
             RestoreError::Source(SourceError::Archive(error)) => match error {
                 ArchiveError::Store(_) | ArchiveError::Removed(..) => true,

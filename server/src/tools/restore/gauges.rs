@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::complete_generation::CompleteGeneration;
 use super::record::Record;
 use super::target::{self, METRICS};
-use super::whole::Whole;
 use crate::driver::os::clock;
 use crate::tools::files::{self, FileError};
 use crate::tools::words;
@@ -39,7 +39,7 @@ impl Gauges {
     }
 
     /// The folder has all that was acknowledged before this time.
-    pub(super) fn current_at(&self, whole: &Whole) -> u64 {
+    pub(super) fn current_at(&self, whole: &CompleteGeneration) -> u64 {
         whole.manifest.began_at.max(self.confirmed_at)
     }
 
@@ -75,7 +75,7 @@ impl Gauges {
     }
 
     /// In the text format of Prometheus.
-    fn text(&self, whole: Option<&Whole>) -> String {
+    fn text(&self, whole: Option<&CompleteGeneration>) -> String {
         let gauges = [
             (
                 "current_timestamp_seconds",
@@ -90,7 +90,7 @@ impl Gauges {
             (
                 "final",
                 "1 if the standby has a final generation.",
-                whole.is_some_and(Whole::is_final).into(),
+                whole.is_some_and(CompleteGeneration::is_final).into(),
             ),
         ];
         let lines = gauges.map(|(name, help, value)| {

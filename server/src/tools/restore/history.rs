@@ -6,7 +6,7 @@ use biplane_metadata_plane::snapshot::decode_snapshot;
 use biplane_partition_plane::{GroupSpec, History, Kinship};
 
 use super::RestoreError;
-use super::record::{Holding, Record};
+use super::record::{PartitionRecord, Record};
 use super::segments::Folder;
 use super::target::Target;
 use crate::tools::archive::{Manifest, Part};
@@ -103,7 +103,7 @@ pub(super) fn part<'a>(manifest: &'a Manifest, spec: &GroupSpec) -> &'a Part {
     manifest.partitions.get(&spec.group.0).unwrap_or(&UNUSED)
 }
 
-impl Holding {
+impl PartitionRecord {
     /// Whether its offsets mean the messages of this partition.
     pub(super) fn is_of(&self, spec: &GroupSpec) -> bool {
         self.created_revision == spec.created_revision
@@ -113,7 +113,7 @@ impl Holding {
 
 /// Whether the generation has the folder's last batch, unless retention or damage has taken it.
 fn has_end_of(
-    holding: &Holding,
+    holding: &PartitionRecord,
     part: &Part,
     source: &Source<'_>,
     spec: &GroupSpec,
@@ -141,7 +141,11 @@ fn has_end_of(
 }
 
 /// The same the other way round.
-fn holds_end_of(part: &Part, holding: &Holding, folder: &Folder) -> Result<bool, RestoreError> {
+fn holds_end_of(
+    part: &Part,
+    holding: &PartitionRecord,
+    folder: &Folder,
+) -> Result<bool, RestoreError> {
     let Some((offset, checksum)) = part.chunks.last().map(|chunk| chunk.last_batch) else {
         return Ok(true);
     };

@@ -4,7 +4,7 @@
 //!   biplane-restore FORMAT BLAKE3 | line feed | JSON | line feed | the metadata of the basis
 //! ```
 //!
-//! During a round the metadata of the [complete generation](super::whole) follows.
+//! During a round the metadata of the [complete generation](super::complete_generation) follows.
 //!
 //! It names only bytes that were durable before it was written, and no file goes while it names it.
 
@@ -12,8 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::cuts::{Cuts, Piece};
-use super::whole::Whole;
+use super::complete_generation::CompleteGeneration;
+use super::segmentation::{SegmentRecord, Segmentation};
 use crate::core::used_keys::UsedKeys;
 use crate::tools::archive::Manifest;
 
@@ -23,7 +23,7 @@ const FORMAT: u32 = 2;
 const FIRST_FORMAT: u32 = 1;
 
 /// By group id.
-pub(super) type Holdings = BTreeMap<u64, Holding>;
+pub(super) type PartitionRecords = BTreeMap<u64, PartitionRecord>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Record {
@@ -32,9 +32,9 @@ pub(super) struct Record {
     /// `None` before the first round, and for the copy of a node.
     pub(super) basis: Option<Basis>,
     /// `None` before the first round has ended, and while a round has had to delete first.
-    pub(super) whole: Option<Whole>,
+    pub(super) whole: Option<CompleteGeneration>,
     /// What the folder has of the basis.
-    pub(super) partitions: Holdings,
+    pub(super) partitions: PartitionRecords,
 }
 
 /// The generation of the last round, whether that has ended or not.
@@ -69,19 +69,19 @@ impl Basis {
 
 /// What the folder has of one partition.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Holding {
+pub(super) struct PartitionRecord {
     pub(super) created_revision: u64,
     pub(super) purge_generation: u64,
-    pub(super) cuts: Cuts,
+    pub(super) cuts: Segmentation,
     /// It has all messages from this offset up to `end`, and perhaps a few before them.
     pub(super) first: u64,
     pub(super) end: u64,
     /// Damage was left out, which the next round must not take for granted.
     pub(super) lacks_messages: bool,
-    pub(super) pieces: Vec<Piece>,
+    pub(super) pieces: Vec<SegmentRecord>,
 }
 
-impl Holding {
+impl PartitionRecord {
     /// Within one incarnation an offset always means the same message.
     pub(super) fn incarnation(&self) -> (u64, u64) {
         (self.created_revision, self.purge_generation)
@@ -128,12 +128,12 @@ impl Record {
         Some(record)
     }
 
-    pub(super) fn pieces(&self, group: u64) -> &[Piece] {
+    pub(super) fn pieces(&self, group: u64) -> &[SegmentRecord] {
         let holding = self.partitions.get(&group);
         holding.map_or(&[], |holding| &holding.pieces)
     }
 
-    pub(super) fn all_pieces(&self) -> impl Iterator<Item = &Piece> {
+    pub(super) fn all_pieces(&self) -> impl Iterator<Item = &SegmentRecord> {
         (self.partitions.values()).flat_map(|holding| &holding.pieces)
     }
 }

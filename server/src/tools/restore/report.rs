@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use biplane_wire::GroupId;
 use serde_json::{Value, json};
 
-use super::cuts::Piece;
 use super::expiry::Forecast;
 use super::record::Record;
+use super::segmentation::SegmentRecord;
 use super::{Node, keys};
 use crate::tools::archive::generations::Generation;
 use crate::tools::files::FileError;
@@ -143,7 +143,7 @@ impl Report<'_> {
     }
 
     fn messages(&self) -> u64 {
-        self.record.all_pieces().map(Piece::messages).sum()
+        self.record.all_pieces().map(SegmentRecord::messages).sum()
     }
 
     /// Name and freeze of the backup's latest generation, if another one was restored.

@@ -11,14 +11,14 @@ use biplane_partition_plane::offline::Contents;
 use biplane_partition_plane::{GroupSpec, gap};
 use biplane_wire::GroupId;
 
-use super::cuts::{Cuts, Piece};
+use super::complete_generation::{CompleteGeneration, surplus};
 use super::gauges::Gauges;
-use super::record::{Basis, Holding, Record};
+use super::record::{Basis, PartitionRecord, Record};
+use super::segmentation::{SegmentRecord, Segmentation};
 use super::segments::{Folder, Writer, first_batch};
 use super::space::{Budget, PARTITION_OVERHEAD};
-use super::sweep::Untidy;
+use super::sweep::PendingSweep;
 use super::target::{Target, create_dirs_unsynced, read_record};
-use super::whole::{Whole, surplus};
 use super::{Node, RestoreError, history};
 use crate::tools::archive::Manifest;
 use crate::tools::archive::chunk::Chunk;
@@ -54,11 +54,11 @@ pub(super) struct Standby {
     record_bytes: u64,
     uncommitted_bytes: u64,
     budget: Budget,
-    untidy: Untidy,
+    pending_sweep: PendingSweep,
 }
 
 /// Offsets of one partition that the folder lacks.
-struct Want<'a> {
+struct MissingRange<'a> {
     spec: &'a GroupSpec,
     offsets: Range<u64>,
     placement: SegmentPlacement,
@@ -81,7 +81,7 @@ impl Standby {
             record_bytes: 0,
             uncommitted_bytes: 0,
             budget,
-            untidy: Untidy::Everywhere,
+            pending_sweep: PendingSweep::Everywhere,
         })
     }
 
@@ -102,7 +102,7 @@ impl Standby {
     ) -> Result<Outcome, RestoreError> {
         let specs = source.specs();
         self.take_basis(node, source, &specs)?;
-        if matches!(self.untidy, Untidy::Everywhere) || self.record.whole.is_none() {
+        if matches!(self.pending_sweep, PendingSweep::Everywhere) || self.record.whole.is_none() {
             self.commit()?;
             self.sweep_for(&run)?;
         }
@@ -112,7 +112,7 @@ impl Standby {
         }
         let wants = self.wants(source, &specs);
         let progress = start_progress(wants.iter().map(|want| want.bytes(source)).sum());
-        let plan = |wants: &[Want<'_>]| {
+        let plan = |wants: &[MissingRange<'_>]| {
             let mut reads = (wants.iter()).map(|want| (want.spec.group, want.offsets.clone()));
             source.partitions.plan(&mut reads);
         };
@@ -133,7 +133,7 @@ impl Standby {
         if failure.is_none() {
             self.release_whole();
             if let Origin::Backup { manifest, later } = &source.origin {
-                self.record.whole = Some(Whole {
+                self.record.whole = Some(CompleteGeneration {
                     manifest: Manifest::clone(manifest),
                     later: (later.clone()).map(|(name, freeze)| (name.to_string(), freeze)),
                     kept: None,
@@ -160,7 +160,7 @@ impl Standby {
         let is_continued = self.record.basis.is_some();
         for spec in specs {
             let pass = node.config.data_maintenance.messages.interval.0;
-            let cuts = Cuts::of(spec, &metadata.state, pass);
+            let cuts = Segmentation::of(spec, &metadata.state, pass);
             let offsets = offsets(source, spec);
             let existing = earlier.get(&spec.group.0);
             let existing = existing.filter(|existing| {
@@ -174,13 +174,14 @@ impl Standby {
                 ));
             }
             let existing = existing.filter(|existing| existing.cuts == cuts).cloned();
-            let mut holding = existing.unwrap_or_else(|| Holding::empty(spec, cuts));
+            let mut holding = existing.unwrap_or_else(|| PartitionRecord::empty(spec, cuts));
             let folder = Folder::of(self.target.root(), spec.group, &holding);
             holding.keep_only(&offsets, &folder)?;
             self.record.partitions.insert(spec.group.0, holding);
         }
         let shrunk = surplus(&earlier, &self.record.partitions);
-        self.untidy.add(shrunk.into_iter().map(|(group, _)| group));
+        self.pending_sweep
+            .add(shrunk.into_iter().map(|(group, _)| group));
         self.record.basis = source.manifest().map(|manifest| {
             let table = TableImage::default();
             let snapshot =
@@ -228,19 +229,20 @@ impl Standby {
 
     fn release_whole(&mut self) {
         let shrunk = surplus(self.record.settled(), &self.record.partitions);
-        self.untidy.add(shrunk.into_iter().map(|(group, _)| group));
+        self.pending_sweep
+            .add(shrunk.into_iter().map(|(group, _)| group));
         self.record.whole = None;
     }
 
     /// The record must be committed.
     fn sweep(&mut self) -> Result<(), FileError> {
-        self.untidy.sweep(self.target.root(), &self.record)
+        self.pending_sweep.sweep(self.target.root(), &self.record)
     }
 
     /// The same, unless a follower has to leave the files to a reader.
     pub(super) fn sweep_for(&mut self, run: &Run<'_>) -> Result<(), FileError> {
         match run {
-            _ if self.untidy.is_empty() => Ok(()),
+            _ if self.pending_sweep.is_empty() => Ok(()),
             Run::Finish(_) => self.sweep(),
             Run::Follower(_) => {
                 (self.target.exclude_readers()?).map_or(Ok(()), |_lock| self.sweep())
@@ -270,17 +272,17 @@ impl Standby {
         if is_intact {
             self.holding(group).pieces.splice(..1, rest);
         }
-        self.untidy.add([group.0]);
+        self.pending_sweep.add([group.0]);
         Ok(())
     }
 
-    fn wants<'a>(&self, source: &Source<'_>, specs: &'a [GroupSpec]) -> Vec<Want<'a>> {
+    fn wants<'a>(&self, source: &Source<'_>, specs: &'a [GroupSpec]) -> Vec<MissingRange<'a>> {
         let mut wants = Vec::new();
         for spec in specs {
             let holding = &self.record.partitions[&spec.group.0];
             let Range { start, end } = offsets(source, spec);
             let mut want = |offsets, place| {
-                wants.push(Want {
+                wants.push(MissingRange {
                     spec,
                     offsets,
                     placement: place,
@@ -302,7 +304,7 @@ impl Standby {
     }
 
     /// Where the batches go. A partition begins aside if another incarnation may use its directory.
-    fn folder_for(&mut self, want: &Want<'_>) -> Result<Folder, FileError> {
+    fn folder_for(&mut self, want: &MissingRange<'_>) -> Result<Folder, FileError> {
         let group = want.spec.group;
         let root = self.target.root();
         let holding = &self.record.partitions[&group.0];
@@ -313,7 +315,7 @@ impl Standby {
         };
         if holding.pieces.is_empty() && !want.offsets.is_empty() && is_taken() {
             create_dirs_unsynced(Folder::aside(root, group, holding).path())?;
-            self.untidy.add([group.0]);
+            self.pending_sweep.add([group.0]);
         }
         Ok(Folder::of(root, group, holding))
     }
@@ -322,7 +324,7 @@ impl Standby {
     fn copy(
         &mut self,
         source: &Source<'_>,
-        want: &Want<'_>,
+        want: &MissingRange<'_>,
         run: &mut Run<'_>,
         progress: &Progress,
         outcome: &mut Outcome,
@@ -376,7 +378,7 @@ impl Standby {
             self.commit()?;
             return Err(error);
         }
-        self.untidy
+        self.pending_sweep
             .add((want.placement != SegmentPlacement::Back).then_some(group.0));
         let holding = self.holding(group);
         holding.lacks_messages |= has_left_out.get();
@@ -393,7 +395,7 @@ impl Standby {
         }))
     }
 
-    fn holding(&mut self, group: GroupId) -> &mut Holding {
+    fn holding(&mut self, group: GroupId) -> &mut PartitionRecord {
         let holding = self.record.partitions.get_mut(&group.0);
         holding.expect("each partition of the basis has one")
     }
@@ -415,7 +417,7 @@ fn offsets(source: &Source<'_>, spec: &GroupSpec) -> Range<u64> {
     part.map_or(0..u64::MAX, |part| part.first..part.end)
 }
 
-impl Want<'_> {
+impl MissingRange<'_> {
     /// An estimate, since a chunk does not say where its messages lie.
     fn bytes(&self, source: &Source<'_>) -> u64 {
         let Some(manifest) = source.manifest() else {
@@ -431,8 +433,8 @@ impl Want<'_> {
     }
 }
 
-impl Holding {
-    fn empty(spec: &GroupSpec, cuts: Cuts) -> Self {
+impl PartitionRecord {
+    fn empty(spec: &GroupSpec, cuts: Segmentation) -> Self {
         Self {
             created_revision: spec.created_revision,
             purge_generation: spec.purge_generation,
@@ -450,7 +452,7 @@ impl Holding {
         self.first = self.first.max(offsets.start);
         self.end = self.end.min(offsets.end);
         if let Some(long) = self.pieces.pop_if(|piece| piece.next > offsets.end) {
-            let mut short = Piece::empty(long.start);
+            let mut short = SegmentRecord::empty(long.start);
             short.is_damaged = long.is_damaged;
             folder.replay(&long, first_batch(&long), &mut |header, _| {
                 if header.base_offset >= offsets.end {

@@ -22,7 +22,7 @@ pub(super) struct Scrub {
     rate: u64,
     interval: Duration,
     /// Group and offset from which the pass goes on.
-    place: (u64, u64),
+    position: (u64, u64),
     /// How long the reads of this pass take at the rate.
     length: Duration,
     due_at: Instant,
@@ -34,7 +34,7 @@ impl Scrub {
         Self {
             rate: safety.scrub_rate.0,
             interval: safety.scrub_interval.0,
-            place: (0, 0),
+            position: (0, 0),
             length: Duration::ZERO,
             due_at: Instant::now(),
         }
@@ -49,10 +49,10 @@ impl Scrub {
         let mut has_marked = false;
         self.due_at = self.due_at.max(Instant::now());
         while self.rate > 0 && self.due_at.max(Instant::now()) < end {
-            let mut holdings = standby.record.settled().range(self.place.0..);
+            let mut holdings = standby.record.settled().range(self.position.0..);
             let next = holdings.find_map(|(group, holding)| {
                 let passed =
-                    (holding.pieces).partition_point(|piece| (*group, piece.start) < self.place);
+                    (holding.pieces).partition_point(|piece| (*group, piece.start) < self.position);
                 Some((*group, holding, holding.pieces.get(passed)?))
             });
             let Some((group, holding, piece)) = next else {
@@ -61,7 +61,7 @@ impl Scrub {
             };
             let bytes = piece.size.max(SEGMENT_BYTES_MIN);
             let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.rate);
-            self.place = (group, piece.next);
+            self.position = (group, piece.next);
             self.length += cost;
             self.due_at += cost;
             let folder = Folder::of(standby.target.root(), GroupId(group), holding);
@@ -84,7 +84,7 @@ impl Scrub {
         let length = std::mem::take(&mut self.length);
         let period = (length * PERIOD_FACTOR).max(PERIOD_MIN).min(self.interval);
         self.due_at += period.saturating_sub(length);
-        self.place = (0, 0);
+        self.position = (0, 0);
         if read_record(standby.target.root()).is_ok_and(|record| record.is_followed) {
             return Ok(());
         }

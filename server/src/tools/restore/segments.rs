@@ -14,8 +14,8 @@ use biplane_partition_plane::segments::{IndexEntry, index_name, log_name};
 use biplane_wire::GroupId;
 use rustix::io::Errno;
 
-use super::cuts::{Cuts, Piece};
-use super::record::Holding;
+use super::record::PartitionRecord;
+use super::segmentation::{SegmentRecord, Segmentation};
 use super::target::{create_dirs_unsynced, remove, shorten};
 use crate::tools::files::{self, At as _, FileError};
 
@@ -46,13 +46,13 @@ impl Folder {
         Self(root.join(files::partition_folder(group)))
     }
 
-    pub(super) fn aside(root: &Path, group: GroupId, holding: &Holding) -> Self {
+    pub(super) fn aside(root: &Path, group: GroupId, holding: &PartitionRecord) -> Self {
         let (revision, purges) = holding.incarnation();
         Self(root.join(format!("{ASIDE}/{}-{revision}-{purges}", group.0)))
     }
 
     /// Where the files of `holding` are now. The record does not say, so one rename moves them.
-    pub(super) fn of(root: &Path, group: GroupId, holding: &Holding) -> Self {
+    pub(super) fn of(root: &Path, group: GroupId, holding: &PartitionRecord) -> Self {
         let aside = Self::aside(root, group, holding);
         if aside.0.exists() {
             aside
@@ -66,14 +66,14 @@ impl Folder {
     }
 
     /// Whether the files are as long as `piece` says.
-    pub(super) fn has(&self, piece: &Piece) -> bool {
+    pub(super) fn has(&self, piece: &SegmentRecord) -> bool {
         (lengths(piece).into_iter())
             .all(|(name, len)| fs::metadata(self.0.join(name)).is_ok_and(|file| file.len() >= len))
     }
 
     /// Reads every byte of a segment and of its index.
-    pub(super) fn check(&self, piece: &Piece) -> Result<Option<Damage>, FileError> {
-        let mut found = Piece::empty(piece.start);
+    pub(super) fn check(&self, piece: &SegmentRecord) -> Result<Option<Damage>, FileError> {
+        let mut found = SegmentRecord::empty(piece.start);
         let mut index = Vec::new();
         let is_intact = self.replay(piece, first_batch(piece), &mut |header, _| {
             index.extend(
@@ -102,7 +102,7 @@ impl Folder {
     /// Removes all that is not part of `pieces`, of which two may share a file.
     pub(super) fn tidy<'a>(
         &self,
-        pieces: impl Iterator<Item = &'a Piece>,
+        pieces: impl Iterator<Item = &'a SegmentRecord>,
     ) -> Result<(), FileError> {
         let mut wanted: BTreeMap<String, u64> = BTreeMap::new();
         for (name, len) in pieces.flat_map(lengths) {
@@ -119,7 +119,7 @@ impl Folder {
         Ok(())
     }
 
-    fn index(&self, piece: &Piece) -> Result<Vec<u8>, FileError> {
+    fn index(&self, piece: &SegmentRecord) -> Result<Vec<u8>, FileError> {
         let path = self.0.join(index_name(piece.start));
         let mut bytes = unless_lost(fs::read(&path).at(&path))?;
         bytes.truncate(piece.index_size as usize);
@@ -127,7 +127,7 @@ impl Folder {
     }
 
     /// The entries of a segment's index, which have no checksum.
-    pub(super) fn entries(&self, piece: &Piece) -> Result<Vec<IndexEntry>, FileError> {
+    pub(super) fn entries(&self, piece: &SegmentRecord) -> Result<Vec<IndexEntry>, FileError> {
         let entries = IndexEntry::decode_all(&self.index(piece)?).into_iter();
         let is_inside = |entry: &IndexEntry| (piece.start..piece.next).contains(&entry.offset);
         Ok(entries.filter(is_inside).collect())
@@ -136,7 +136,7 @@ impl Folder {
     /// The last entry of the index that `is_before` a place, or else the first batch.
     pub(super) fn last_entry(
         &self,
-        piece: &Piece,
+        piece: &SegmentRecord,
         is_before: impl Fn(&IndexEntry) -> bool,
     ) -> Result<IndexEntry, FileError> {
         let last = self
@@ -150,7 +150,7 @@ impl Folder {
     /// Gives `sink` the batches of a segment, `from` one of them on; whether those were intact.
     pub(super) fn replay(
         &self,
-        piece: &Piece,
+        piece: &SegmentRecord,
         from: IndexEntry,
         sink: &mut Sink<'_>,
     ) -> Result<bool, FileError> {
@@ -196,7 +196,7 @@ fn unless_lost<T: Default>(read: Result<T, FileError>) -> Result<T, FileError> {
     })
 }
 
-pub(super) fn first_batch(piece: &Piece) -> IndexEntry {
+pub(super) fn first_batch(piece: &SegmentRecord) -> IndexEntry {
     IndexEntry {
         offset: piece.start,
         timestamp: 0,
@@ -205,7 +205,7 @@ pub(super) fn first_batch(piece: &Piece) -> IndexEntry {
 }
 
 /// The files of a segment.
-pub(super) fn lengths(piece: &Piece) -> [(String, u64); 2] {
+pub(super) fn lengths(piece: &SegmentRecord) -> [(String, u64); 2] {
     [
         (log_name(piece.start), piece.size),
         (index_name(piece.start), piece.index_size),
@@ -227,13 +227,13 @@ fn open_at(path: &Path, position: u64) -> Result<File, FileError> {
 /// Appends batches to a row of segments.
 pub(super) struct Writer<'a> {
     folder: &'a Folder,
-    cuts: Cuts,
+    cuts: Segmentation,
     /// Log and index of the last segment.
     open: Option<[(PathBuf, BufWriter<File>); 2]>,
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(folder: &'a Folder, cuts: Cuts) -> Self {
+    pub(super) fn new(folder: &'a Folder, cuts: Segmentation) -> Self {
         Self {
             folder,
             cuts,
@@ -243,13 +243,13 @@ impl<'a> Writer<'a> {
 
     pub(super) fn append(
         &mut self,
-        pieces: &mut Vec<Piece>,
+        pieces: &mut Vec<SegmentRecord>,
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<(), FileError> {
         if !(pieces.last()).is_some_and(|piece| self.cuts.continues(piece, header)) {
             self.close()?;
-            pieces.push(Piece::empty(header.base_offset));
+            pieces.push(SegmentRecord::empty(header.base_offset));
         }
         let piece = pieces.last_mut().expect("one was continued or begun");
         let [(log_path, log), (index_path, index)] = match &mut self.open {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use biplane_wire::GroupId;
 
-use super::record::{Holding, Record};
+use super::record::{PartitionRecord, Record};
 use super::segments::{ASIDE, Folder};
 use super::target::{create_dirs_unsynced, remove};
 use crate::tools::files::{self, At as _, FileError};
@@ -16,13 +16,13 @@ use crate::tools::files::{self, At as _, FileError};
 const PARTITION_DEPTH: usize = 5;
 
 /// Where such files may be.
-pub(super) enum Untidy {
+pub(super) enum PendingSweep {
     /// After a start, since the last run may have been killed.
     Everywhere,
     Groups(BTreeSet<u64>),
 }
 
-impl Untidy {
+impl PendingSweep {
     pub(super) fn add(&mut self, more: impl IntoIterator<Item = u64>) {
         if let Self::Groups(groups) = self {
             groups.extend(more);
@@ -66,7 +66,7 @@ impl Untidy {
 }
 
 /// The holdings of a partition that have files, that of the complete generation first.
-fn owners(record: &Record, group: GroupId) -> impl Iterator<Item = &Holding> {
+fn owners(record: &Record, group: GroupId) -> impl Iterator<Item = &PartitionRecord> {
     let generations = record.kept().into_iter().chain([&record.partitions]);
     let holdings = generations.filter_map(move |holdings| holdings.get(&group.0));
     holdings.filter(|holding| !holding.pieces.is_empty())

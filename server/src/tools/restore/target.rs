@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use biplane_partition_plane::REGISTRY_FILE;
 use biplane_wire::{GroupId, HEADER_SIZE};
 
-use super::held::StandbyReadError;
 use super::metadata::{JOURNAL, SUPERBLOCK, superblock_without_snapshot};
 use super::record::Record;
 use super::segments::Folder;
+use super::standby_reader::StandbyReadError;
 use super::{Node, RestoreError};
 use crate::core::boot::formats::LEVELS_MARKER;
 use crate::core::boot::{CLEAN_STOP, FRESH_UNFINISHED, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED};
@@ -232,7 +232,7 @@ impl Target {
     }
 
     /// A restore may run as root, and the node or a follower as the owner of the folder.
-    pub(super) fn give_back(&self) -> Result<(), FileError> {
+    pub(super) fn restore_ownership(&self) -> Result<(), FileError> {
         give_to_owner(&self.root, &MARKS)?;
         give_to_owner(
             &self.root,
@@ -250,7 +250,7 @@ impl Target {
         for name in [METRICS, HANDOVER, READERS] {
             remove(&self.root.join(name))?;
         }
-        self.give_back()?;
+        self.restore_ownership()?;
         self.sync()?;
         let marker = self.root.join(RESTORE_UNFINISHED);
         fs::rename(&marker, self.root.join(RESTORE_UNUSED)).at(&marker)?;

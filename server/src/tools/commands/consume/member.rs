@@ -10,7 +10,7 @@ use crate::tools::connect::Outcome;
 use crate::tools::deadline;
 
 /// How often a member whose output is slow stores its offsets and shows that it is alive.
-const TEND_PERIOD: Duration = Duration::from_millis(500);
+const KEEP_ALIVE_PERIOD: Duration = Duration::from_millis(500);
 /// How long a member that is stopped tries to finish the message that it has begun to write.
 const FINISH_LIMIT: Duration = Duration::from_secs(2);
 /// How long a member that ends waits for its pipe to be read.
@@ -38,7 +38,7 @@ impl Member {
         is_stopped: impl Fn() -> bool,
     ) -> Outcome<Written> {
         let earlier = output.length();
-        let (mut tended, mut is_refused) = (Instant::now(), false);
+        let (mut kept_alive_at, mut is_refused) = (Instant::now(), false);
         while !backlog.is_empty() {
             if output.write_some(&mut backlog)? == Written::Unread {
                 // A reader that quits early, like `head`, has discarded most of its last read. So
@@ -53,7 +53,7 @@ impl Member {
                     break;
                 }
             }
-            if tend(&mut tended, output, reader)? == Stored::Refused {
+            if tend(&mut kept_alive_at, output, reader)? == Stored::Refused {
                 *count -= backlog.cut();
                 is_refused = true;
             }
@@ -68,14 +68,14 @@ impl Member {
     /// Stores the last offsets. What is still in the pipe counts as read only if the reader keeps
     /// the pipe open throughout the wait: it may be one that reads after this process has ended.
     pub(super) fn finish(&self, output: &Output, reader: &mut Reader<'_>) -> Outcome<()> {
-        let (limit, mut tended) = (self.drain_limit(), Instant::now());
+        let (limit, mut kept_alive_at) = (self.drain_limit(), Instant::now());
         let length = loop {
             if output.length_read() == output.length() || output.is_closed(DRAIN_PERIOD) {
                 break output.length_read();
             } else if Instant::now() >= limit {
                 break output.length();
             }
-            tend(&mut tended, output, reader)?;
+            tend(&mut kept_alive_at, output, reader)?;
         };
         reader.store(length).map(drop)
     }
@@ -92,12 +92,12 @@ impl Member {
     }
 }
 
-fn tend(tended: &mut Instant, output: &Output, reader: &mut Reader<'_>) -> Outcome<Stored> {
-    if tended.elapsed() < TEND_PERIOD {
+fn tend(kept_alive_at: &mut Instant, output: &Output, reader: &mut Reader<'_>) -> Outcome<Stored> {
+    if kept_alive_at.elapsed() < KEEP_ALIVE_PERIOD {
         return Ok(Stored::All);
     }
     reader.keep_alive()?;
     let stored = reader.store(output.length_read())?;
-    *tended = Instant::now();
+    *kept_alive_at = Instant::now();
     Ok(stored)
 }

@@ -19,7 +19,7 @@ use super::ConsumeArgs;
 use super::output::Delivery;
 use super::span::{self, Span};
 use super::unstored::{Delivered, Unstored};
-use crate::tools::commands::place::TopicAddress;
+use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values::Position;
 use crate::tools::connect::{Attempts, Error, Outcome, Session};
 use crate::tools::words;
@@ -35,7 +35,7 @@ const TIMEOUT_MICROS: u64 = 30_000_000;
 /// The time between two checks of the partitions of the topic, or of the member.
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 /// Reads in no group's name. It stores no offset.
-const LOOKER: Consumer<'static> = Consumer {
+const UNGROUPED_CONSUMER: Consumer<'static> = Consumer {
     kind: ConsumerKind::Consumer,
     id: Identifier::Numeric(1),
 };
@@ -77,7 +77,7 @@ pub(super) enum Stored {
 pub(super) struct Reader<'a> {
     session: Session<'a>,
     args: &'a ConsumeArgs,
-    place: &'a TopicAddress,
+    topic_address: &'a TopicAddress,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
     /// It outlasts the cursor of a partition that moves to another member, because the new owner
@@ -95,14 +95,14 @@ impl<'a> Reader<'a> {
     pub(super) fn open(
         mut session: Session<'a>,
         args: &'a ConsumeArgs,
-        place: &'a TopicAddress,
+        topic_address: &'a TopicAddress,
         group: Option<Identifier<'a>>,
     ) -> Outcome<Self> {
-        let count = session.patiently(Session::partitions)?;
+        let count = session.with_retries(Session::partitions)?;
         let mut reader = Self {
             session,
             args,
-            place,
+            topic_address,
             group,
             cursors: BTreeMap::new(),
             unstored: Unstored::default(),
@@ -112,7 +112,7 @@ impl<'a> Reader<'a> {
         };
         if let Some(id) = args.partition.iter().find(|id| **id >= count) {
             let last = count - 1;
-            return Err(format!("--partition {id}: {place} has 0 to {last}").into());
+            return Err(format!("--partition {id}: {topic_address} has 0 to {last}").into());
         }
         let from = args.last.map_or(args.from, Position::BeforeEnd);
         let is_wanted = |id: &u32| args.partition.is_empty() || args.partition.contains(id);
@@ -121,20 +121,21 @@ impl<'a> Reader<'a> {
             .filter(is_wanted)
             .filter(|_| args.group.is_none())
         {
-            let (span, cursor) = reader.session.patiently(|session| {
+            let (span, cursor) = reader.session.with_retries(|session| {
                 let span = Span::find(session, partition, from, args.until)?;
                 Ok((span, begin(session, args, span)?))
             })?;
             spans.push(span);
             reader.cursors.insert(partition, cursor);
         }
-        span::warn_if_void(&spans);
+        span::warn_if_empty(&spans);
         Ok(reader)
     }
 
     fn consumer(&self) -> Consumer<'a> {
         let kind = ConsumerKind::Group;
-        self.group.map_or(LOOKER, |id| Consumer { kind, id })
+        self.group
+            .map_or(UNGROUPED_CONSUMER, |id| Consumer { kind, id })
     }
 
     /// Returns this member's partitions, after it has joined the group if it was no member.
@@ -339,7 +340,7 @@ impl<'a> Reader<'a> {
                     Ok(_) => {}
                     Err(error) => return error,
                 }
-                let change = format!("{} was purged or created again", self.place);
+                let change = format!("{} was purged or created again", self.topic_address);
                 if !self.args.follow {
                     return change.into();
                 }
@@ -369,7 +370,7 @@ impl<'a> Reader<'a> {
         for (last, incarnation) in self.unstored.take_within(length) {
             let (partition, offset) = (last.partition, last.offset);
             let consumer = self.consumer();
-            let stored = self.session.patiently(|session| {
+            let stored = self.session.with_retries(|session| {
                 let (primary, mut context) = session.route(partition)?;
                 context.incarnation = incarnation;
                 let body = StoreConsumerOffset {
@@ -387,7 +388,7 @@ impl<'a> Reader<'a> {
             });
             match stored.map_err(|error| self.refusal(partition, error)) {
                 Ok(_) => continue,
-                Err(error) if error.is_passing() => outcome = Stored::Refused,
+                Err(error) if error.is_transient() => outcome = Stored::Refused,
                 Err(error) => return Err(error),
             }
             self.unstored.forget(partition);
@@ -437,7 +438,7 @@ pub(super) fn poll<'a>(
     strategy: PollingStrategy,
 ) -> PollMessages<'a> {
     PollMessages {
-        consumer: LOOKER,
+        consumer: UNGROUPED_CONSUMER,
         stream: session.stream,
         topic: session.topic,
         partition: OptionalPartition(Some(partition)),

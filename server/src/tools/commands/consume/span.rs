@@ -60,7 +60,7 @@ pub(super) fn check_order(from: Position, until: Option<Position>) -> Outcome<()
 }
 
 /// Says why nothing is printed, if the range is the reason.
-pub(super) fn warn_if_void(spans: &[Span]) {
+pub(super) fn warn_if_empty(spans: &[Span]) {
     let Some(longest) = spans.iter().max_by_key(|span| span.end) else {
         return;
     };
@@ -148,7 +148,7 @@ impl<'s, 'a> Probe<'s, 'a> {
         let mut missing = count;
         while missing > 0 && from > 0 {
             let back = -i64::try_from(missing).unwrap_or(i64::MAX);
-            let earlier = distance::travel(from, back, self.end, |offset| {
+            let earlier = distance::move_by(from, back, self.end, |offset| {
                 self.first(strategy(PollingKind::Offset, offset), 1)
             })?;
             missing = missing.saturating_sub(self.count_within(earlier..from)?);

@@ -3,7 +3,7 @@
 use biplane_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use super::holds::Holds;
+use super::retention::RetentionCheck;
 use super::{Group, Move};
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::words;
@@ -56,12 +56,12 @@ pub(super) fn moves(
 
 /// The offsets for a cluster in which a move to 0 deletes the group's offset, and with it its hold.
 fn for_older_cluster(cluster: &Cluster, group: &Group, moves: &[&Move]) -> Outcome<Vec<Value>> {
-    let holds = Holds::read(cluster, group)?;
+    let retention = RetentionCheck::read(cluster, group)?;
     let mut offsets = Vec::new();
     for step in moves {
         offsets.push(match step.to {
             0 if is_first_message_gone(cluster, group, step)? => 1,
-            0 if holds.would_delete(step)? => {
+            0 if retention.would_delete(step)? => {
                 return Err(format!(
                     "partition {} was not moved, because messages would be deleted at once: \
                      {CANNOT_RETAIN}. Finish the upgrade, lift the topic's limits with `biplane \

@@ -141,7 +141,7 @@ pub(super) enum Framing {
 #[derive(Clone)]
 pub(super) enum Spread {
     One(u32),
-    InTurn,
+    RoundRobin,
     /// That of this key.
     Key(Vec<u8>),
     /// By the text before this separator.
@@ -152,7 +152,7 @@ impl Spread {
     /// Where a batch for `gone` belongs among fewer partitions, if that is one place.
     pub(super) fn successor(&self, gone: u32, partitions: u32) -> Option<u32> {
         match self {
-            Self::InTurn => gone.checked_rem(partitions),
+            Self::RoundRobin => gone.checked_rem(partitions),
             Self::Key(key) => Some(partition_of(key, partitions)),
             Self::One(_) | Self::ByKey(_) => None,
         }
@@ -433,7 +433,7 @@ impl Batcher {
         match &self.spread {
             Spread::One(partition) => Ok(*partition),
             Spread::Key(key) => Ok(partition_of(key, partitions)),
-            Spread::InTurn => Ok(turn % partitions),
+            Spread::RoundRobin => Ok(turn % partitions),
             Spread::ByKey(separator) => {
                 let mut starts = payload.windows(separator.len()).take(KEY_BYTES_MAX + 1);
                 match starts.position(|window| window == separator) {

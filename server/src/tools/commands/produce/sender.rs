@@ -56,7 +56,7 @@ impl<'a> Sender<'a> {
         if error.code() != Some(ErrorCode::PartitionNotFound) {
             return Err(error);
         }
-        let partitions = self.session.patiently(Session::partitions)?;
+        let partitions = self.session.with_retries(Session::partitions)?;
         let successor = self.spread.successor(batch.partition, partitions);
         batch.partition = successor
             .filter(|_| batch.partition >= partitions)

@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use super::Limits;
-use crate::tools::commands::place::TopicAddress;
+use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::connect::Cluster;
 use crate::tools::status::table::{items, number, word};
@@ -105,7 +105,7 @@ impl Losses {
     }
 
     /// Tells the user what delays these deletions.
-    pub(super) fn explain_delays(&self, cluster: &Cluster, place: &TopicAddress) {
+    pub(super) fn explain_delays(&self, cluster: &Cluster, topic_address: &TopicAddress) {
         if self.has_idle_excess {
             words::complain(
                 "a size limit never deletes a partition's only segment; to empty an idle \
@@ -116,7 +116,7 @@ impl Losses {
             return;
         }
         // A partition in trouble must not keep the topic from being changed.
-        let Ok(figures) = place.reader(cluster).consumers(true) else {
+        let Ok(figures) = topic_address.reader(cluster).consumers(true) else {
             return;
         };
         let blocks = |partition: &Value| {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rusty_s3::Credentials;
 
 use super::issuer::{Issued, Issuer};
-use super::retry::Trouble;
+use super::retry::AttemptError;
 use super::settings::{Login, Settings};
 use crate::tools::words;
 
@@ -32,7 +32,7 @@ pub(super) struct Session {
     grant: Mutex<Option<Grant>>,
     /// When and why the last request to the issuer failed. It is locked during each request, so
     /// only one is under way.
-    failure: Mutex<Option<(Instant, Trouble)>>,
+    failure: Mutex<Option<(Instant, AttemptError)>>,
 }
 
 struct Grant {
@@ -56,7 +56,7 @@ impl Identity {
     }
 
     /// Asks the issuer at most once. The caller repeats that with its own request.
-    pub(super) fn keys(&self) -> Result<Credentials, Trouble> {
+    pub(super) fn keys(&self) -> Result<Credentials, AttemptError> {
         match self {
             Self::Fixed(keys) => Ok(keys.clone()),
             Self::Temporary(session) => session.usable_keys().map_or_else(|| session.obtain(), Ok),
@@ -90,7 +90,7 @@ impl Session {
     }
 
     /// Gets keys when there are none to use. Threads that wait meanwhile share the outcome.
-    fn obtain(self: &Arc<Self>) -> Result<Credentials, Trouble> {
+    fn obtain(self: &Arc<Self>) -> Result<Credentials, AttemptError> {
         let began = Instant::now();
         let mut failure = self.failure.lock();
         if let Some(keys) = self.usable_keys() {
@@ -125,7 +125,10 @@ impl Session {
         }
     }
 
-    fn ask(&self, failure: &mut Option<(Instant, Trouble)>) -> Result<Credentials, Trouble> {
+    fn ask(
+        &self,
+        failure: &mut Option<(Instant, AttemptError)>,
+    ) -> Result<Credentials, AttemptError> {
         match self.issuer.ask() {
             Ok(issued) => Ok(self.grant.lock().insert(Grant::of(issued)).keys.clone()),
             Err(trouble) => {

@@ -11,7 +11,7 @@ use serde_json::Value;
 use ureq::Agent;
 use ureq::http::HeaderValue;
 
-use super::retry::{Answer, MESSAGE_LETTERS_MAX, Retries, Trouble, field};
+use super::retry::{Answer, AttemptError, MESSAGE_LETTERS_MAX, Retries, field};
 use super::settings::{Authorities, Container, ContainerToken, Role, Source};
 
 /// The codes with which STS asks for another attempt with a fresh token. It also answers the first
@@ -50,7 +50,7 @@ impl Issuer {
         }
     }
 
-    pub(super) fn ask(&self) -> Result<Issued, Trouble> {
+    pub(super) fn ask(&self) -> Result<Issued, AttemptError> {
         match &self.source {
             Source::WebIdentity(role) => self.assume(role),
             Source::Container(container) => self.fetch(container),
@@ -58,7 +58,7 @@ impl Issuer {
     }
 
     /// What a failure of [`Self::ask`] means for the request to the store that needs the keys.
-    pub(super) fn explain(&self, trouble: &Trouble) -> Trouble {
+    pub(super) fn explain(&self, trouble: &AttemptError) -> AttemptError {
         let text = match &self.source {
             Source::WebIdentity(role) => format!("cannot assume the role {}: {trouble}", role.arn),
             Source::Container(_) => {
@@ -67,14 +67,14 @@ impl Issuer {
         };
         match trouble {
             // A quota of the issuer does not mean that the bucket is full.
-            Trouble::Passing(_) | Trouble::Full(_) => Trouble::Passing(text),
-            Trouble::Unreachable(_) => Trouble::Unreachable(text),
-            Trouble::Doubtful(_) => Trouble::Doubtful(text),
-            Trouble::Lasting(_) | Trouble::Other(_) => Trouble::Lasting(text),
+            AttemptError::Transient(_) | AttemptError::Full(_) => AttemptError::Transient(text),
+            AttemptError::Unreachable(_) => AttemptError::Unreachable(text),
+            AttemptError::MaybeTransient(_) => AttemptError::MaybeTransient(text),
+            AttemptError::Permanent(_) | AttemptError::Other(_) => AttemptError::Permanent(text),
         }
     }
 
-    fn assume(&self, role: &Role) -> Result<Issued, Trouble> {
+    fn assume(&self, role: &Role) -> Result<Issued, AttemptError> {
         let token = read_token("AWS_WEB_IDENTITY_TOKEN_FILE", &role.token_file)?;
         let form = [
             ("Action", "AssumeRoleWithWebIdentity"),
@@ -88,7 +88,7 @@ impl Issuer {
         if !answer.is_success() {
             let is_of_token = TOKEN_REFUSALS.contains(&answer.detail("Code").as_str());
             return Err(match answer.trouble() {
-                Trouble::Lasting(why) if is_of_token => Trouble::Doubtful(why),
+                AttemptError::Permanent(why) if is_of_token => AttemptError::MaybeTransient(why),
                 other => other,
             });
         }
@@ -96,7 +96,7 @@ impl Issuer {
         Issued::read("SessionToken", |name| field(document.root(), name))
     }
 
-    fn fetch(&self, container: &Container) -> Result<Issued, Trouble> {
+    fn fetch(&self, container: &Container) -> Result<Issued, AttemptError> {
         let token = match &container.token {
             Some(ContainerToken::File(path)) => {
                 Some(read_token("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path)?)
@@ -107,7 +107,8 @@ impl Issuer {
         let mut request = self.agent.get(&container.url);
         if let Some(token) = &token {
             let why = "the authorization token has a line break or another control character";
-            let value = HeaderValue::from_str(token).map_err(|_| Trouble::Lasting(why.into()))?;
+            let value =
+                HeaderValue::from_str(token).map_err(|_| AttemptError::Permanent(why.into()))?;
             request = request.header("authorization", value);
         }
         let sent = request.header("accept", "application/json").call();
@@ -116,16 +117,20 @@ impl Issuer {
             return Err(refusal(&answer, token.as_deref()));
         }
         // It may have been cut, or the URL may be that of something else.
-        let document: Value = serde_json::from_slice(&answer.body)
-            .map_err(|error| Trouble::Doubtful(format!("the answer is not JSON: {error}")))?;
+        let document: Value = serde_json::from_slice(&answer.body).map_err(|error| {
+            AttemptError::MaybeTransient(format!("the answer is not JSON: {error}"))
+        })?;
         Issued::read("Token", |name| document[name].as_str())
     }
 }
 
 impl Issued {
     /// The two kinds of issuer name the fields alike, except for the session token.
-    fn read<'a>(token: &str, field: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Trouble> {
-        let lacks = |name: &str| Trouble::Lasting(format!("the answer has no {name}"));
+    fn read<'a>(
+        token: &str,
+        field: impl Fn(&str) -> Option<&'a str>,
+    ) -> Result<Self, AttemptError> {
+        let lacks = |name: &str| AttemptError::Permanent(format!("the answer has no {name}"));
         let text = |name: &str| {
             let found = field(name).map(str::trim).filter(|it| !it.is_empty());
             found.ok_or_else(|| lacks(name))
@@ -140,18 +145,20 @@ impl Issued {
 
 /// Reads the file for each attempt, because Kubernetes replaces it before its token expires. A file
 /// that has worked before is waited for, like a server.
-fn read_token(variable: &str, path: &Path) -> Result<String, Trouble> {
+fn read_token(variable: &str, path: &Path) -> Result<String, AttemptError> {
     let why = match fs::read_to_string(path) {
         Ok(text) if text.trim().is_empty() => "the file is empty".to_owned(),
         Ok(text) => return Ok(text.trim().to_owned()),
         Err(error) => error.to_string(),
     };
     let path = path.display();
-    Err(Trouble::Unreachable(format!("{variable}: {path}: {why}")))
+    Err(AttemptError::Unreachable(format!(
+        "{variable}: {path}: {why}"
+    )))
 }
 
 /// A container's endpoint gives its reason as plain text or as JSON, in no fixed form.
-fn refusal(answer: &Answer, token: Option<&str>) -> Trouble {
+fn refusal(answer: &Answer, token: Option<&str>) -> AttemptError {
     let mut text = format!("the server answers {}", answer.status);
     // Another status of success may come with keys.
     if answer.status >= 400 && !answer.body.trim_ascii().is_empty() {
@@ -163,9 +170,9 @@ fn refusal(answer: &Answer, token: Option<&str>) -> Trouble {
         text.extend(reason.chars().take(MESSAGE_LETTERS_MAX));
     }
     match answer.status {
-        408 | 429 | 500 | 502..=504 => Trouble::Passing(text),
+        408 | 429 | 500 | 502..=504 => AttemptError::Transient(text),
         // The token was refused, and the file may soon have a newer one.
-        400 | 401 => Trouble::Doubtful(text),
-        _ => Trouble::Lasting(text),
+        400 | 401 => AttemptError::MaybeTransient(text),
+        _ => AttemptError::Permanent(text),
     }
 }

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::objects::{Condition, Objects};
-use super::retry::{Permit, RetryPolicy, scattered};
+use super::retry::{Permit, RetryPolicy, with_jitter};
 use crate::tools::store::StoreError;
 use crate::tools::words;
 
@@ -48,20 +48,20 @@ impl Lease {
     /// Waits for `timeout`, and longer while it is open whether another run lives.
     pub(super) fn take(objects: &Arc<Objects>, timeout: Duration) -> Result<Self, StoreError> {
         let began = Instant::now();
-        let mut seen = Signs::new();
+        let mut seen = LastWrites::new();
         let mut is_contested = false;
         let mut has_told = false;
         let mut pause = PAUSE_MIN;
         loop {
             let claim = Claim::new(objects)?;
-            let rivals = claim.rivals()?;
-            if rivals.as_ref().is_some_and(Signs::is_empty) {
+            let other_writers = claim.other_writers()?;
+            if other_writers.as_ref().is_some_and(LastWrites::is_empty) {
                 return Ok(Self::hold(claim));
             }
             drop(claim);
-            let rivals = rivals.unwrap_or_default();
+            let other_writers = other_writers.unwrap_or_default();
             let has_renewed = |(id, sign)| seen.get(id).is_some_and(|earlier| earlier < sign);
-            is_contested |= rivals.iter().any(has_renewed);
+            is_contested |= other_writers.iter().any(has_renewed);
             let waited = began.elapsed();
             if waited >= timeout && (is_contested || waited > 2 * EXPIRES_AFTER) {
                 return Err(StoreError::InUse(objects.place()));
@@ -73,8 +73,8 @@ impl Lease {
                     objects.place()
                 ));
             }
-            seen = rivals;
-            thread::sleep(scattered(pause));
+            seen = other_writers;
+            thread::sleep(with_jitter(pause));
             pause = PAUSE_MAX.min(pause + PAUSE_MIN);
         }
     }
@@ -122,7 +122,7 @@ impl Drop for Lease {
 }
 
 /// When each run last wrote, by the name of its objects without their endings.
-type Signs = BTreeMap<String, Timestamp>;
+type LastWrites = BTreeMap<String, Timestamp>;
 
 /// One attempt to get the lease. Its objects go when it is dropped.
 struct Claim {
@@ -156,11 +156,11 @@ impl Claim {
 
     /// The other runs that may live, after the silent ones are removed. `None` if this claim is
     /// not listed.
-    fn rivals(&self) -> Result<Option<Signs>, StoreError> {
+    fn other_writers(&self) -> Result<Option<LastWrites>, StoreError> {
         let mut removed = Vec::new();
         loop {
             let listed = self.objects.list(FOLDER)?;
-            let mut signs = Signs::new();
+            let mut signs = LastWrites::new();
             for object in &listed {
                 let name = &object.entry.name;
                 if let Some(id) = name.strip_suffix(CLAIM).or(name.strip_suffix(ALIVE)) {

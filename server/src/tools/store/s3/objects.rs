@@ -12,7 +12,7 @@ use ureq::Agent;
 
 use super::Address;
 use super::identity::Identity;
-use super::retry::{Answer, CHECKSUM, Retries, RetryPolicy, Trouble, field};
+use super::retry::{Answer, AttemptError, CHECKSUM, Retries, RetryPolicy, field};
 use super::settings::Settings;
 use crate::tools::store::{Entry, Fetched, StoreError};
 
@@ -132,7 +132,7 @@ impl Objects {
                 _ if is_absent(&answer) => Ok(Fetched::NotFound),
                 _ if condition.is_some() && may_refuse_header(&answer) => {
                     condition = None;
-                    Err(Trouble::Passing(
+                    Err(AttemptError::Transient(
                         "the server knows no conditions".to_owned(),
                     ))
                 }
@@ -181,11 +181,17 @@ impl Objects {
             if !answer.is_success() {
                 return match (answer.status, answer.trouble()) {
                     // Another write of the object is under way, and either may win.
-                    (409, Trouble::Lasting(why)) if is_conditional => Err(Trouble::Passing(why)),
-                    (400 | 412 | 501, Trouble::Lasting(_)) if is_conditional => Ok(Put::Declined),
-                    (_, Trouble::Lasting(why)) if has_checksum && may_refuse_header(&answer) => {
+                    (409, AttemptError::Permanent(why)) if is_conditional => {
+                        Err(AttemptError::Transient(why))
+                    }
+                    (400 | 412 | 501, AttemptError::Permanent(_)) if is_conditional => {
+                        Ok(Put::Declined)
+                    }
+                    (_, AttemptError::Permanent(why))
+                        if has_checksum && may_refuse_header(&answer) =>
+                    {
                         self.sends_checksums.store(false, Ordering::Relaxed);
-                        Err(Trouble::Passing(why))
+                        Err(AttemptError::Transient(why))
                     }
                     (_, trouble) => Err(trouble),
                 };
@@ -198,7 +204,7 @@ impl Objects {
                 spoiled = answer.tag;
             }
             let why = "the server has accepted the object, but does not return it as it was sent";
-            Err(Trouble::Passing(why.to_owned()))
+            Err(AttemptError::Transient(why.to_owned()))
         })
     }
 
@@ -251,7 +257,9 @@ impl Objects {
             let mut page = self.repeat(start, RetryPolicy::Full, || {
                 let page = self.page(&self.send(Request::List(&query))?)?;
                 if page.next.is_some() && page.next == token {
-                    Err(Trouble::Lasting("the listing does not advance".to_owned()))
+                    Err(AttemptError::Permanent(
+                        "the listing does not advance".to_owned(),
+                    ))
                 } else {
                     Ok(page)
                 }
@@ -265,11 +273,11 @@ impl Objects {
     }
 
     /// Files are removed by what a listing lacks, so one that is not understood is an error.
-    fn page(&self, answer: &Answer) -> Result<Page, Trouble> {
+    fn page(&self, answer: &Answer) -> Result<Page, AttemptError> {
         if !answer.is_success() {
             return Err(answer.trouble());
         }
-        let unclear = || Trouble::Lasting("the answer is not a listing of S3".to_owned());
+        let unclear = || AttemptError::Permanent("the answer is not a listing of S3".to_owned());
         let document = answer.document().map_err(|trouble| {
             let is_cut = answer.body.is_empty() || answer.body.starts_with(b"<?xml");
             if is_cut { trouble } else { unclear() }
@@ -311,13 +319,13 @@ impl Objects {
         &self,
         name: &str,
         retry_policy: RetryPolicy<'_>,
-        attempt: impl FnMut() -> Result<T, Trouble>,
+        attempt: impl FnMut() -> Result<T, AttemptError>,
     ) -> Result<T, StoreError> {
         (self.retries).run(&format!("{}/{name}", self.address), retry_policy, attempt)
     }
 
     /// One attempt.
-    fn send(&self, request: Request<'_>) -> Result<Answer, Trouble> {
+    fn send(&self, request: Request<'_>) -> Result<Answer, AttemptError> {
         let object = |name| (self.bucket).object_url(&format!("{}{name}", self.address.prefix));
         let (method, url, query) = match request {
             Request::Get(name) | Request::GetChanged(name, _) | Request::Hash(name, _) => {
@@ -374,7 +382,7 @@ impl Objects {
         };
         let has_expired = !answer.is_success() && answer.detail("Code") == "ExpiredToken";
         if has_expired && self.identity.expire(&keys) {
-            return Err(Trouble::Passing("the keys have expired".to_owned()));
+            return Err(AttemptError::Transient("the keys have expired".to_owned()));
         }
         Ok(answer)
     }

@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 const BRIEF: Duration = Duration::from_secs(2);
 /// After this time a request that keeps failing is reported, once.
 const WARN_AFTER: Duration = Duration::from_secs(5);
-/// How long a [`Trouble::Doubtful`] request is repeated before the server has answered once.
+/// How long a [`AttemptError::MaybeTransient`] request is repeated before the server has answered once.
 const DOUBT_MAX: Duration = Duration::from_secs(5);
 /// Bounds what a wrong server can make this process hold. A manifest for 50 TB stays below.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
@@ -31,35 +31,35 @@ pub(super) const MESSAGE_LETTERS_MAX: usize = 300;
 pub(super) const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 /// Why an attempt failed.
-pub(super) enum Trouble {
+pub(super) enum AttemptError {
     /// Another attempt may succeed.
-    Passing(String),
+    Transient(String),
     /// No connection came about. Until the server has answered once, the address is likely wrong.
     Unreachable(String),
     /// A refusal that may pass, but that a wrong setting causes too. It ends a request after a few
     /// seconds, unless the server has answered before, which shows that the settings are right.
-    Doubtful(String),
-    Lasting(String),
+    MaybeTransient(String),
+    Permanent(String),
     /// The store has no space for the object.
     Full(String),
     /// What the attempt depends on has failed.
     Other(StoreError),
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for AttemptError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Passing(why)
+            Self::Transient(why)
             | Self::Unreachable(why)
-            | Self::Doubtful(why)
-            | Self::Lasting(why)
+            | Self::MaybeTransient(why)
+            | Self::Permanent(why)
             | Self::Full(why) => formatter.write_str(why),
             Self::Other(error) => write!(formatter, "{error}"),
         }
     }
 }
 
-impl From<StoreError> for Trouble {
+impl From<StoreError> for AttemptError {
     fn from(error: StoreError) -> Self {
         Self::Other(error)
     }
@@ -98,10 +98,10 @@ impl Answer {
     }
 
     /// The body as XML. One that does not parse may have been cut.
-    pub(super) fn document(&self) -> Result<Document<'_>, Trouble> {
+    pub(super) fn document(&self) -> Result<Document<'_>, AttemptError> {
         let text = std::str::from_utf8(&self.body).unwrap_or_default();
         Document::parse(text.trim_start())
-            .map_err(|error| Trouble::Passing(format!("the answer is not XML: {error}")))
+            .map_err(|error| AttemptError::Transient(format!("the answer is not XML: {error}")))
     }
 
     /// An element of an error, or nothing.
@@ -114,7 +114,7 @@ impl Answer {
     }
 
     /// What an answer that is no success means.
-    pub(super) fn trouble(&self) -> Trouble {
+    pub(super) fn trouble(&self) -> AttemptError {
         let code = self.detail("Code");
         let mut text = format!("the server answers {}", self.status);
         for detail in [&code, &self.detail("Message")] {
@@ -141,14 +141,14 @@ impl Answer {
             "IDPCommunicationError",
         ];
         match self.status {
-            408 | 429 | 500 | 502..=504 => Trouble::Passing(text),
+            408 | 429 | 500 | 502..=504 => AttemptError::Transient(text),
             // Each service has its own spelling: Throttling, RequestThrottled, and others.
             _ if passing.contains(&code.as_str()) || code.contains("Throttl") => {
-                Trouble::Passing(text)
+                AttemptError::Transient(text)
             }
-            507 => Trouble::Full(text),
-            _ if code.ends_with("QuotaExceeded") => Trouble::Full(text),
-            _ => Trouble::Lasting(text),
+            507 => AttemptError::Full(text),
+            _ if code.ends_with("QuotaExceeded") => AttemptError::Full(text),
+            _ => AttemptError::Permanent(text),
         }
     }
 }
@@ -188,7 +188,7 @@ impl Retries {
         &self,
         subject: &str,
         retry_policy: RetryPolicy<'_>,
-        mut attempt: impl FnMut() -> Result<T, Trouble>,
+        mut attempt: impl FnMut() -> Result<T, AttemptError>,
     ) -> Result<T, StoreError> {
         let failure = |why| StoreError::Request(subject.to_owned(), why);
         let began = Instant::now();
@@ -206,18 +206,22 @@ impl Retries {
             let is_doubt_over = has_tried && waited >= DOUBT_MAX.min(self.timeout);
             let why = match outcome {
                 Ok(outcome) => return Ok(outcome),
-                Err(Trouble::Other(error)) => return Err(error),
-                Err(Trouble::Lasting(why)) => return Err(failure(why)),
-                Err(Trouble::Full(why)) => return Err(StoreError::Full(subject.to_owned(), why)),
-                Err(Trouble::Unreachable(why)) if has_tried && !is_known => {
+                Err(AttemptError::Other(error)) => return Err(error),
+                Err(AttemptError::Permanent(why)) => return Err(failure(why)),
+                Err(AttemptError::Full(why)) => {
+                    return Err(StoreError::Full(subject.to_owned(), why));
+                }
+                Err(AttemptError::Unreachable(why)) if has_tried && !is_known => {
                     return Err(failure(why));
                 }
-                Err(Trouble::Doubtful(why)) if is_doubt_over && !is_known => {
+                Err(AttemptError::MaybeTransient(why)) if is_doubt_over && !is_known => {
                     return Err(failure(why));
                 }
-                Err(Trouble::Passing(why) | Trouble::Unreachable(why) | Trouble::Doubtful(why)) => {
-                    why
-                }
+                Err(
+                    AttemptError::Transient(why)
+                    | AttemptError::Unreachable(why)
+                    | AttemptError::MaybeTransient(why),
+                ) => why,
             };
             let is_over = match retry_policy {
                 RetryPolicy::Brief => waited >= BRIEF,
@@ -230,7 +234,7 @@ impl Retries {
             if waited >= WARN_AFTER && !self.has_warned.swap(true, Ordering::Relaxed) {
                 words::complain(format_args!("{subject}: {why}; trying again"));
             }
-            thread::sleep(scattered(pause));
+            thread::sleep(with_jitter(pause));
             pause = PAUSE_MAX.min(2 * pause);
         }
     }
@@ -239,7 +243,7 @@ impl Retries {
     pub(super) fn receive(
         &self,
         sent: Result<Response<Body>, ureq::Error>,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<Answer, AttemptError> {
         self.receive_into(sent, None)
     }
 
@@ -248,7 +252,7 @@ impl Retries {
         &self,
         sent: Result<Response<Body>, ureq::Error>,
         sink: Option<&mut dyn Write>,
-    ) -> Result<Answer, Trouble> {
+    ) -> Result<Answer, AttemptError> {
         let response = sent.map_err(|error| self.trouble(error))?;
         self.has_answered.store(true, Ordering::Relaxed);
         let header = |name| Some(response.headers().get(name)?.to_str().ok()?.to_owned());
@@ -273,14 +277,16 @@ impl Retries {
         Ok(answer)
     }
 
-    fn trouble(&self, error: ureq::Error) -> Trouble {
+    fn trouble(&self, error: ureq::Error) -> AttemptError {
         use ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
         let text = format!("{}: {error}", self.server);
         match error {
-            ureq::Error::BodyExceedsLimit(_) => Trouble::Lasting(text),
+            ureq::Error::BodyExceedsLimit(_) => AttemptError::Permanent(text),
             // Its own text would show the signed URL.
-            ureq::Error::BadUri(_) => Trouble::Lasting(format!("{} is not a URL", self.server)),
-            ureq::Error::Timeout(_) => Trouble::Passing(text),
+            ureq::Error::BadUri(_) => {
+                AttemptError::Permanent(format!("{} is not a URL", self.server))
+            }
+            ureq::Error::Timeout(_) => AttemptError::Transient(text),
             ureq::Error::Io(error)
                 if [
                     BrokenPipe,
@@ -290,15 +296,15 @@ impl Retries {
                 ]
                 .contains(&error.kind()) =>
             {
-                Trouble::Passing(text)
+                AttemptError::Transient(text)
             }
-            _ => Trouble::Unreachable(text),
+            _ => AttemptError::Unreachable(text),
         }
     }
 }
 
 /// Between half of `pause` and all of it, so that those who failed together do not return together.
-pub(super) fn scattered(pause: Duration) -> Duration {
+pub(super) fn with_jitter(pause: Duration) -> Duration {
     let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
     pause.mul_f64(0.5 + share / 2.0)
 }

@@ -13,7 +13,7 @@ use crate::tools::store::{Access, Fetched, Store, StoreError};
 const FILE: &str = "pulse.json";
 
 #[derive(Serialize, Deserialize)]
-struct Pulse {
+struct Confirmation {
     cluster: String,
     restores: BTreeSet<String>,
     /// The number of the generation since which nothing has changed. Later ones have the same
@@ -26,13 +26,13 @@ struct Pulse {
 impl Manifest {
     /// Records that the cluster still had exactly this content `at` that time.
     pub(in crate::tools) fn confirm(&self, store: &dyn Store, at: u64) -> Result<(), StoreError> {
-        let pulse = Pulse {
+        let confirmation = Confirmation {
             cluster: self.cluster.clone(),
             restores: self.restores.clone(),
             number: self.number,
             at,
         };
-        let content = serde_json::to_vec(&pulse).expect("it has no map");
+        let content = serde_json::to_vec(&confirmation).expect("it has no map");
         store.open(Access::List)?.write(FILE, &content)
     }
 }
@@ -44,11 +44,14 @@ impl Archive {
             Fetched::Found { content, .. } => content,
             Fetched::Unchanged | Fetched::NotFound => Vec::new(),
         };
-        let pulse = serde_json::from_slice::<Pulse>(&content).ok();
-        let pulse = pulse.filter(|pulse| {
-            (&pulse.cluster, &pulse.restores) == (&manifest.cluster, &manifest.restores)
-                && pulse.number <= manifest.number
+        let confirmation = serde_json::from_slice::<Confirmation>(&content).ok();
+        let confirmation = confirmation.filter(|confirmation| {
+            (&confirmation.cluster, &confirmation.restores)
+                == (&manifest.cluster, &manifest.restores)
+                && confirmation.number <= manifest.number
         });
-        Ok(pulse.map_or(0, |pulse| pulse.at).max(manifest.began_at))
+        Ok(confirmation
+            .map_or(0, |confirmation| confirmation.at)
+            .max(manifest.began_at))
     }
 }

@@ -7,12 +7,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use super::held::StandbyReader;
-use super::pursuit::Pursuit;
+use super::complete_generation::CompleteGeneration;
+use super::retry_limit::RetryLimit;
 use super::round::Standby;
 use super::space::Budget;
+use super::standby_reader::StandbyReader;
 use super::target::{State, Target};
-use super::whole::Whole;
 use super::{Node, RestoreArgs, RestoreError, complete, from_source};
 use crate::tools::archive::{Archive, ArchiveError, Manifest};
 use crate::tools::store::{Access, Location};
@@ -40,7 +40,7 @@ enum OwnDamage {
 pub(super) fn finish(
     node: &Node,
     location: &Location,
-    mut whole: Whole,
+    mut whole: CompleteGeneration,
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
     let stored_generation = whole.manifest.generation();
@@ -105,19 +105,19 @@ fn from_folder(
     if let Some((whole, latest)) = record.whole.as_mut().zip(latest) {
         whole.record_latest(latest);
     }
-    let stored_generation = StandbyReader::of(&node.data, record.clone(), None)?;
+    let reader = StandbyReader::of(&node.data, record.clone(), None)?;
     complete(
         standby,
         node,
-        &stored_generation.source()?,
+        &reader.source()?,
         args,
-        &mut Pursuit::default(),
+        &mut RetryLimit::default(),
     )?;
     Ok(true)
 }
 
 /// `None` unless the place is a backup that answers in time.
-fn ask(location: &Location, whole: &Whole) -> Option<Answer> {
+fn ask(location: &Location, whole: &CompleteGeneration) -> Option<Answer> {
     let timeout = if whole.manifest.is_final() {
         FINAL_ANSWER_TIMEOUT
     } else {

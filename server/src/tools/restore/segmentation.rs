@@ -21,13 +21,13 @@ const MEANS_PER_SEGMENT: u64 = 4;
 
 /// The rule for one topic. Its numbers are powers of two, so most changes of options leave it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Cuts {
+pub(super) struct Segmentation {
     mean_bytes: u64,
     /// No segment has batches of two such periods.
     span_micros: Option<u64>,
 }
 
-impl Cuts {
+impl Segmentation {
     /// Within the bounds at which a primary rolls. `pass` is the interval of retention.
     pub(super) fn of(spec: &GroupSpec, state: &MetadataState, pass: Duration) -> Self {
         let options = &spec.options;
@@ -47,7 +47,7 @@ impl Cuts {
     }
 
     /// Whether `batch` belongs into the segment that has the batch before it.
-    pub(super) fn continues(self, piece: &Piece, batch: &BatchHeader) -> bool {
+    pub(super) fn continues(self, piece: &SegmentRecord, batch: &BatchHeader) -> bool {
         let period = |timestamp| self.span_micros.map(|span| timestamp / span);
         // A checksum is as good as random, so this ends a segment once in `mean_bytes`.
         let is_full = piece.last.checksum % self.mean_bytes < piece.last.length;
@@ -68,7 +68,7 @@ pub(super) struct LastBatch {
 
 /// A segment with messages: all that it takes to continue it, and to write its summary.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct Piece {
+pub(super) struct SegmentRecord {
     pub(super) start: u64,
     pub(super) next: u64,
     pub(super) size: u64,
@@ -84,7 +84,7 @@ pub(super) struct Piece {
     pub(super) is_damaged: bool,
 }
 
-impl Piece {
+impl SegmentRecord {
     pub(super) fn empty(start: u64) -> Self {
         Self {
             start,

@@ -13,7 +13,7 @@ use crate::tools::status::usage::Reader;
 const IMMINENT_MICROS: u64 = 5_000_000;
 
 /// What the consumers of a topic keep from retention.
-pub(super) struct Holds<'a> {
+pub(super) struct RetentionCheck<'a> {
     cluster: &'a Cluster,
     group: &'a Group,
     /// A row of `biplane lag` for each consumer and group.
@@ -21,7 +21,7 @@ pub(super) struct Holds<'a> {
     expiry_micros: Option<u64>,
 }
 
-impl<'a> Holds<'a> {
+impl<'a> RetentionCheck<'a> {
     /// Asks anew, since the prompt of the seek may have waited for long.
     pub(super) fn read(cluster: &'a Cluster, group: &'a Group) -> Outcome<Self> {
         let topic = cluster.read(&group.topic_path)?;

@@ -7,31 +7,31 @@ use std::path::Path;
 use biplane_wire::GroupId;
 use serde::{Deserialize, Serialize};
 
-use super::cuts::Piece;
-use super::record::{Basis, Holding, Holdings, Record};
+use super::record::{Basis, PartitionRecord, PartitionRecords, Record};
+use super::segmentation::SegmentRecord;
 use super::segments::Folder;
 use crate::tools::archive::Manifest;
 use crate::tools::archive::generations::Generation;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Whole {
+pub(super) struct CompleteGeneration {
     pub(super) manifest: Manifest,
     /// Name and freeze of the latest generation seen in the backup, if that is a later one.
     pub(super) later: Option<(String, Option<String>)>,
     /// `None` until the next round begins: the record's own basis and partitions describe it.
-    pub(super) kept: Option<Kept>,
+    pub(super) kept: Option<BeforeRound>,
 }
 
 /// Partitions and metadata as they were before the round that is under way.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Kept {
-    partitions: Holdings,
+pub(super) struct BeforeRound {
+    partitions: PartitionRecords,
     pub(super) snapshot_bytes: usize,
     #[serde(skip)]
     pub(super) snapshot: Vec<u8>,
 }
 
-impl Whole {
+impl CompleteGeneration {
     /// Whether it is final, and no later generation shows that its freeze was undone.
     pub(super) fn is_final(&self) -> bool {
         let freeze = &self.manifest.freeze;
@@ -58,22 +58,22 @@ impl Record {
     }
 
     /// The partitions of the complete generation, while a round is under way.
-    pub(super) fn kept(&self) -> Option<&Holdings> {
+    pub(super) fn kept(&self) -> Option<&PartitionRecords> {
         Some(&self.whole.as_ref()?.kept.as_ref()?.partitions)
     }
 
-    fn kept_mut(&mut self) -> Option<&mut Holdings> {
+    fn kept_mut(&mut self) -> Option<&mut PartitionRecords> {
         Some(&mut self.whole.as_mut()?.kept.as_mut()?.partitions)
     }
 
     /// The partitions of the complete generation, or else what the folder has so far.
-    pub(super) fn settled(&self) -> &Holdings {
+    pub(super) fn settled(&self) -> &PartitionRecords {
         self.kept().unwrap_or(&self.partitions)
     }
 
     /// The complete generation, unless some of its messages are known to be damaged or left out.
-    pub(super) fn intact(&self) -> Option<&Whole> {
-        let is_intact = |holding: &Holding| {
+    pub(super) fn intact(&self) -> Option<&CompleteGeneration> {
+        let is_intact = |holding: &PartitionRecord| {
             !holding.lacks_messages && holding.pieces.iter().all(|piece| !piece.is_damaged)
         };
         (self.whole.as_ref()).filter(|_| self.settled().values().all(is_intact))
@@ -82,7 +82,7 @@ impl Record {
     /// Must precede a round's first change of the basis or the partitions.
     pub(super) fn keep_whole(&mut self) {
         if let (Some(whole), Some(basis)) = (&mut self.whole, &self.basis) {
-            whole.kept.get_or_insert_with(|| Kept {
+            whole.kept.get_or_insert_with(|| BeforeRound {
                 partitions: self.partitions.clone(),
                 snapshot_bytes: basis.snapshot.len(),
                 snapshot: basis.snapshot.clone(),
@@ -101,7 +101,7 @@ impl Record {
     }
 
     /// The same, if the run is after the complete generation itself.
-    pub(super) fn aim_at(&mut self, manifest: Option<&Manifest>) {
+    pub(super) fn return_to_whole_if_wanted(&mut self, manifest: Option<&Manifest>) {
         if (self.whole.as_ref().zip(manifest)).is_some_and(|(whole, wanted)| whole.is(wanted)) {
             self.return_to_whole();
         }
@@ -131,8 +131,8 @@ impl Record {
 
     /// Marks a segment of [`Self::settled`], so that the next round copies it again.
     pub(super) fn mark_damaged(&mut self, group: u64, start: u64) {
-        let incarnation = self.settled().get(&group).map(Holding::incarnation);
-        let mark = |holdings: &mut Holdings| {
+        let incarnation = self.settled().get(&group).map(PartitionRecord::incarnation);
+        let mark = |holdings: &mut PartitionRecords| {
             let holding = holdings.get_mut(&group);
             if let Some(holding) =
                 holding.filter(|existing| Some(existing.incarnation()) == incarnation)
@@ -147,10 +147,10 @@ impl Record {
 }
 
 /// The partitions in which `old` has bytes that `new` does not name, and how many.
-pub(super) fn surplus(old: &Holdings, new: &Holdings) -> Vec<(u64, u64)> {
-    let of_partition = |(group, old): (&u64, &Holding)| {
+pub(super) fn surplus(old: &PartitionRecords, new: &PartitionRecords) -> Vec<(u64, u64)> {
+    let of_partition = |(group, old): (&u64, &PartitionRecord)| {
         let new = (new.get(group)).filter(|new| new.incarnation() == old.incarnation());
-        let of_piece = |piece: &Piece| {
+        let of_piece = |piece: &SegmentRecord| {
             let named = new.and_then(|new| Some(new.pieces[new.position(piece.start)?].size));
             piece.size.saturating_sub(named.unwrap_or(0))
         };

@@ -9,12 +9,12 @@ use crate::tools::words;
 
 /// What is known of one stream or topic.
 #[derive(Default)]
-pub(super) struct Trail {
+pub(super) struct NameTracker {
     /// Its id and its `created_at`, if the user may see them.
     seen: Option<(Value, Value)>,
 }
 
-impl Trail {
+impl NameTracker {
     /// Makes `identifier` its present name in the list at `parent`, and returns its path.
     pub(super) fn follow(
         &mut self,

@@ -13,10 +13,10 @@ use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_partition_plane::segments::log_name;
 use biplane_wire::GroupId;
 
-use super::cuts::Piece;
-use super::record::{Holding, Record};
+use super::complete_generation::CompleteGeneration;
+use super::record::{PartitionRecord, Record};
+use super::segmentation::SegmentRecord;
 use super::segments::{Damage, Folder, first_batch};
-use super::whole::Whole;
 use super::{history, target};
 use crate::core::boot::{RESTORE_UNFINISHED, RESTORE_UNUSED};
 use crate::tools::archive::Manifest;
@@ -62,7 +62,7 @@ pub(in crate::tools) enum Finished {
 
 pub(in crate::tools) struct StandbyReader {
     root: PathBuf,
-    whole: Whole,
+    whole: CompleteGeneration,
     record: Record,
     /// The partitions that may still move to their own directory.
     aside: BTreeSet<u64>,
@@ -114,7 +114,7 @@ impl StandbyReader {
         lock: Option<Lock>,
     ) -> Result<Self, StandbyReadError> {
         record.return_to_whole();
-        let is_aside = |(group, holding): &(&u64, &Holding)| {
+        let is_aside = |(group, holding): &(&u64, &PartitionRecord)| {
             Folder::aside(root, GroupId(**group), holding)
                 .path()
                 .exists()
@@ -168,7 +168,7 @@ impl StandbyReader {
 
     /// A follower that lacks disk space does not wait for readers, and neither does a finish. So a
     /// flaw is damage only if the folder still counts on the segment.
-    fn finding(&self, spec: &GroupSpec, piece: &Piece, damage: Damage) -> Finding {
+    fn finding(&self, spec: &GroupSpec, piece: &SegmentRecord, damage: Damage) -> Finding {
         let is_dropped = target::read_record(&self.root).is_ok_and(|now| {
             let holding = (now.settled().get(&spec.group.0)).filter(|holding| holding.is_of(spec));
             holding.is_none_or(|holding| holding.position(piece.start).is_none())
@@ -199,7 +199,7 @@ impl StandbyReader {
     /// As [`Partitions::read`], for one segment. Behind damage it resumes at the next index entry.
     fn read_piece(
         &self,
-        (spec, piece): (&GroupSpec, &Piece),
+        (spec, piece): (&GroupSpec, &SegmentRecord),
         offsets: &Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
@@ -284,7 +284,8 @@ impl Partitions for StandbyReader {
         if let Some(finding) = self.left_out(spec).filter(|finding| !accept(finding)) {
             return Err(finding);
         }
-        let is_wanted = |piece: &&Piece| offsets.start < piece.next && piece.start < offsets.end;
+        let is_wanted =
+            |piece: &&SegmentRecord| offsets.start < piece.next && piece.start < offsets.end;
         for piece in self.record.pieces(spec.group.0).iter().filter(is_wanted) {
             if (self.read_piece((spec, piece), &offsets, accept, sink)?).is_break() {
                 break;

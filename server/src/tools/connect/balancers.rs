@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 /// How often a request is sent until a load balancer picks a node that can serve it.
-pub(super) const TURNS_MAX: usize = 16;
+pub(super) const ATTEMPTS_MAX: usize = 16;
 /// The same when only the node that issued the token can serve it.
-const TOKEN_TURNS_MAX: usize = 64;
+const TOKEN_ATTEMPTS_MAX: usize = 64;
 /// For how long new turns begin at a known balancer.
 const BALANCER_TIME: Duration = Duration::from_secs(20);
 /// The same at the only given address before it is examined: enough to pass one silent node.
@@ -68,24 +68,24 @@ impl Balancers {
     }
 
     /// How often a token from a login is tried at `address` before its refusal counts.
-    pub(super) fn token_turns(&self, address: SocketAddr) -> usize {
+    pub(super) fn token_attempts(&self, address: SocketAddr) -> usize {
         match self.known_as_balancer(address) {
             _ if !self.may_have(address) => 1,
             // A balancer that had one live node may have more by now.
-            Some(false) => TURNS_MAX,
-            Some(true) | None => TOKEN_TURNS_MAX,
+            Some(false) => ATTEMPTS_MAX,
+            Some(true) | None => TOKEN_ATTEMPTS_MAX,
         }
     }
 
     /// The turns of a request that begins now. None begins later than `time_max` from now.
-    pub(super) fn turns(&self, address: SocketAddr, time_max: Duration) -> Turns {
+    pub(super) fn retry_budget(&self, address: SocketAddr, time_max: Duration) -> RetryBudget {
         let time = match self.known_as_balancer(address) {
             Some(true) => BALANCER_TIME,
             None if self.is_sole && self.may_have(address) => UNEXAMINED_TIME,
             _ if self.may_have(address) => BRIEF_TIME,
             _ => Duration::ZERO,
         };
-        Turns {
+        RetryBudget {
             taken: 1,
             end: Instant::now() + time.min(time_max),
         }
@@ -93,15 +93,15 @@ impl Balancers {
 }
 
 /// The attempts at one request.
-pub(super) struct Turns {
+pub(super) struct RetryBudget {
     taken: usize,
     end: Instant,
 }
 
-impl Turns {
+impl RetryBudget {
     /// Whether the caller may try again.
-    pub(super) fn take_another(&mut self) -> bool {
+    pub(super) fn allows_retry(&mut self) -> bool {
         self.taken += 1;
-        self.taken <= TURNS_MAX && Instant::now() < self.end
+        self.taken <= ATTEMPTS_MAX && Instant::now() < self.end
     }
 }
