@@ -175,7 +175,7 @@ impl Config {
         checked.into_config(file.as_deref())
     }
 
-    /// Whether the file or a variable gives the key a value, be it that of its default.
+    /// Whether the file or a variable sets the key, even to its default value.
     pub(crate) fn is_set(
         key: &str,
         file: Option<&Path>,
@@ -209,7 +209,7 @@ impl Config {
         checked
     }
 
-    /// The same, but returns the near misses of security keys apart from the warnings.
+    /// Like [`Self::check`], but returns the near misses of security keys apart from the warnings.
     pub(crate) fn inspect(text: &str, variables: &Variables) -> (Checked, Vec<Problem>) {
         let mut problems = Problems::default();
         let mut warnings = variables.warnings().to_vec();
@@ -284,12 +284,12 @@ impl Config {
         layers::put(&mut self.effective, "path", Value::String(path));
     }
 
-    /// Notes what a listener was bound to, in the values in effect.
+    /// Records the address that a listener was bound to, in the values in effect.
     pub(crate) fn bound(&mut self, key: &str, address: SocketAddr) {
         layers::put(&mut self.effective, key, Value::String(address.to_string()));
     }
 
-    /// Notes a bound port of the roster entry of `replica`.
+    /// Records a bound port of the roster entry of `replica`.
     pub(crate) fn bound_port(&mut self, replica: ReplicaId, transport: &str, port: u16) {
         let index = self
             .cluster

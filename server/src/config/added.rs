@@ -1,8 +1,8 @@
 //! The keys that the released structs of [`super::sections`] lack. A new key gets a field here.
 //!
-//! Callers construct a [`Config`] field by field, so it cannot grow. Its [`Config::effective`]
-//! table can: both that struct and [`Added`] are deserialized from it. What a key means is said in
-//! [`super::schema`].
+//! Callers construct a [`Config`] field by field, so a new field would break them. Its
+//! [`Config::effective`] table can gain keys, and both that struct and [`Added`] are deserialized
+//! from it. [`super::schema`] documents each key.
 
 use std::collections::BTreeSet;
 
@@ -122,7 +122,7 @@ pub(crate) struct Signal {
 }
 
 impl Config {
-    /// Reads the whole table: for a start, not for each request.
+    /// Deserializes the whole table, so call it at startup and not for each request.
     pub(crate) fn added(&self) -> Added {
         self.effective.clone().try_into().unwrap_or_else(|_| {
             // The caller deserialized this `Config` or edited its table. A missing or unreadable

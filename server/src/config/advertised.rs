@@ -41,7 +41,7 @@ pub(super) fn literal(address: &str) -> Option<IpAddr> {
     }
 }
 
-/// The one form of an address: host names in small letters, IP addresses without brackets.
+/// The canonical form of an address: host names in lower case, IP addresses without brackets.
 pub(super) fn canonical(address: &str) -> String {
     match literal(address) {
         Some(ip) => ip.to_string(),
@@ -61,14 +61,14 @@ pub(super) fn derived(config: &Config) -> Option<String> {
     let Some((_, address)) = listeners.into_iter().find(|(enabled, _)| *enabled) else {
         return Some(String::new());
     };
-    // An address that does not parse is another rule's business.
+    // An address that does not parse is reported by another rule.
     let Ok(address) = address.parse::<SocketAddr>() else {
         return Some(String::new());
     };
     (!address.ip().is_unspecified()).then(|| address.ip().to_string())
 }
 
-/// A network in its one form: IPv4 inside IPv6 is IPv4, and the bits beyond the prefix are zero.
+/// A network in canonical form: IPv4 inside IPv6 is IPv4, and the bits beyond the prefix are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Network {
     address: IpAddr,

@@ -1,4 +1,4 @@
-//! The defaults of the container image. They lie below the user's file and variables.
+//! The defaults of the container image. The user's file and variables override them.
 
 use std::net::SocketAddr;
 
@@ -29,8 +29,8 @@ pub(super) fn fill(table: &mut Table, variables: &Variables) {
         layers::put(&mut defaults, &format!("{listener}.address"), any.into());
     }
     layers::fill(table, defaults);
-    // A single node on a wildcard address must name another one. Its clients stay where they
-    // connected, so that of a published port will do.
+    // A single node that binds a wildcard address must advertise another address. Its clients stay
+    // where they connected, so the address of a published port is enough.
     let first = LISTENERS.into_iter().find(|it| is_enabled(table, it));
     let first = first.and_then(|it| address(table, it));
     if !is_enabled(table, "cluster")

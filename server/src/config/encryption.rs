@@ -15,7 +15,8 @@ const VARIABLE: &str = "IGGY_ENCRYPTION_KEY";
 const PREVIOUS: &str = "encryption.previous_keys";
 const PREVIOUS_VARIABLE: &str = "IGGY_ENCRYPTION_PREVIOUS_KEYS";
 const RETIRED: &str = "encryption.retired_keys";
-/// A poll may have to try each, and every node report names them.
+/// Previous keys are limited, because a poll may have to try each, and every node report names
+/// them.
 const PREVIOUS_KEYS_MAX: usize = 16;
 
 fn decode(text: &str) -> Option<Zeroizing<[u8; 32]>> {
@@ -66,8 +67,8 @@ pub(super) fn validate(table: &Table, problems: &mut Problems) {
     );
 }
 
-/// Removes what is no fingerprint from the retired keys, since it may be the key itself. While
-/// encryption is off, no rule refuses that, and the values in effect would show it.
+/// Removes the entries of `encryption.retired_keys` that are not fingerprints, since they may be
+/// keys. While encryption is off, no rule refuses that, and the values in effect would show it.
 pub(super) fn forget_misplaced_keys(table: &mut Table) {
     if let Some(Value::Array(mut entries)) = layers::remove(table, RETIRED) {
         entries.retain(|entry| entry.as_str().is_some_and(is_fingerprint));
@@ -118,8 +119,9 @@ impl Config {
         Ok(config)
     }
 
-    /// The same for a tool that checks a node's encryption keys, and reads no other setting. `None`
-    /// if it sees no `encryption.key`, which may be in a variable that only the node has.
+    /// Like [`Self::for_node`], for a tool that checks a node's encryption keys, and reads no other
+    /// setting. `None` if it sees no `encryption.key`, which may be in a variable that only the
+    /// node has.
     pub(crate) fn with_visible_keys(
         file: Option<&Path>,
         variables: &mut Variables,
@@ -133,7 +135,7 @@ impl Config {
         Ok(variables.get(VARIABLE).is_some().then_some(config))
     }
 
-    /// The same for a tool that needs neither the key nor the shared secret.
+    /// Like [`Self::for_node`], for a tool that needs neither the key nor the shared secret.
     pub(crate) fn without_secrets(
         file: Option<&Path>,
         variables: &Variables,

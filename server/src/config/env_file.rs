@@ -70,8 +70,8 @@ pub(super) fn parse(bytes: &[u8]) -> io::Result<EnvFile> {
     Ok(EnvFile { variables, doubts })
 }
 
-/// What `dotenvy` takes out of a value, where that is probably not meant. `above` is the file so
-/// far, whose variables the value may name.
+/// Describes the part of a value that `dotenvy` removes, if the user probably did not intend that.
+/// `above` is the file so far, whose variables the value may name.
 fn loss(name: &str, written: &str, above: &str) -> Option<&'static str> {
     let is_credential = is_credential(name);
     let mut quote = None;
@@ -100,7 +100,7 @@ fn loss(name: &str, written: &str, above: &str) -> Option<&'static str> {
             (None, '"' | '\'') if is_credential && at > 0 => return Some("its quotes are dropped"),
             (None, '"' | '\'') => quote = Some(letter),
             (None, ' ' | '\t') => {
-                // People put a space behind the mark of a comment that they mean.
+                // An intended comment usually has a space after its `#`.
                 let comment = rest.trim_start().strip_prefix('#')?;
                 let is_cut = is_credential && !comment.starts_with([' ', '#']);
                 return is_cut.then_some("a # behind a space begins a comment");

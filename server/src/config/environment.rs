@@ -1,8 +1,8 @@
 //! Environment variables as values of keys (chapter 09 section 2).
 //!
-//! A text is typed before its key is known: what reads as a number is a number, also where a
-//! string is wanted, and is refused there. That is how the original server reads them, so one
-//! launcher serves both.
+//! A variable's type is inferred from its text, and not from its key: a text that parses as a
+//! number is a number, and is refused where a string is required. Apache Iggy reads variables in
+//! this way, so one launcher works for both servers.
 
 use std::collections::BTreeMap;
 

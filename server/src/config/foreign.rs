@@ -1,9 +1,9 @@
 //! Settings that are not keys of this server: those of later releases of Apache Iggy, and the
 //! variables of other programs (chapter 09 section 1.1).
 //!
-//! One that asks for nothing gets a warning. One that asks for something that this server lacks is
-//! a demand, and so is a slip in the name of a key: the node would run otherwise than its operator
-//! believes.
+//! A setting that does not change how this server should behave is *harmless*, and gets a warning.
+//! One that requires a feature that this server lacks is a *demand*. So is a misspelled key: in
+//! both cases the node would not run as its operator expects.
 
 use toml::{Table, Value};
 
@@ -17,7 +17,7 @@ pub(super) enum SettingEffect {
     Demand(String),
 }
 
-/// Which values of a key ask for nothing.
+/// Which values of a key are harmless.
 #[derive(Clone, Copy)]
 enum Harmless {
     Any,
@@ -66,8 +66,8 @@ const OWN_VARIABLES: [&str; 5] = [
     "DISPLAY_CONFIG",
 ];
 
-/// First words of the variables that decide who gets in, and what is encrypted. No unknown one is
-/// passed over.
+/// First words of the variables that control access and encryption. An unknown variable with such a
+/// prefix is never ignored.
 const GUARDED: [&str; 8] = [
     "CLUSTER",
     "TCP",
@@ -90,7 +90,8 @@ const OF_APPLICATIONS: [&str; 7] = [
     "TOPIC_NAME",
 ];
 
-/// A name of at least so many letters is a near miss with two wrong ones, a shorter one with one.
+/// A name of at least this many letters is a near miss with up to two typos, a shorter name with
+/// one.
 const LONG_NAME: usize = 10;
 
 /// Classifies the settings of one configuration.
@@ -196,13 +197,13 @@ pub(super) fn is_below(name: &str, path: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
 }
 
-/// What a key and its variable have in common.
+/// Reduces a name to its letters, so that a key and its variable compare equal.
 pub(super) fn letters(name: &str) -> String {
     let letters = name.chars().filter(|letter| letter.is_alphabetic());
     letters.flat_map(char::to_uppercase).collect()
 }
 
-/// The key that `name` is but for a slip of the hand, or but for the tables in front of it.
+/// Returns the key from which `name` differs only by a typo, or by the tables in front of it.
 fn near_miss(name: &str) -> Option<&'static str> {
     let keys = || {
         let own = schema::keys().map(|key| key.path).chain(OWN_VARIABLES);
@@ -213,7 +214,8 @@ fn near_miss(name: &str) -> Option<&'static str> {
     let slips = keys().map(|key| (strsim::osa_distance(&written, &letters(key)), key));
     let nearest = slips.min().filter(|(slips, _)| *slips <= slips_max);
     nearest.map(|(_, key)| key).or_else(|| {
-        // One word, such as ADDRESS, is anybody's, and so is a field of an entry, such as USER_ID.
+        // A single word such as ADDRESS could belong to any program, and so could the field of an
+        // entry, such as USER_ID.
         let ending = format!("_{}", variable_of(name));
         let is_ending = |key: &&str| !key.contains("[]") && variable_of(key).ends_with(&ending);
         keys().find(is_ending).filter(|_| name.contains(['_', '.']))

@@ -1,5 +1,6 @@
-//! `[cluster.front]`: one address, of a balancer, that binary clients are told for every node. They
-//! then find themselves at the leader, and dial nothing else when they lose it.
+//! `[cluster.front]`: the address of a load balancer, which is advertised to binary clients for
+//! every node. A client then believes that it is connected to the leader, and reconnects only to
+//! that address.
 
 use biplane_wire::response::TransportKind;
 
@@ -15,8 +16,8 @@ pub(crate) struct Front {
 }
 
 impl Front {
-    /// Whether clients of `transport` are told this address. Never those of HTTP: `biplane status`
-    /// and `biplane backup` need each node.
+    /// Whether clients of `transport` are told this address. HTTP clients never are: `biplane
+    /// status` and `biplane backup` need each node.
     pub(crate) fn carries(&self, transport: TransportKind) -> bool {
         match transport {
             TransportKind::Tcp => self.ports.tcp != 0,

@@ -1,5 +1,5 @@
-//! Tables laid over each other: the file, with the place of every value, then the environment,
-//! then the defaults where neither said anything.
+//! Merges the sources of a configuration: the file, with the position of each value, then the
+//! environment, and the defaults for keys that neither sets.
 
 use toml::de::{DeTable, DeValue};
 use toml::{Spanned, Table, Value};
@@ -17,8 +17,8 @@ pub(super) fn read(text: &str, problems: &mut Problems) -> Table {
     reader.table("", document.get_ref())
 }
 
-/// Place, key and reason. Not the whole line, as the library would have it: it may hold a secret,
-/// and this text goes to the log.
+/// Describes a syntax error by position, key and reason. The library's message would quote the
+/// whole line, which may hold a secret, and this text goes to the log.
 fn describe(text: &str, error: &toml::de::Error) -> Problem {
     let start = error.span().map_or(0, |span| span.start);
     let line = line_of(text, start);
@@ -149,7 +149,7 @@ pub(super) fn get<'a>(table: &'a Table, path: &str) -> Option<&'a Value> {
     }
 }
 
-/// Takes the value at a path that has no index out.
+/// Removes and returns the value at a path that has no index.
 pub(super) fn remove(table: &mut Table, path: &str) -> Option<Value> {
     match path.split_once('.') {
         Some((name, rest)) => remove(table.get_mut(name)?.as_table_mut()?, rest),
@@ -177,7 +177,7 @@ pub(super) fn defaults() -> Table {
     table
 }
 
-/// Fills `table` with what `below` has and it has not.
+/// Adds the keys of `below` that `table` lacks.
 pub(super) fn fill(table: &mut Table, below: Table) {
     for (name, value) in below {
         match (table.get_mut(&name), value) {

@@ -1,4 +1,4 @@
-//! What can be wrong with a configuration, and where it was said.
+//! What can be wrong with a configuration, and where the value was set.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ impl fmt::Display for Place {
 /// One broken rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Where the value was said.
+    /// Where the value was set.
     pub place: Place,
     /// Dotted path of the key; empty for a text that is no TOML.
     pub key: String,
@@ -56,11 +56,11 @@ impl fmt::Display for Problem {
 /// The problems of one configuration in the order they were found.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
-    /// So far.
+    /// The problems found so far.
     pub(super) found: Vec<Problem>,
-    /// Unknown settings that were probably meant as security keys, and that refuse no boot.
+    /// Unknown settings that were probably meant as security keys, and that do not prevent a boot.
     pub(super) near_misses: Vec<Problem>,
-    /// Where each value of the file and the environment was said, by its path with indices.
+    /// Where each value of the file and the environment was set, by its path with indices.
     pub(super) places: BTreeMap<String, Place>,
     /// The values of known keys as text, without those that may be secrets.
     pub(super) values: BTreeMap<String, String>,
@@ -109,7 +109,7 @@ impl Problems {
         self.check(is_valid, key, "must be an http:// or https:// URL");
     }
 
-    /// The place of a key or, where it was not said, of the nearest table around it.
+    /// The place of a key or, where it was not set, of the nearest table around it.
     fn place(&self, key: &str) -> Place {
         let mut path = key;
         loop {

@@ -18,7 +18,8 @@ impl Identity {
     }
 }
 
-/// QUIC is on where a file says nothing, so a roster without its ports is no reason to refuse.
+/// Returns warnings about missing QUIC ports. QUIC is on by default, so a roster without them is
+/// not refused.
 pub(super) fn missing_ports(config: &Config) -> Vec<String> {
     let is_wanted = config.cluster.enabled && config.quic.enabled;
     let nodes = config.cluster.nodes.iter().enumerate();

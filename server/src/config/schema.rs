@@ -43,9 +43,9 @@ impl Kind {
 /// What a key does in this server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// What its text says.
+    /// The key has the effect that its description gives.
     Honoured,
-    /// Checked, and then nothing: it tunes a part that only the original server has.
+    /// The key is validated and has no effect: it tunes a part that only the original server has.
     Internal,
 }
 
@@ -544,7 +544,7 @@ pub(super) const CLOSED: [&str; 10] = [
     "cluster.nodes[].advertised_addresses[]",
 ];
 
-/// Keys that moved or went, and what a file should say instead (chapter 09 section 1.1).
+/// Keys that were moved or removed, and what a file should say instead (chapter 09 section 1.1).
 pub(super) const REMOVED: [(&str, &str); 13] = [
     (
         "system",

@@ -1,7 +1,7 @@
 //! The sections and keys of the configuration file as the server reads them (chapter 09 section 5).
 //!
-//! No default stands here: [`super::schema`] has one for every key, and a file is laid over all of
-//! them before it is read into these structs. What a key means is said at the key there.
+//! These structs have no defaults: [`super::schema`] has the default and the meaning of every key,
+//! and a file is merged with the defaults before it is deserialized.
 
 use serde::Deserialize;
 
@@ -53,7 +53,7 @@ pub struct Config {
     /// All keys with the values in effect, without secrets: what is shown and written down.
     #[serde(skip)]
     pub effective: toml::Table,
-    /// What an operator should know and what refuses no boot.
+    /// Warnings for the operator, which do not prevent a boot.
     #[serde(skip)]
     pub warnings: Vec<String>,
 }
@@ -295,7 +295,7 @@ pub struct WebSocket {
 /// `[quic]`, without its timers and its certificate.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Quic {
-    /// Wanted.
+    /// Whether it is turned on.
     pub enabled: bool,
     /// `IP:PORT`.
     pub address: String,
@@ -314,7 +314,7 @@ pub struct Quic {
 /// `[http]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Http {
-    /// Wanted.
+    /// Whether it is turned on.
     pub enabled: bool,
     /// `IP:PORT`.
     pub address: String,
@@ -506,7 +506,7 @@ pub struct Encryption {
 /// `[memory_pool]`: checked, without effect.
 #[derive(Debug, Clone, Deserialize)]
 pub struct MemoryPool {
-    /// Wanted.
+    /// Whether it is turned on.
     pub enabled: bool,
     /// Bytes.
     pub size: ConfigSize,

@@ -11,7 +11,7 @@ use super::schema::{self, Key, Kind};
 use super::secrets;
 use super::values::{ConfigDuration, ConfigSize, parse_expiry};
 
-/// What was said of keys this server does not know, where that is allowed.
+/// Warnings about unknown keys, in the tables that allow them.
 pub(super) type Warnings = Vec<String>;
 
 /// Checks `table` and takes out what cannot be read.
@@ -56,7 +56,7 @@ impl Checker<'_> {
         }
         if schema::OLD_TABLES.contains(&shape.as_str()) {
             let gone = value.as_table_mut();
-            // Some keys of these tables went elsewhere, and that must be said.
+            // Some keys of these tables have moved, and the operator must be told where.
             if let Some(table) = gone {
                 self.table(path, table);
             }
@@ -87,7 +87,8 @@ impl Checker<'_> {
         false
     }
 
-    /// Outside the closed tables even a demand is only a warning: files with one have booted.
+    /// Outside the closed tables even a demand is only a warning: earlier releases booted with such
+    /// files.
     fn unknown(&mut self, parent: &str, path: &str, value: &Value) {
         let is_closed = schema::CLOSED.contains(&pattern(parent).as_str());
         let no_such_key = |key| format!("there is no such key; did you mean {key}?");
@@ -109,7 +110,7 @@ impl Checker<'_> {
     }
 
     /// Reports a known path in quotes, such as `"tls.enabled" = true` in `[http]`. To TOML that is
-    /// one name with a dot in it. Files with one have booted, so it refuses no boot.
+    /// one name with a dot in it. Earlier releases booted with such files, so it is only a warning.
     fn quoted(&mut self, path: &str) {
         let rule = "quotes make this one name, which is no key; remove the quotes";
         let shape = pattern(path);
@@ -191,7 +192,7 @@ fn is_known(shape: &str) -> bool {
 fn first_near_miss(path: &str, value: &Value) -> Option<(String, &'static str)> {
     match value {
         Value::Table(table) => {
-            // A table's switch says most about what was meant.
+            // A table's boolean keys show best what was meant, so they are searched first.
             let (flags, others): (Vec<_>, Vec<_>) = table.iter().partition(|(_, it)| it.is_bool());
             let mut entries = flags.into_iter().chain(others);
             entries.find_map(|(name, value)| first_near_miss(&join(path, name), value))

@@ -293,7 +293,7 @@ fn two_nodes_tell_no_client_the_same_place() {
     let accepted = [
         told("", ""),
         told(&selector("10.0.0.0/8"), &selector("11.0.0.0/8")),
-        // The clients of the one are told something else by the other.
+        // The other node advertises a different address to these clients.
         told(&format!("{default}\n{own}"), &selector("10.0.0.0/8")),
     ];
     for text in accepted {

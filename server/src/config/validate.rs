@@ -46,7 +46,7 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
     }
 }
 
-/// What an operator should know of keys that were said and do nothing.
+/// Returns warnings about keys that are set and have no effect.
 pub(super) fn without_effect(effective: &Table) -> Vec<String> {
     let defaults = layers::defaults();
     let mut warnings = Vec::new();

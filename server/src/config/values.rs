@@ -1,7 +1,7 @@
 //! Value syntaxes of the configuration file: durations, sizes and secrets (chapter 09 section 4).
 //!
 //! Both durations and sizes are TOML strings. A bare number is refused on purpose, as the original
-//! server does: `heartbeat_timeout = 5` would be read as five of what?
+//! server does: `heartbeat_timeout = 5` has no unit.
 
 use std::fmt;
 use std::time::Duration;
@@ -182,7 +182,7 @@ impl<'de> Deserialize<'de> for ConfigSize {
 pub(crate) enum Expiry {
     /// Never.
     Never,
-    /// As the server would have it.
+    /// The server's default expiry.
     ServerDefault,
     /// After so long.
     After(Duration),
@@ -211,7 +211,7 @@ pub struct Secret(pub String);
 
 impl<'de> Deserialize<'de> for Secret {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // An error of the usual kind would quote what it found.
+        // Serde's usual error would quote what it found.
         match toml::Value::deserialize(deserializer) {
             Ok(toml::Value::String(text)) => Ok(Self(text)),
             _ => Err(de::Error::custom("a secret must be a string")),

@@ -51,14 +51,14 @@ impl fmt::Debug for Variables {
 }
 
 impl Variables {
-    /// Those of this process, and below them those of the `.env` file.
+    /// Returns the variables of this process, with those of the `.env` file as a fallback.
     ///
     /// # Errors
     /// [`ConfigError::DotEnv`] when that file exists and cannot be read, and [`ConfigError::Rule`]
     /// when the line of a secret has become part of another variable.
     pub fn of_process() -> Result<Self, ConfigError> {
         let own = std::env::vars_os().filter_map(|(name, value)| {
-            // A name or value that is no text can be none of ours.
+            // A name or value that is not UTF-8 cannot be one of this server's variables.
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         let variables = Self::of(own).with_env_file()?;
@@ -84,7 +84,8 @@ impl Variables {
         Ok(())
     }
 
-    /// These, and below them those of the `.env` file that they name, or that lies here or above.
+    /// Adds the variables of the `.env` file as a fallback. That is the file which these variables
+    /// name, or else the one in the working directory or a parent of it.
     pub(super) fn with_env_file(self) -> Result<Self, ConfigError> {
         let mut variables = self;
         let wanted = variables.get(ENV_PATH).unwrap_or(".env").to_owned();
@@ -112,7 +113,7 @@ impl Variables {
         Ok(variables)
     }
 
-    /// The given ones.
+    /// Creates the variables from pairs of name and value.
     pub fn of(pairs: impl IntoIterator<Item = (String, String)>) -> Self {
         let named = pairs
             .into_iter()
@@ -146,7 +147,7 @@ impl Variables {
         self.named.contains_key(name) && !self.defaulted.contains(name)
     }
 
-    /// The names of all.
+    /// The names of all variables.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.named.keys().map(String::as_str)
     }

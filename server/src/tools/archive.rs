@@ -10,9 +10,12 @@
 //!   messages/S-T-P/….batches     runs of batches, as the nodes store them
 //! ```
 //!
+//! A *run* is one execution of the backup. It commits a *generation*: a manifest and the files that
+//! it names. A *feed* is `backup --every`, which runs repeatedly.
+//!
 //! Files are named after their content and never change, so generations share them. A run adds
-//! files, replaces the manifest in one step, and only then removes what no kept manifest names. So
-//! every generation is whole wherever a run is interrupted.
+//! files, replaces the manifest atomically, and only then removes the files that no kept manifest
+//! names. So every generation stays complete, wherever a run is interrupted.
 
 pub(super) mod chunk;
 mod confirmation;
@@ -74,7 +77,8 @@ pub(super) enum ArchiveError {
 }
 
 impl ArchiveError {
-    /// Whether the place is the right one, and a generation is damaged or incomplete.
+    /// Whether a generation is damaged or incomplete, as opposed to a wrong or unreachable
+    /// location.
     pub(super) fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged(..) | Self::Incomplete(_))
     }
@@ -95,7 +99,7 @@ pub(super) struct Manifest {
     /// The fingerprint of the key that the messages are encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_fingerprint: Option<String>,
-    /// Once the key has changed; see [`Manifest::keys`].
+    /// The cluster's encryption keys, if the key has ever changed; see [`Manifest::keys`].
     #[serde(default, skip_serializing_if = "UsedKeys::is_unchanged")]
     pub(super) used_keys: UsedKeys,
     /// The ids that `biplane restore` gave to the nodes, if it made this cluster.
@@ -107,10 +111,11 @@ pub(super) struct Manifest {
     /// The freeze of the cluster that spanned the whole run, if one did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) freeze: Option<String>,
-    /// It gives way to the next generation, and so pushes out none of those that are kept.
+    /// Whether the next generation replaces this one. An interim generation does not count towards
+    /// `keep`, so the frequent runs of a feed do not push out the older generations.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_interim: bool,
-    /// The generations before it that stay readable by name, beyond those that it keeps.
+    /// Recent generations that are no longer kept, but that readers can still open by name.
     #[serde(default, skip_serializing_if = "Superseded::is_empty")]
     pub(super) superseded: Superseded,
     /// BLAKE3 of the snapshot.
@@ -119,7 +124,7 @@ pub(super) struct Manifest {
     pub(super) partitions: BTreeMap<u64, Part>,
 }
 
-/// One partition.
+/// What a generation has of one partition.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Part {
     /// Offset of the oldest message. The first chunk may begin with older ones.
@@ -165,7 +170,8 @@ impl Manifest {
         self.partitions.values().map(Part::messages).sum()
     }
 
-    /// Whether it has all that the cluster ever acknowledged, unless its freeze is undone.
+    /// Whether the cluster was frozen throughout the run. The generation then has every
+    /// acknowledged write, unless the freeze is undone later.
     pub(super) fn is_final(&self) -> bool {
         self.freeze.is_some()
     }
@@ -174,7 +180,7 @@ impl Manifest {
         Generation::new(self.number, self.began_at)
     }
 
-    /// The content of its file.
+    /// Returns the content of the manifest's file.
     pub(super) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("its keys are numbers") + "\n";
         let format = match self.key_fingerprint {
@@ -195,11 +201,11 @@ pub(super) struct Archive {
     latest: Option<Vec<u8>>,
     /// The store's tag for that content.
     latest_tag: Option<String>,
-    /// `None` unless that content can be read.
+    /// The name of the latest generation; `None` if its manifest cannot be read.
     latest_name: Option<Generation>,
     /// The latest manifest without its partitions.
     head: Option<Manifest>,
-    /// The newest first.
+    /// The kept generations before the latest, the newest first.
     earlier: Vec<Generation>,
 }
 
@@ -263,7 +269,8 @@ impl Archive {
             ..latest
         });
         archive.latest_name = archive.head.as_ref().map(Manifest::generation);
-        // A run that was interrupted in its commit has left the latest in both places.
+        // A run that was interrupted in its commit has left the latest generation among the earlier
+        // ones too.
         (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());
         Ok(archive)
     }
@@ -281,7 +288,7 @@ impl Archive {
         self.head.as_ref().is_some_and(|head| head.is_interim)
     }
 
-    /// What [`Self::read`] takes, the newest first.
+    /// Returns the argument of [`Self::read`] for each generation, the newest first.
     pub(super) fn generations(&self) -> impl Iterator<Item = Option<&Generation>> {
         [None].into_iter().chain(self.earlier.iter().map(Some))
     }
@@ -365,8 +372,8 @@ impl Archive {
         Ok(self.latest.is_some() || !self.earlier.is_empty() || !self.snapshots()?.is_empty())
     }
 
-    /// A missing file is damage only if its generation is still there: a reader may keep no
-    /// writer out.
+    /// Checks that a generation still exists. A reader may hold no lock, so a missing file is
+    /// damage only if no run has removed its generation meanwhile.
     pub(super) fn check_kept(&self, name: &Generation) -> Result<(), ArchiveError> {
         if Some(name) == self.latest_name.as_ref() && self.store.read(MANIFEST)? == self.latest {
             return Ok(());

@@ -4,7 +4,8 @@
 //! end, and copies up to there. So no consumer offset is newer than any partition's messages: after
 //! a restore an application may repeat work, and skips none.
 //!
-//! A run that one freeze spans is final: nothing was acknowledged after it began.
+//! A run is *final* if the cluster was under one freeze from its start to its end: nothing was
+//! acknowledged after it began.
 
 mod changes;
 mod checks;
@@ -45,7 +46,8 @@ use crate::driver::net::tls::TlsError;
 /// Name of the subcommand.
 pub const NAME: &str = "backup";
 
-/// To remove files, a run reads the manifests of all generations.
+/// The largest `--keep`. It is bounded because a run reads every kept manifest before it removes
+/// files.
 const KEEP_MAX: i64 = 1000;
 
 #[derive(Args)]

@@ -7,9 +7,9 @@
 //!                                                                    └─ Session: messages
 //! ```
 //!
-//! One address that answers is enough. That node names the others, and carries requests to those
-//! that the command cannot reach itself. It also tells the cluster's identity, which every
-//! other connection must have.
+//! One address that answers is enough. That node names the others, and relays requests to those
+//! that the command cannot reach itself. It also tells the cluster's identity, which every other
+//! connection must have.
 
 mod access;
 mod address;
@@ -63,16 +63,16 @@ pub(super) struct Cluster {
     web: HttpClient,
     logins: Logins,
     known: Mutex<Known>,
-    /// A link has gone to a TCP port because a proxy passes no upgrade.
+    /// Whether a link has bypassed a proxy that does not pass HTTP upgrades, by using a TCP port.
     has_passed_proxy: AtomicBool,
 }
 
 struct Known {
     /// The address that is asked first.
     entry: SocketAddr,
-    /// Without nodes until one has answered.
+    /// The cluster's nodes; empty until one has answered.
     list: Arc<NodeList>,
-    /// By replica id.
+    /// How each node is reached, by replica id.
     paths: HashMap<u8, NodePath>,
     /// The refusal of the certificate at a node's address, for when no other way leads to it.
     untrusted: HashMap<u8, Error>,
@@ -90,7 +90,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The same cluster, as the user with this password.
+    /// Connects to the same cluster as the user with this password.
     pub(super) fn connect_as(&self, username: &str, password: &str) -> Outcome<Self> {
         let mut settings = self.settings.clone();
         settings.credential = Credential::Password {
@@ -168,7 +168,7 @@ impl Cluster {
         Arc::clone(&self.known.lock().list)
     }
 
-    /// For a command about the node at `--address`, which must not be left to chance.
+    /// For a command about the node at `--address`, which must be unambiguous.
     pub(super) fn only_address(&self) -> Outcome<SocketAddr> {
         let only = (self.settings.addresses.len() == 1).then(|| block_on(self.sole_node()));
         (only.flatten())
@@ -186,8 +186,8 @@ impl Cluster {
         Ok(parsed(&self.web.send(address, request).await?))
     }
 
-    /// A change, at whichever node takes it. Only a PUT is repeated after a lost answer; other
-    /// changes need [`Self::settle`].
+    /// Sends a change to any node that accepts it. Only a PUT is repeated after a lost answer;
+    /// other changes need [`Self::settle`].
     pub(super) fn ask(&self, method: &'static str, target: &str, body: &Value) -> Outcome<Value> {
         let body = match body {
             Value::Null => Vec::new(),
@@ -265,7 +265,7 @@ impl Cluster {
         })
     }
 
-    /// Repeats `attempt` while its trouble may pass. A wrong address fails at once.
+    /// Repeats `attempt` after transient errors, until `timeout`. A wrong address fails at once.
     pub(super) fn with_retries<T>(
         &self,
         timeout: Duration,
@@ -321,7 +321,7 @@ pub(super) fn segment(name: &str) -> impl std::fmt::Display {
     utf8_percent_encode(name, NON_ALPHANUMERIC)
 }
 
-/// Null for an answer without JSON.
+/// Parses a body as JSON; null if it is not JSON.
 fn parsed(body: &[u8]) -> Value {
     serde_json::from_slice(body).unwrap_or_default()
 }
@@ -332,7 +332,7 @@ pub(super) fn random<const N: usize>() -> Outcome<[u8; N]> {
     Ok(bytes)
 }
 
-/// Twice `N` hexadecimal digits of chance.
+/// Returns `N` random bytes in hexadecimal.
 pub(super) fn random_text<const N: usize>() -> Outcome<String> {
     Ok(random::<N>()?.map(|byte| format!("{byte:02x}")).concat())
 }

@@ -18,15 +18,17 @@ const GRACE: Duration = Duration::from_secs(5);
 
 static INSTANT: OnceLock<Option<Instant>> = OnceLock::new();
 static HAS_PASSED: AtomicBool = AtomicBool::new(false);
-/// What is said if the grace passes too; `None` for a command that gets none.
+/// The message that is printed if the grace period ends too; `None` for a command without a grace
+/// period.
 static TIMEOUT_MESSAGE: Mutex<Option<String>> = Mutex::new(None);
 
-/// For a command that ends by itself once the deadline [`has_passed`].
+/// Requests a grace period, for a command that ends by itself once the deadline [`has_passed`].
 pub(super) fn ask_for_grace(timeout_message: String) {
     *TIMEOUT_MESSAGE.lock() = Some(timeout_message);
 }
 
-/// Returns when the command has failed to end by itself, and its last words are said.
+/// Waits for the grace period, if the command has asked for one, and then prints its timeout
+/// message.
 pub(super) fn wait_out_grace() {
     if TIMEOUT_MESSAGE.lock().is_some() {
         std::thread::sleep(GRACE);

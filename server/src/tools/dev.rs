@@ -139,7 +139,7 @@ fn follow(
                 continue;
             };
             node.ended = true;
-            // Its last words may still be on the way through the reader thread.
+            // The node's last output may still be on the way through the reader thread.
             while let Ok(event) = events.recv_timeout(POLL_INTERVAL) {
                 match event {
                     Event::Report(report) => print(board.report(report)),
@@ -184,7 +184,8 @@ fn start(layout: &Layout, id: u8, events: &Sender<Event>) -> std::io::Result<Chi
         .append(true)
         .open(layout.log_file(id))?;
     let mut command = Command::new(std::env::current_exe()?);
-    // The layout is this program's: what a shell says of other servers does not reach the nodes.
+    // `dev` alone configures the nodes, so the shell's variables for other servers are not passed
+    // on.
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_configuration(name)) {
         command.env_remove(name);
     }

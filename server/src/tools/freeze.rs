@@ -1,7 +1,8 @@
 //! `biplane freeze`: makes the cluster refuse all applications, or serve them again.
 //!
-//! The nodes carry an order out by themselves. The command repeats it until the metadata primary
-//! says that it is done, so it outlasts a primary that fails before it has told anyone.
+//! The nodes carry out a freeze or its undo by themselves. The command repeats the request until
+//! the metadata primary says that it is done, so it outlasts a primary that fails before it has
+//! told the other nodes.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -20,7 +21,7 @@ pub const NAME: &str = "freeze";
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How long the command waits before it says for what.
+/// How long the command waits before it prints what it is waiting for.
 const SILENCE: Duration = Duration::from_secs(2);
 
 const UNDO_WARNING: &str = "warning: if a successor of this cluster is serving, the two now go \
@@ -88,7 +89,7 @@ fn result(cluster: &Cluster, report: &FreezeReport) -> Value {
     json!({ "cluster": list.cluster, "identity": list.identity, "freeze": report })
 }
 
-/// Repeats the order until it is carried out. Only `--timeout` ends the wait.
+/// Repeats the request until it is carried out. Only `--timeout` ends the wait.
 fn repeat_until_done(
     cluster: &Cluster,
     method: &'static str,

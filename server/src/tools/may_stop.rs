@@ -149,12 +149,12 @@ impl Notes {
     }
 }
 
-/// What the node's next start would make of its encryption keys.
+/// What the node's next start would decide about its encryption keys.
 enum KeyCheck {
     Accepted,
-    /// With the reason.
+    /// The keys could not be checked, for this reason.
     Unchecked(String),
-    /// With the start's error.
+    /// The start would fail with this error.
     Refused(String),
 }
 
@@ -203,7 +203,7 @@ impl LinkCheck {
     }
 }
 
-/// How one configuration reaches the nodes.
+/// The roster and the HTTP settings with which one configuration reaches the nodes.
 struct Dialer {
     nodes: Vec<RosterNode>,
     trusted: Option<PathBuf>,
@@ -282,8 +282,8 @@ async fn check(
                     notes.set_problems(links.changes);
                     return Ok(StopDecision::LinkSecurityChanges);
                 }
-                // This check has its own limits. Under `--timeout`, a silent peer that the
-                // majority does not need would turn a yes into a no.
+                // This check has its own limits. Under `--timeout`, a silent peer that the majority
+                // does not need would make the command refuse a safe stop.
                 let mut obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
                 let (unchecked, problems): (Vec<_>, Vec<_>) = (Findings::of(&config).problems)
                     .into_iter()
@@ -375,7 +375,8 @@ fn is_out_of_reach(problem: &TlsError, sees_data_folder: bool) -> bool {
     }
 }
 
-/// The first way has the roster. The error has a line for each node that is not ready.
+/// Checks that a majority is ready without node `own`, by the roster of the first dialer. The error
+/// has a line for each node that is not ready.
 async fn majority_without(own: u8, dialers: &[(&[RosterNode], Peers)]) -> Result<(), Vec<String>> {
     let (roster, _) = dialers[0];
     let others = roster.iter().filter(|node| node.replica_id != own);
@@ -402,7 +403,7 @@ async fn is_serving(replica: u8, dialers: &[(&[RosterNode], Peers)]) -> bool {
     }
 }
 
-/// Whether a node passes the health check at `route`, in any way that it answers.
+/// Whether a node passes the health check at `route`, through any dialer that reaches it.
 async fn ask(
     node: &RosterNode,
     route: &'static str,

@@ -34,7 +34,7 @@ impl Progress {
         progress
     }
 
-    /// The same, but work that is soon done shows nothing.
+    /// Like [`Self::start`], but shows nothing for work that ends soon.
     pub(super) fn start_quietly(verb: &'static str, total: u64, unit: fn(u64) -> String) -> Self {
         Self {
             verb,

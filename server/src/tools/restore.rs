@@ -1,9 +1,12 @@
 //! `biplane restore`: builds the data folder of one node from a backup, a standby, or the copy of
 //! a stopped node.
 //!
-//! A restore is a `round` and then a `finish`, and a standby is a folder on which rounds
-//! have run before. The result depends only on the source and on the node's identity. So nodes that
-//! are restored from one source start like a cluster that was stopped with nothing in flight.
+//! A *round* copies the messages that the folder lacks. The *finish* then writes the metadata, so
+//! that a node can start. A plain restore is one round and the finish. A *standby* is a folder on
+//! which a *follower*, `restore --follow`, runs a round for each new generation.
+//!
+//! The result depends only on the source and on the node's identity. So nodes that are restored
+//! from one source start like a cluster that was stopped with nothing in flight.
 
 mod complete_generation;
 mod expiry;
@@ -102,7 +105,7 @@ enum RestoreError {
     Store(#[from] StoreError),
     #[error("{0}. Nothing was restored")]
     Unread(String),
-    /// A run has removed the generation while it was read.
+    /// A backup run has removed the generation while it was read.
     #[error("{0}. Nothing was restored")]
     Removed(String),
     #[error("the data folder {} must be a local one", .0.display())]
@@ -240,7 +243,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     }
 }
 
-/// Copies what the folder lacks from the place that the command names, and finishes the folder.
+/// Copies what the folder lacks from the location that the command names, and finishes the folder.
 fn from_source(node: &Node, location: &Location, args: &RestoreArgs) -> Result<(), RestoreError> {
     let mut retry_limit = RetryLimit::default();
     loop {
@@ -281,7 +284,8 @@ fn attempt(
         (false, Some(_)) => Budget::beside_node,
         (false, None) => Budget::unlimited,
     };
-    // A standby's backup is still being fed, and its finish reads little.
+    // No lock for a standby: `backup --every` is still writing to the backup, and the finish reads
+    // little.
     let access = if record.is_followed {
         Access::List
     } else {
@@ -304,7 +308,7 @@ fn attempt(
     }
 }
 
-/// Refuses what can be refused before a follower is disturbed, or a folder made.
+/// Checks the request before a follower is stopped or a folder is created.
 fn check_order(
     node: &Node,
     mut record: Record,
@@ -350,7 +354,7 @@ fn check_generation(
     }
 }
 
-/// The last round and the finish.
+/// Runs the last round and the finish.
 fn complete(
     mut standby: Standby,
     node: &Node,

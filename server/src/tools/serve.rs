@@ -75,7 +75,7 @@ pub fn run(args: &ServeArgs) -> ExitCode {
             if advice == advice::OLD_COPY {
                 start_again();
             }
-            // For the files; the screen gets one plain line at its end (chapter 09).
+            // This goes to the log files. The terminal gets one plain line at the end (chapter 09).
             error!(advice, "the node exits: {error}");
             eprintln!("biplane: {error}. What to do: {advice}");
             if args.supervised {
@@ -209,7 +209,8 @@ fn start_again() {
     warn!(%error, "the node cannot start itself again");
 }
 
-/// A node that has lost a thread or a task would go on with a part of it stopped.
+/// A node that has lost a thread or a task would keep running with a part missing, so a panic ends
+/// the process.
 fn exit_at_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -72,7 +72,7 @@ impl SourceError {
         matches!(self, Self::Archive(ArchiveError::Removed(..)))
     }
 
-    /// Whether the directory is the right one, and is damaged or incomplete.
+    /// Whether the source is damaged or incomplete, as opposed to a wrong or unreachable location.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             Self::Archive(error) => error.is_damage(),
@@ -98,7 +98,7 @@ pub(super) enum Severity {
     Incomplete,
     /// Nothing is damaged, but the node would not open the partition's folder.
     Misplaced,
-    /// A bucket has not given a file, for a reason that is no damage.
+    /// A file could not be read from a bucket, for a reason other than damage.
     Unread,
     /// A run has removed the generation and these messages while they were read.
     Removed,
@@ -182,8 +182,8 @@ pub(super) trait Partitions {
     fn plan(&self, _reads: &mut dyn Iterator<Item = (GroupId, Range<u64>)>) {}
 
     /// Gives `sink` the batches that begin at these `offsets`, in order. They are all of them and
-    /// intact only if this returns `Ok` and `sink` did not break. Damage that can be left out is,
-    /// if `accept` agrees.
+    /// intact only if this returns `Ok` and `sink` did not break. Damaged messages are skipped
+    /// where that is possible and `accept` agrees.
     fn read(
         &self,
         spec: &GroupSpec,
@@ -209,7 +209,7 @@ pub(super) struct Source<'a> {
     /// Such as "backup of cluster …".
     pub(super) title: String,
     pub(super) origin: Origin<'a>,
-    /// As far as it can be read.
+    /// The metadata, as far as it can be read.
     pub(super) metadata: Snapshot,
     /// What is wrong outside the partitions.
     pub(super) findings: Vec<Finding>,
@@ -217,7 +217,8 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Opens `location` for the time of `work`; of a backup the chosen generation, or the latest.
+    /// Opens `location` and calls `work` with it. Of a backup it opens the chosen generation, or
+    /// the latest.
     pub(super) fn with<T>(
         location: &Location,
         choice: &Choice,
@@ -244,8 +245,8 @@ impl Source<'_> {
         backup::with(archive, generation, &Checked::default(), work)
     }
 
-    /// The same for all generations in turn unless one is chosen, until `work` breaks. Their checks
-    /// leave out the chunks that are `checked`.
+    /// Calls `work` with each generation, or only with the chosen one, until it breaks. Checks skip
+    /// the chunks in `checked`.
     pub(super) fn with_each(
         location: &Location,
         choice: &Choice,
@@ -276,7 +277,8 @@ impl Source<'_> {
         node::with(path, work)
     }
 
-    /// The file by which a restored node refuses another key than the source's, or none.
+    /// Returns the content of the file with which a restored node refuses to start without the
+    /// source's encryption key.
     pub(super) fn key_fingerprint(&self) -> Result<Option<Vec<u8>>, FileError> {
         match &self.origin {
             Origin::Backup { manifest, .. } => Ok(

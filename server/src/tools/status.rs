@@ -26,8 +26,8 @@ const WATCH_PERIOD: Duration = Duration::from_secs(2);
 const HEALTHY: u8 = 0;
 /// The cluster could not be asked, or only some nodes, and those are well.
 const FAILED: u8 = 1;
-/// It serves, with less than it has: a node or a link is down, a node is not ready, or
-/// nodes differ in their number or key.
+/// The cluster serves, but is degraded: a node or a link is down, a node is not ready, or nodes
+/// differ in their number or key.
 const DEGRADED: u8 = 2;
 /// The metadata group has no primary: writes to it wait.
 const LEADERLESS: u8 = 3;
@@ -60,7 +60,7 @@ pub enum StatusError {
         /// What it says.
         reason: String,
     },
-    /// The certificate to believe cannot be used.
+    /// The certificate to trust cannot be used.
     #[error(transparent)]
     Tls(#[from] crate::driver::net::tls::TlsError),
 }
@@ -181,7 +181,7 @@ impl ClusterStatus {
             && self.is_in_one_view()
     }
 
-    /// Otherwise a primary may be among those that were not.
+    /// Whether every node was asked. If not, the primary may be among the others.
     fn has_asked_all(&self) -> bool {
         self.complete && !self.nodes.iter().any(NodeStatus::is_unasked)
     }

@@ -90,7 +90,7 @@ fn drain(args: DrainArgs) -> Result<(), SteerError> {
         return Err(SteerError::Alone);
     }
     cluster.repeat(|| match ask(Request::change("PUT", "/drain", &[])) {
-        // The node has just answered, so it may have the order.
+        // The node has just answered, so it may have received the request.
         Err(connect::Error::NoAnswer(_)) => Err(connect::Error::Uncertain(address)),
         answer => answer,
     })?;
@@ -155,7 +155,7 @@ fn wait(
     let (mut fewest, mut since) = (u64::MAX, Instant::now());
     loop {
         let report = match ask() {
-            // The metadata group is just moving.
+            // The metadata group is changing its primary.
             Err(error) if error.has_status(503) && since.elapsed() < PROGRESS_TIMEOUT => None,
             report => Some(report?),
         };

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::files::FileError;
 
-/// An empty file that is written first, and marks the place as that of a backup.
+/// An empty file that is written first, and marks the location as that of a backup.
 const MARKER: &str = "backup.lock";
 /// The file that is written last.
 pub(super) const MANIFEST: &str = "backup.manifest";
@@ -32,7 +32,7 @@ pub(super) enum StoreError {
     /// A bucket has reached its quota, or its server has no space.
     #[error("{0}: {1}")]
     Full(String, String),
-    /// A request has failed for the whole timeout, in ways that may pass.
+    /// A request has failed for the whole timeout, with transient errors.
     #[error("{0}: {1}")]
     Unavailable(String, String),
     #[error("{0} is in use by another `biplane backup`, `restore` or `verify`")]
@@ -84,7 +84,7 @@ pub(super) enum Access {
     List,
     /// Keeps writers out of a folder. A bucket may be read-only, so it does not track readers.
     Read,
-    /// Keeps other writers out, and makes the place that of a backup if it is empty.
+    /// Keeps other writers out, and marks the location as a backup if it is empty.
     Write,
 }
 
@@ -101,14 +101,14 @@ pub(super) enum Fetched {
         tag: Option<String>,
     },
     Unchanged,
-    /// A gateway may say that of a file that exists.
+    /// The store reports no such file. A gateway may report that wrongly.
     NotFound,
 }
 
 /// Whole files by name. Names are relative to the backup, with `/` between their parts.
 pub(super) trait Store: Send + Sync {
-    /// The same place over the same connections. It has this access until it is dropped, and waits
-    /// for the timeout while another command is in the way.
+    /// Opens the same location over the same connections. The result has this access until it is
+    /// dropped, and waits for the timeout while another command is in the way.
     fn open(&self, access: Access) -> Result<Arc<dyn Store>, StoreError>;
 
     /// `None` when there is no such file.
@@ -123,7 +123,7 @@ pub(super) trait Store: Send + Sync {
     /// Creates or replaces a file, atomically and durably.
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError>;
 
-    /// The same, unless another writer has changed the file since it was read as `old`.
+    /// Like [`Self::write`], unless another writer has changed the file since it was read as `old`.
     fn replace(&self, name: &str, old: Option<&[u8]>, new: &[u8]) -> Result<(), StoreError>;
 
     /// All files below a folder, at any depth.
@@ -133,7 +133,7 @@ pub(super) trait Store: Send + Sync {
     fn remove(&self, names: &[String]) -> Result<(), StoreError>;
 }
 
-/// A place as the command line names it.
+/// The location of a store, as the command line names it.
 #[derive(Debug, Clone)]
 pub(super) enum Location {
     Folder(PathBuf),
@@ -173,7 +173,7 @@ impl Location {
         self.folder().filter(|path| !folder::holds_backup(path))
     }
 
-    /// A file in it, for messages.
+    /// Returns the full name of a file at this location, for messages.
     pub(super) fn show(&self, name: &str) -> String {
         match self {
             Self::Folder(path) => path.join(name).display().to_string(),

@@ -1,4 +1,4 @@
-//! What a command asks the person at the terminal, and how it shows them text that others chose.
+//! Prompts at the terminal, and the safe display of untrusted text.
 
 use std::fmt::{Display, Write as _};
 use std::fs::File;
@@ -17,7 +17,7 @@ fn has_person() -> bool {
     io::stderr().is_terminal()
 }
 
-/// A line from the person; `None` without one.
+/// Reads a line from the terminal; `None` without one.
 pub(super) fn ask(prompt: &str) -> Option<String> {
     let terminal = File::open("/dev/tty").ok().filter(|_| has_person())?;
     eprint!("{}", printable(prompt));
@@ -26,7 +26,7 @@ pub(super) fn ask(prompt: &str) -> Option<String> {
     Some(line.trim().to_owned()).filter(|line| !line.is_empty())
 }
 
-/// The same without an echo.
+/// Like [`ask`], without an echo.
 pub(super) fn ask_secret(prompt: &str) -> Option<String> {
     has_person().then(|| rpassword::prompt_password(printable(prompt)).ok())?
 }
@@ -71,7 +71,7 @@ impl Consent {
             return Ok(());
         }
         self.require(cluster, action)?;
-        // A stream must not take along a topic that the question did not count.
+        // Deleting a stream must not delete a topic that the prompt did not count.
         let was_seen = |topic: &Value| {
             items(&seen["topics"]).any(|old| old["created_at"] == topic["created_at"])
         };
@@ -120,7 +120,7 @@ impl Format {
     }
 }
 
-/// JSON on one line, with all that a terminal would act on in escapes. It means the same.
+/// JSON on one line, with escapes for all characters that a terminal would interpret.
 pub(super) fn json(value: &impl Serialize) -> String {
     let text = serde_json::to_string(value).unwrap_or_default();
     if !text.contains(is_unprintable) {

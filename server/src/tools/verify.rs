@@ -23,10 +23,10 @@ pub const NAME: &str = "verify";
 const INTACT: u8 = 0;
 /// The directory could not be checked.
 const FAILED: u8 = 1;
-/// Not 2, with which a wrong command line ends.
+/// The exit code for damage. It is not 2, which means a wrong command line.
 const DAMAGED: u8 = 3;
 
-/// Times that the generations of a backup are listed and checked. No intact file is read twice.
+/// How often the generations of a backup are listed and checked. No intact file is read twice.
 const PASSES_MAX: usize = 2;
 
 /// What a check does at messages that a run has removed meanwhile.
@@ -116,7 +116,7 @@ fn verify_all(args: &VerifyArgs, report: &mut Report) -> Result<u8, SourceError>
     }))
 }
 
-/// `None` unless the place is a standby.
+/// `None` unless the location is a standby.
 fn verify_standby(location: &Location, choice: &Choice, report: &mut Report) -> Option<u8> {
     let held =
         StandbyReader::open(location, choice.generation.as_ref(), Finished::AsNode).transpose()?;

@@ -21,7 +21,7 @@ pub(super) fn complain(error: impl Display) {
     let _ = writeln!(io::stderr(), "biplane: {}", printable(&error.to_string()));
 }
 
-/// The end of a command that works or says why not.
+/// Prints the error, if there is one, and returns the exit code.
 pub(super) fn exit_code(outcome: Result<(), impl Display>) -> ExitCode {
     outcome
         .map_err(complain)

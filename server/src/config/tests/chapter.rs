@@ -202,7 +202,7 @@ fn the_chapter_and_the_program_know_the_same_keys() {
         assert_eq!(found.default, *default, "{key}");
     }
     for key in known {
-        // The chapter names these two in one breath with the certificate of TCP.
+        // The chapter names these two together with the certificate of TCP.
         let paired = key.starts_with("http.tls.");
         let listed = DEFAULTS.iter().any(|(listed, _)| *listed == key);
         let own = OWN_KEYS.contains(&key);

@@ -74,7 +74,7 @@ pub(super) fn roster(cluster: &Cluster, problems: &mut Problems) {
     check_distinct_advertised(cluster, problems);
 }
 
-/// What one node has clients told.
+/// Checks the addresses that one node advertises to clients.
 fn check_advertised(index: usize, node: &RosterNode, problems: &mut Problems) {
     let neither = "is neither an IP address nor a host name";
     if let Some(address) = &node.advertised_address {
@@ -106,7 +106,7 @@ fn check_advertised(index: usize, node: &RosterNode, problems: &mut Problems) {
     }
 }
 
-/// Two nodes that tell the same clients the same place cannot both be found there.
+/// Checks that no two nodes advertise the same address and port to the same clients.
 fn check_distinct_advertised(cluster: &Cluster, problems: &mut Problems) {
     for (index, later) in cluster.nodes.iter().enumerate() {
         for earlier in &cluster.nodes[..index] {
@@ -141,7 +141,7 @@ fn check_distinct_advertised(cluster: &Cluster, problems: &mut Problems) {
 
 type Advertised = (Option<Network>, String);
 
-/// The addresses of a node by the clients that are told them; `None` is everybody else.
+/// Returns a node's advertised addresses by client network; `None` stands for all other clients.
 fn advertised_by_network(node: &RosterNode) -> Vec<Advertised> {
     let default = node.advertised_address.as_ref().unwrap_or(&node.ip);
     let mut addresses = vec![(None, advertised::canonical(default))];
@@ -153,8 +153,8 @@ fn advertised_by_network(node: &RosterNode) -> Vec<Advertised> {
     addresses
 }
 
-/// True when some client may be told both. A default does not reach a network that another entry of
-/// its node covers.
+/// Whether both entries can apply to the same client. A default does not reach a network that
+/// another entry of its node covers.
 fn meet(one: (Option<Network>, &[Advertised]), other: (Option<Network>, &[Advertised])) -> bool {
     let reaches = |network: Network, addresses: &[Advertised]| {
         let covered = |(clients, _): &Advertised| clients.is_some_and(|it| it.covers(network));

@@ -6,12 +6,12 @@ use super::{MIB, Rules};
 use crate::config::sections::Config;
 use crate::config::values::{ConfigSize, Expiry, parse_expiry};
 
-/// Sizes where the file says nothing, in bytes (chapter 09 section 5.11).
+/// The default sizes, in bytes (chapter 09 section 5.11).
 const MESSAGE_SIZE: u64 = 64 * MIB;
 const FRAME_SIZE: u64 = 16 * MIB;
 const BUFFER_SIZE: u64 = 128 << 10;
 
-/// Addresses parse, of transports that are off, too.
+/// Checks that the addresses parse, also those of disabled transports.
 pub(super) fn addresses(config: &Config, rules: &mut Rules<'_>) {
     for (key, text) in [
         ("tcp.address", &config.tcp.address),

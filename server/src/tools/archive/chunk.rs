@@ -1,7 +1,7 @@
 //! A chunk: a file with consecutive batches of one partition.
 //!
-//! Its name says all that a later run needs to reuse it, so the chunks of an interrupted run are
-//! not copied again although no manifest lists them.
+//! The file's name has all that a later run needs to reuse the chunk. So the chunks of an
+//! interrupted run are not copied again, although no manifest lists them.
 
 use std::ops::ControlFlow;
 
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::tools::store::StoreError;
 
 pub(super) const SUFFIX: &str = ".batches";
-/// Bytes after which a chunk takes no further batch. Its name needs all of it, so it is built in
-/// memory. Earlier releases wrote chunks of 64 MiB.
+/// Bytes after which a chunk takes no further batch. The name includes a hash of the content, so a
+/// chunk is built in memory. Earlier releases wrote chunks of 64 MiB.
 pub(in crate::tools) const CHUNK_BYTES_MAX: usize = 8 << 20;
 /// Spare capacity for the batch that fills a chunk, so that most chunks are not moved.
 const LAST_BATCH_BYTES: usize = 2 << 20;
@@ -25,7 +25,7 @@ pub(in crate::tools) enum Flaw {
     Unread(StoreError),
 }
 
-/// What the name of a chunk says.
+/// The description of a chunk, which is encoded in its file name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub(in crate::tools) struct Chunk {
@@ -65,12 +65,12 @@ impl Chunk {
         format!("{}/{}", super::folder_name(group), self.name())
     }
 
-    /// A number that spreads chunks evenly.
+    /// An evenly distributed number that decides which runs check this chunk for damage.
     pub(in crate::tools) fn check_slot(&self) -> u64 {
         u64::from_le_bytes(*self.hash.as_bytes().first_chunk().expect("32 bytes"))
     }
 
-    /// Its bytes in the file of a chunk that it was merged into.
+    /// Finds this chunk's bytes in the file of a larger chunk that it was merged into.
     pub(super) fn within<'a>(&self, mut merged: &'a [u8]) -> Option<&'a [u8]> {
         loop {
             let header = batch::verify_first(merged).ok()?;
@@ -82,8 +82,8 @@ impl Chunk {
         }
     }
 
-    /// Gives `take` the batches that the store has returned for its file, until it breaks. It gets
-    /// none of a file that has changed since it was written.
+    /// Passes each batch of the downloaded file to `take`, until `take` breaks. It passes none if
+    /// the file has changed since it was written.
     pub(in crate::tools) fn read(
         &self,
         content: Result<Option<Vec<u8>>, StoreError>,

@@ -1,7 +1,8 @@
-//! Says until when a generation has lacked nothing, so that an idle cluster needs no new ones.
+//! `pulse.json`: the last time at which the cluster still equalled the latest generation. With it,
+//! `backup --every` needs no new generations to show that the backup of an idle cluster is current.
 //!
-//! It is written without the lease. What it says is true of the cluster, whichever run writes to
-//! the backup meanwhile, and no restore depends on it.
+//! The file is written without the lease. That is safe because it states a fact about the cluster,
+//! which holds even if another run writes to the backup meanwhile, and no restore depends on it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ struct Confirmation {
     /// The number of the generation since which nothing has changed. Later ones have the same
     /// content.
     number: u64,
-    /// In microseconds since the epoch.
+    /// When the cluster was found unchanged, in microseconds since the epoch.
     at: u64,
 }
 
@@ -38,7 +39,7 @@ impl Manifest {
 }
 
 impl Archive {
-    /// The time up to which a generation has all that was acknowledged.
+    /// Returns the time up to which a generation has every acknowledged write.
     pub(in crate::tools) fn current_at(&self, manifest: &Manifest) -> Result<u64, StoreError> {
         let content = match self.store.fetch(FILE, None)? {
             Fetched::Found { content, .. } => content,

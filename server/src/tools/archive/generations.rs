@@ -11,7 +11,7 @@ pub(super) const FOLDER: &str = "generations";
 pub(super) const SUFFIX: &str = ".manifest";
 
 /// The name of what one run copied, such as `20270131T020000Z-7`. The number gives the order,
-/// whatever the clocks said.
+/// because clocks can be wrong.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::tools) struct Generation {
     number: u64,
@@ -40,12 +40,12 @@ impl Generation {
         self.number
     }
 
-    /// Where its manifest is once it is no longer the latest.
+    /// The path of the generation's manifest once it is no longer the latest.
     pub(super) fn file(&self) -> String {
         format!("{FOLDER}/{self}{SUFFIX}")
     }
 
-    /// Those that have such a file, the newest first.
+    /// Lists the generations that have a [`Self::file`], the newest first.
     pub(super) fn list(store: &dyn Store) -> Result<Vec<Self>, StoreError> {
         let entries = store.list(FOLDER)?;
         let parse = |file: &str| {

@@ -1,4 +1,4 @@
-//! Finds a chunk that a run has merged and removed while a reader was at work.
+//! Finds a chunk that a run has merged and removed while a reader was using its generation.
 //!
 //! A merge only joins files, so the reader cuts the same bytes out of the larger chunk.
 
@@ -9,7 +9,8 @@ use super::generations::Generation;
 use super::{Archive, ArchiveError, Manifest};
 use crate::tools::store::MANIFEST;
 
-/// Times that the latest manifest is read for one chunk, since runs merge the larger chunk too.
+/// How often the latest manifest is read for one chunk. Later runs may merge the larger chunk
+/// again.
 const MANIFEST_READS_MAX: usize = 4;
 
 /// What one reader knows of the runs that have followed its generation.
@@ -22,7 +23,7 @@ pub(in crate::tools) struct Merged {
 
 impl Merged {
     /// The content of a chunk of `generation` whose file is missing. `None` if the backup should
-    /// have that file, and [`ArchiveError::Removed`] if it has given the messages up.
+    /// have that file, and [`ArchiveError::Removed`] if the backup no longer keeps these messages.
     pub(in crate::tools) fn find(
         &mut self,
         archive: &Archive,

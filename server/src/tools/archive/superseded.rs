@@ -1,8 +1,9 @@
-//! The last generations of a feed, which stay readable by name for a while after the next run.
+//! Keeps the recent generations of `backup --every` readable by name for a while after they are
+//! replaced, so that a restore which is reading one can finish.
 //!
-//! Their manifests lie in a ring of files, so a run neither lists nor removes any. The latest
-//! manifest says which of them count. An earlier release removes their chunks, and its manifest
-//! names none of them.
+//! Their manifests are stored in a ring of files, so a run need not list or remove any. The latest
+//! manifest says which of them are valid. A run of an earlier release removes their chunks, but
+//! then its manifest names none of them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +18,7 @@ const AGE_MAX_MICROS: u64 = 15 * 60 * 1_000_000;
 const FREE_PERCENT_MIN: u64 = 10;
 const FREE_BYTES_MIN: u64 = 2 << 30;
 
-/// When each was superseded, in microseconds since the epoch, by the number of the generation.
+/// By generation number: when it was superseded, in microseconds since the epoch.
 pub(in crate::tools) type Superseded = BTreeMap<u64, u64>;
 
 pub(super) fn file(number: u64) -> String {
@@ -35,7 +36,8 @@ impl Archive {
             return Superseded::new();
         }
         let mut superseded = self.superseded();
-        // A finish with the name of a final generation must fail once its freeze is undone.
+        // A final generation is left out: a restore that names it must fail once its freeze is
+        // undone.
         if let Some(latest) = &self.head
             && !latest.is_final()
             && (is_feed || latest.is_interim)

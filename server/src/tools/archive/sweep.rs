@@ -14,16 +14,16 @@ use crate::tools::store::{StoreError, TRANSFERS};
 
 /// The suffix of a file that a killed run was writing to a folder.
 const UNFINISHED: &str = ".tmp";
-/// Finding the unused files takes every kept manifest. With more than so many, only some runs look
-/// for them, so that this is the average.
+/// The most manifests that a run reads on average. The search for unused files reads every kept
+/// manifest, so with more generations only some runs search.
 const MANIFESTS_PER_RUN: usize = 16;
-/// A sweep can be abandoned after so many files.
+/// A sweep can be abandoned after each step of this many files.
 const REMOVALS_PER_STEP: usize = 2 * TRANSFERS;
 
 /// When a run looks for the files that no generation names.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::tools) enum Sweep {
-    /// By the number of the run, as [`MANIFESTS_PER_RUN`] says.
+    /// In every nth run; see [`MANIFESTS_PER_RUN`].
     Periodic,
     Now,
     Later,
@@ -57,7 +57,8 @@ impl Archive {
 
         let mut unused = self.removable()?;
         spare(latest, &mut unused);
-        // One that cannot be read may name any file, so all stay until it is too old to be kept.
+        // An unreadable manifest may name any file, so no file is removed while that generation is
+        // kept.
         for generation in &kept {
             if must_end() {
                 return Ok(());
@@ -93,7 +94,7 @@ impl Archive {
         let mut kept = self.earlier.clone();
         match self.read(None) {
             Ok(_) => self.remove_surplus(&mut kept, keep)?,
-            // The next run compares the cluster with these snapshots.
+            // The snapshots stay, because the next run compares the cluster with them.
             Err(error) if error.is_damage() => unused.retain(|name| !name.ends_with(SNAPSHOT)),
             Err(error) => return Err(error),
         }
@@ -109,8 +110,8 @@ impl Archive {
         Ok(self.store.remove(&files)?)
     }
 
-    /// Makes runs leave the unused files of a folder in place, unless its volume is full. That
-    /// takes no right to write.
+    /// Makes runs leave the unused files of a folder in place, unless its volume is full. Pinning
+    /// needs no write permission.
     pub(in crate::tools) fn pin(&self) -> Option<Lock> {
         Lock::shared(self.location.folder()?).ok()?
     }

@@ -1,4 +1,4 @@
-//! Moves several chunks at once, in bounded memory: a store is slow for each and fast for many.
+//! Uploads and downloads chunks in parallel, in bounded memory, to hide the store's latency.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -58,13 +58,13 @@ impl Uploads<'_> {
         ChunkBuilder::new(first, buffer.unwrap_or_default())
     }
 
-    /// Waits until a thread is free to write it.
+    /// Queues a chunk for upload. Blocks until a thread is free to write it.
     pub(in crate::tools) fn add(&self, group: GroupId, chunk: &Chunk, bytes: Vec<u8>) {
         let sent = self.queue.send((chunk.file(group), bytes));
         sent.expect("the receiver outlives the work");
     }
 
-    /// Whether further work is in vain.
+    /// Whether an upload has failed, so that the caller can stop early.
     pub(in crate::tools) fn have_failed(&self) -> bool {
         self.failure.lock().is_some()
     }

@@ -1,4 +1,5 @@
-//! What clients have changed between two runs. A resize is safe only when that is nothing.
+//! What clients have changed between two runs. A cluster can be resized by backup and restore only
+//! if they have changed nothing.
 
 use std::collections::BTreeMap;
 
@@ -33,8 +34,8 @@ impl Change {
     }
 }
 
-/// The kinds of things that differ. What retention has removed is no change: it goes on without
-/// clients.
+/// Returns the kinds of changes between two runs. Removals by retention do not count, because they
+/// happen without clients.
 pub(super) fn between(
     then: Content<'_>,
     now: Content<'_>,

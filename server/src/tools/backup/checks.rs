@@ -1,23 +1,24 @@
-//! Which files of the last generation a run reads, to find damage while the cluster can repair it.
+//! Chooses the files of the last generation that a run reads back, to find damage while the cluster
+//! still has the messages. The runs take turns, so that each reads only a share.
 
 use std::collections::BTreeMap;
 
 use crate::tools::archive::Part;
 use crate::tools::archive::chunk::Chunk;
 
-/// Every file is read once in so many runs. A power of two, so that each shorter cycle includes
-/// the turns of this one, and the promise holds while a backup grows or shrinks.
+/// Every file is read at least once in this many runs. Smaller backups have shorter cycles. All are
+/// powers of two, so the bound also holds while a backup grows or shrinks.
 const CYCLE_MAX: u64 = 32;
-/// A share of no more files and bytes than these is not worth dividing.
+/// A share within this many files and bytes is not divided further.
 const SHARE_FILES: u64 = 16;
 const SHARE_BYTES: u64 = 1 << 20;
-/// With `--every` the cycle takes as long as with a run each night.
+/// With `--every`, a cycle lasts [`CYCLE_MAX`] days, as it does with nightly runs.
 const DAY_MICROS: u64 = 86_400 * 1_000_000;
 
 /// How a run chooses its share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Checks {
-    /// Only lengths, also of files that an interrupted run has left.
+    /// The run checks only the lengths of files, including those that an interrupted run has left.
     Lengths,
     ByNumber,
     /// By the time since the last generation, so that more runs do not read more.
@@ -25,7 +26,8 @@ pub(super) enum Checks {
     All,
 }
 
-/// The files whose turn it is: those whose lot is among `length` places of a cycle.
+/// The files that one run reads: those whose check slot, modulo `cycle`, is among the `length`
+/// slots from `first` on.
 pub(super) struct Share {
     cycle: u64,
     first: u64,
@@ -43,7 +45,7 @@ impl Share {
         ..Self::NONE
     };
 
-    /// For the run with this number.
+    /// Returns the share of the run with this number.
     pub(super) fn by_number(run: u64, parts: &BTreeMap<u64, Part>) -> Self {
         let chunks = parts.values().flat_map(|part| &part.chunks);
         let files = chunks.clone().count() as u64;
@@ -57,7 +59,7 @@ impl Share {
         }
     }
 
-    /// For the microseconds between two runs, but at most a day.
+    /// Returns the share for the time from `then` to `now`, in microseconds, but for at most a day.
     pub(super) fn by_time(then: u64, now: u64) -> Self {
         let cycle = CYCLE_MAX * DAY_MICROS;
         Self {

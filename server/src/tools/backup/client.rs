@@ -1,4 +1,6 @@
 //! Requests of `biplane backup` to the nodes of a cluster.
+//!
+//! A *survey* asks a node for the view and the committed range of its replicas.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -75,12 +77,12 @@ impl From<Error> for Failure {
 pub(super) struct Client {
     connection: Cluster,
     list: Arc<NodeList>,
-    /// By node.
+    /// By node: until when surveys leave it out.
     silent_until: Mutex<Vec<Option<Instant>>>,
-    /// By node, in the last survey.
+    /// By node: whether it answered the last survey.
     have_answered: Mutex<Vec<bool>>,
     cluster: String,
-    /// Those of the node that answered first.
+    /// The encryption keys of the node that answered first.
     first_keys: UsedKeys,
     keys: Mutex<UsedKeys>,
     restores: Mutex<BTreeSet<String>>,
@@ -140,12 +142,12 @@ impl Client {
         self.restores.lock().clone()
     }
 
-    /// That of the nodes that have answered a survey.
+    /// The cluster history of the nodes that have answered a survey.
     pub(super) fn history(&self) -> History {
         *self.history.lock()
     }
 
-    /// For the next run, at which other nodes may have taken the addresses.
+    /// Prepares for the next run, by which time other nodes may have taken the addresses.
     pub(super) fn forget_history(&self) {
         *self.history.lock() = History::default();
         self.restores.lock().clear();
@@ -157,8 +159,8 @@ impl Client {
         self.first_roots.lock().contains(&xxh3(hash.as_bytes()))
     }
 
-    /// Asks all nodes at once. Applications wait under a freeze, so a node that is not needed is
-    /// then not waited for.
+    /// Asks all nodes at once. During a freeze applications wait for the backup, so it then waits
+    /// only for the nodes that it needs.
     pub(super) fn survey(&self, query: &SurveyQuery) -> Vec<Result<Survey, Failure>> {
         let count = query.partitions.len();
         let surveys = self.survey_until(query, |surveys| are_enough(surveys, count));
@@ -193,7 +195,7 @@ impl Client {
         if self.silent_until.lock()[index].is_some_and(|until| began < until) {
             return Err(Failure::NoAnswer(name));
         }
-        // One frozen node must leave time to go on with the others.
+        // A node that hangs must leave enough time to go on with the others.
         let limit = SURVEY_LIMIT.min(self.timeout / 2);
         let Some(answer) = runtime::timeout(limit, self.ask(node, SURVEY, query)).await else {
             self.silent_until.lock()[index] = Some(Instant::now() + SILENT_PAUSE);
@@ -229,7 +231,8 @@ impl Client {
         }
     }
 
-    /// Tells the nodes, for their metrics. One that hears it is enough, and the backup needs none.
+    /// Reports the completed backup to the nodes, for their metrics. It is enough that one node
+    /// gets the report, and the backup succeeds even if none does.
     pub(super) fn announce_completion(&self) {
         let limit = SURVEY_LIMIT.min(self.timeout / 2);
         let nodes = self

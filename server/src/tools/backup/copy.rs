@@ -1,4 +1,5 @@
-//! Copies the messages of partitions from their primaries, around the chunks that are there.
+//! Copies the messages of partitions from their primaries, and reuses the chunks that the store
+//! already has.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,18 +28,19 @@ use crate::tools::words;
 
 /// Partitions that are copied at once.
 const WORKERS: usize = 4;
-/// Times that a copy begins anew because retention has overtaken it, before it settles for less.
+/// How often a partition's copy restarts because retention has overtaken it. After that, the run
+/// accepts fewer messages.
 const RESTARTS_MAX: u32 = 3;
 
-/// How much a run takes on trust.
+/// How much a run verifies, and how much it assumes from the previous run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effort {
-    /// It lists the store, and compares every partition with its last file.
+    /// The run lists the store, and compares every partition with its last chunk.
     Thorough,
-    /// It follows a complete run of this process. The store has what the manifest names, and a
-    /// partition that has not grown has the same messages.
+    /// The run follows a complete run of this process. It assumes that the store has the files of
+    /// the manifest, and that a partition that has not grown has the same messages.
     Light,
-    /// As thorough, in a store that was full: it writes only what the generation needs.
+    /// Like `Thorough`, after the store was full: the run writes only what the generation needs.
     SpaceSaving,
 }
 
@@ -47,7 +49,8 @@ pub(super) struct Copier<'a> {
     archive: &'a Archive,
     earlier: &'a Earlier,
     plan: &'a Plan,
-    /// Applications wait for the run, and no later one makes up for a mistake.
+    /// The cluster is frozen: applications wait for this run, and no later run would correct a
+    /// mistake.
     is_frozen: bool,
     watch: &'a FreezeWatch<'a>,
     /// The chunks that the run has found in the store, by folder.
@@ -80,7 +83,8 @@ impl<'a> Copier<'a> {
             let chunks = part.chunks.iter().copied().collect();
             (archive::folder_name(GroupId(*group)), chunks)
         });
-        // A listing would make the pause of the applications grow with the backup.
+        // During a freeze the store is not listed, or the applications' downtime would grow with
+        // the backup.
         let is_hurried = is_frozen && earlier.snapshot.is_some() && plan.checks != Checks::All;
         Ok(Self {
             stored: match (plan.effort, is_hurried) {
@@ -103,7 +107,7 @@ impl<'a> Copier<'a> {
         self.copied_bytes.load(Ordering::Relaxed)
     }
 
-    /// Copies these partitions of `snapshot`, but for those that are deleted or purged meanwhile.
+    /// Copies these partitions of `snapshot`, except those that are deleted or purged meanwhile.
     pub(super) fn copy(
         &self,
         snapshot: &Snapshot,
@@ -231,7 +235,7 @@ impl<'a> Job<'a> {
             let client = self.copier.client;
             let mut found = client.primaries(snapshot, &[self.partition])?;
             if found.values().any(|now| now.lead.first > part.first) {
-                // The goal is about to move to this end.
+                // The goal is about to move to the new end, which must be synced first.
                 durable::wait_until_synced(client, snapshot, &mut found, vec![self.partition])?;
             }
             match found.pop_first() {
@@ -270,8 +274,8 @@ impl<'a> Job<'a> {
         words::complain(text);
     }
 
-    /// Covers the partition with chunks that are there and with new ones, all in one view. After an
-    /// interruption `part` has its beginning.
+    /// Covers the partition with stored and new chunks, all within one view. After an interruption,
+    /// `part` has the chunks so far.
     fn attempt(&mut self, part: &mut Part) -> Result<(), Interruption> {
         let goal = self.goal.min(self.primary.lead.end);
         let mut at = self.primary.lead.first;
@@ -291,7 +295,7 @@ impl<'a> Job<'a> {
                 at = skip.end;
                 continue;
             }
-            // Retention ends at a batch, and seldom where a chunk does.
+            // Retention removes up to a batch boundary, which is seldom a chunk boundary.
             let begins_here =
                 |it: &Chunk| it.first == at || it.first < at && part.chunks.is_empty();
             reusable.retain(|it| it.end > at && (it.first > at || begins_here(it)));
@@ -319,7 +323,8 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Finds a cluster that went back without `biplane restore`, as by snapshots of its volumes.
+    /// Detects a cluster that was rolled back without `biplane restore`, for example from volume
+    /// snapshots.
     fn check_continues_earlier(&self) -> Result<(), Interruption> {
         if self.copier.earlier.continued.contains(&self.partition)
             && let Some(last) = self.listed.last()
@@ -331,7 +336,7 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// The chunks in the store whose batches the primary has too, after small ones are merged.
+    /// Returns the stored chunks whose batches the primary has too. It merges small ones first.
     fn reusable_chunks(&mut self) -> Result<Vec<Chunk>, Interruption> {
         let mut listed = self.listed.to_vec();
         listed.retain(|chunk| self.primary.may_have_end_of(chunk));
@@ -342,7 +347,8 @@ impl<'a> Job<'a> {
         {
             listed.pop();
         }
-        // Those of interrupted runs and attempts. Older generations keep what was merged since.
+        // These chunks are left from interrupted runs and attempts. Older generations keep what was
+        // merged since.
         let mut others = Vec::new();
         for chunk in &self.stored {
             let next = listed.get(listed.partition_point(|known| known.end < chunk.end));
@@ -404,7 +410,7 @@ impl<'a> Job<'a> {
         found.map_err(|failure| failed_at(chunk.last_batch.0, &failure))
     }
 
-    /// Whether the partition is taken for unchanged because it ends where it did.
+    /// Whether the partition is assumed unchanged because its end offset is the same.
     fn is_trusted(&self) -> bool {
         let earlier = self.copier.earlier;
         let end = (earlier.parts.get(&self.partition.group)).map(|part| part.end);
@@ -414,7 +420,7 @@ impl<'a> Job<'a> {
             && end == Some(self.primary.lead.end)
     }
 
-    /// Whether a freeze ends the routine check of a chunk of the earlier run.
+    /// Whether a chunk of the earlier run is left unchecked, because a freeze has begun.
     fn skips_check(&self, chunk: &Chunk) -> bool {
         let place = self.listed.partition_point(|known| known.end < chunk.end);
         self.copier.plan.checks != Checks::All

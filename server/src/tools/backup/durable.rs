@@ -1,4 +1,4 @@
-//! Has a majority of the nodes sync a partition as far as a run is going to copy it.
+//! Makes a majority of the nodes sync a partition up to the offset that a run is going to copy.
 //!
 //! A `replicated` topic acknowledges messages that a crash of most nodes can take back. A cluster
 //! that has lost a copied message no longer continues its backup, and every later run refuses it.
@@ -91,7 +91,7 @@ pub(super) fn wait_until_synced(
     Ok(())
 }
 
-/// Whether a majority of the roster has synced the partition at this place of the query.
+/// Whether a majority of the roster has synced the partition at index `at` of the query.
 fn is_durable(surveys: &[Result<Survey, Failure>], at: usize) -> bool {
     count(surveys, at, SyncState::Synced) > surveys.len() / 2
 }

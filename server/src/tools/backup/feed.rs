@@ -1,7 +1,7 @@
-//! `biplane backup --every`: runs again and again, until a generation is final.
+//! The *feed*, `biplane backup --every`: repeats the backup until a generation is final.
 //!
-//! What costs in proportion to the whole backup is done seldom: a listing of its files, and the
-//! search for unused ones. Between runs it holds no lease.
+//! Work that grows with the whole backup is done seldom: listing its files, and searching for
+//! unused ones. Between runs the feed holds no lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use crate::tools::progress::Progress;
 use crate::tools::store::{Access, Location, Store, StoreError};
 use crate::tools::words;
 
-/// The least pause between runs, unless the interval is shorter. Another command needs its turn.
+/// The least pause between runs, unless the interval is shorter. It lets another command get the
+/// lock.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 /// How often a run is thorough, also if the cluster is unchanged.
 const THOROUGH_EVERY: Duration = Duration::from_secs(3600);
-/// Unused files are removed once there is one for so many that the kept manifests name.
+/// A sweep is due once there is one unused file per this many files in use.
 const FILES_PER_UNUSED: usize = 8;
 /// Fewer unused files wait for the next thorough run.
 const UNUSED_MIN: usize = 16;
@@ -37,7 +38,8 @@ struct Feed<'a> {
     location: &'a Location,
     store: Arc<dyn Store>,
     last: Option<Outcome>,
-    /// `None` while a run may have left files that no manifest names.
+    /// When the last thorough run was; `None` while a run may have left files that no manifest
+    /// names.
     thorough_at: Option<Instant>,
     /// How many files await a sweep, by the number of the last generation that names them.
     files_dropped: BTreeMap<u64, usize>,
@@ -60,7 +62,7 @@ pub(super) fn feed(
 }
 
 fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<(), BackupError> {
-    // A wrong address fails at once. One that has answered is waited for.
+    // The first connection is not retried, so that a wrong address fails at once.
     let mut connected = Some(Client::connect(args)?);
     let mut feed = Feed {
         args,
@@ -100,7 +102,7 @@ fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<
     }
 }
 
-/// Ends early at a freeze.
+/// Sleeps for `pause`, or until the cluster is frozen.
 fn rest(pause: Duration, client: Option<&Client>) -> Result<(), BackupError> {
     let began = Instant::now();
     loop {
@@ -139,7 +141,7 @@ impl Feed<'_> {
         Ok(())
     }
 
-    /// `--replace` and `--check-all` are spent by the first generation.
+    /// `--replace` and `--check-all` apply only until the first generation is committed.
     fn plan(&self, effort: Effort) -> Plan {
         let single = Plan::single(self.args);
         let is_first = self.last.is_none();
@@ -180,7 +182,8 @@ impl Feed<'_> {
         Sweep::Now
     }
 
-    /// Whether the last generation still has everything, which the store is then told.
+    /// Returns whether the cluster still equals the last generation, and if so records that in the
+    /// store.
     fn confirm_last(&self, client: &Client) -> Result<bool, BackupError> {
         let now = clock::wall_micros();
         let (_, snapshot) = client.metadata()?;
@@ -213,8 +216,8 @@ impl Feed<'_> {
     }
 }
 
-/// Whether a later run may succeed without an operator. Each begins with a new login, which finds
-/// out about credentials and about another cluster at the address.
+/// Whether a later run may succeed without an operator. The run after a failure logs in again,
+/// which detects wrong credentials and another cluster at the address.
 fn is_transient(error: &BackupError) -> bool {
     match error {
         // The settings were good at the start, so it is a name that does not resolve now.

@@ -20,7 +20,7 @@ use crate::tools::words;
 #[derive(Default)]
 pub(super) struct Earlier {
     pub(super) began_at: u64,
-    /// With its hash.
+    /// The run's metadata snapshot, with its hash.
     pub(super) snapshot: Option<(String, Snapshot)>,
     pub(super) parts: BTreeMap<u64, Part>,
     /// The partitions whose messages the cluster must continue, if it still has them.
@@ -101,9 +101,9 @@ impl Earlier {
     }
 }
 
-/// Compares what a manifest alone says of its cluster.
+/// Checks that the manifest is of this cluster, as far as that can be told without its snapshot.
 fn check_origin(archive: &Archive, client: &Client, old: &Manifest) -> Result<(), BackupError> {
-    // Both runs have heard a majority, so they have a node in common.
+    // Both runs got answers from a majority, so at least one node answered both.
     let restores = client.restores();
     if !restores.is_empty() && restores.is_disjoint(&old.restores) {
         let when = words::time(old.began_at);
@@ -126,8 +126,8 @@ fn other_cluster(archive: &Archive, old: &Manifest) -> BackupError {
     )
 }
 
-/// Whether the files that are left of the newest generations, of which so many are `unreadable`,
-/// show the history of this cluster. Those are the files that no older generation names.
+/// Whether the remaining files of the `unreadable` newest generations belong to this cluster's
+/// history. Those are the files that no older generation names.
 fn continues_remains(
     archive: &Archive,
     unreadable: usize,
@@ -219,8 +219,9 @@ pub(in crate::tools) fn is_one_history(kinship: Kinship, now: &Snapshot, then: &
     }
 }
 
-/// Whether `now` can have grown out of `then`. Copies fork within a history, but revisions
-/// and purges only rise, and a partition keeps the revision and the time at which it was created.
+/// Whether `now` can be a later state of `then`. Copies of a cluster share its history id and may
+/// diverge, but revisions and purges only rise, and a partition keeps the revision and the time at
+/// which it was created.
 pub(in crate::tools) fn follows(now: &Snapshot, then: &Snapshot) -> bool {
     let (old, new) = (then.state.streams(), now.state.streams());
     let mut older = (now.state.topology()).filter(|spec| spec.created_revision <= old.revision());

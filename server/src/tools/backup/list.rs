@@ -11,7 +11,7 @@ use crate::tools::store::{Access, Location};
 use crate::tools::terminal::Format;
 use crate::tools::words;
 
-/// Shows all that can be read, and then fails if one cannot.
+/// Prints every readable generation, and then fails if any was unreadable.
 pub(super) fn list(
     location: &Location,
     timeout: Duration,

@@ -1,7 +1,8 @@
-//! Joins the small chunks that frequent runs leave, so that their number follows the bytes of a
-//! backup and not its age.
+//! Joins the small chunks that frequent runs leave, so that the number of chunks depends on a
+//! backup's size and not on its age.
 //!
-//! They are read from the store: the cluster may have lost messages that the backup still has.
+//! The chunks are read from the store, because the cluster may have lost messages that the backup
+//! still has.
 
 use std::ops::ControlFlow;
 
@@ -21,7 +22,7 @@ const SMALL_BYTES_MAX: u64 = (CHUNK_BYTES_MAX / SEQUENCE_MIN) as u64;
 const GROWTH_MIN: u64 = 4;
 
 pub(super) enum Outcome {
-    /// It is on its way to the store.
+    /// The merged chunk is being uploaded.
     Merged(Chunk),
     /// These must be copied again first.
     Damaged(Vec<Chunk>),
@@ -29,7 +30,8 @@ pub(super) enum Outcome {
     Abandoned,
 }
 
-/// The rows of consecutive chunks that are worth merging. `chunks` ascend.
+/// Returns the sequences of consecutive chunks that are worth merging. `chunks` must be sorted by
+/// offset.
 pub(super) fn sequences(mut chunks: &[Chunk]) -> Vec<&[Chunk]> {
     let mut sequences = Vec::new();
     while let Some(oldest) = chunks.first() {

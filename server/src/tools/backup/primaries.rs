@@ -1,8 +1,9 @@
 //! Finds, for each group, a primary that has applied all that was acknowledged before the run.
 //!
-//! A node's word that it leads is not enough. It may have been replaced without knowing, so a
-//! majority must be in no later view. And it may not have committed yet what its predecessor
-//! acknowledged, so it must have applied the head that its log had when it was first asked.
+//! It is not enough that a node claims to be the primary. It may have been replaced without
+//! knowing, so a majority must be in no later view. And it may not have committed yet what its
+//! predecessor acknowledged, so it must have applied the head that its log had when it was first
+//! asked.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -44,7 +45,7 @@ impl Primary {
         self.lead.holes.iter().any(|hole| hole.contains(&offset))
     }
 
-    /// As far as the offsets tell.
+    /// Whether the primary's range of offsets can include the last batch of `chunk`.
     pub(super) fn may_have_end_of(&self, chunk: &Chunk) -> bool {
         let lead = &self.lead;
         let is_skipped = (lead.skips.iter()).any(|skip| skip.contains(&chunk.last_batch.0));
@@ -52,7 +53,7 @@ impl Primary {
     }
 }
 
-/// Paces the attempts at something, and ends them when they have long made no progress.
+/// Pauses between retries, and ends them after a timeout without progress.
 pub(super) struct Retry {
     timeout: Duration,
     since: Instant,
@@ -72,7 +73,7 @@ impl Retry {
         *self = Self::new(self.timeout);
     }
 
-    /// Time that was spent on something else does not count.
+    /// Extends the timeout by time that was spent on other work.
     pub(super) fn extend(&mut self, time: Duration) {
         self.since += time;
     }
@@ -132,7 +133,7 @@ impl Client {
         }
     }
 
-    /// The same question, without a wait for nodes that lag.
+    /// Whether the cluster is frozen. Unlike [`Self::freeze`], it does not wait for nodes that lag.
     pub(super) fn is_frozen(&self) -> bool {
         let majority_says = |surveys: &[Result<Survey, Failure>], is_frozen: bool| {
             let agrees = |survey: &&Survey| survey.freeze.is_some() == is_frozen;
@@ -144,14 +145,14 @@ impl Client {
         majority_says(&surveys, true)
     }
 
-    /// By node.
+    /// Returns the freeze that each node reports.
     fn freezes(&self) -> Vec<Option<String>> {
         let surveys = self.survey(&SurveyQuery::default());
         let freeze = |survey: Result<Survey, Failure>| survey.ok()?.freeze;
         surveys.into_iter().map(freeze).collect()
     }
 
-    /// The metadata of now, as bytes and decoded.
+    /// Returns the current metadata, as bytes and decoded.
     pub(super) fn metadata(&self) -> Result<(Vec<u8>, Snapshot), BackupError> {
         let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
         loop {

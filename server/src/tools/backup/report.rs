@@ -41,7 +41,7 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
     format.show(&to_json(outcome, location), lines);
 }
 
-/// For the many runs of `--every`.
+/// Prints a short report, for the frequent runs of `--every`.
 pub(super) fn in_brief(outcome: &Outcome, location: &Location, format: Format) {
     let line = format!(
         "Generation {}: {}; copied {}.",

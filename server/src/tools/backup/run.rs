@@ -22,9 +22,9 @@ use crate::tools::archive::{Archive, Manifest, Part};
 use crate::tools::progress::Progress;
 use crate::tools::words;
 
-/// Times that partitions are copied. After each pass that found one deleted or purged, the metadata
-/// is taken anew. Partitions that only the last metadata has are younger than the run, and empty in
-/// the backup.
+/// The most passes over the partitions. After each pass that found one deleted or purged, the
+/// metadata is taken anew. Partitions that only the last metadata has are younger than the run, and
+/// empty in the backup.
 const PASSES_MAX: usize = 3;
 
 /// [`Progress::start`], or its quiet form.
@@ -37,12 +37,12 @@ pub(super) struct Plan {
     pub(super) checks: Checks,
     pub(super) effort: Effort,
     pub(super) start_progress: StartProgress,
-    /// It is a run of `--every`.
+    /// Whether this is a run of `--every`.
     pub(super) is_feed: bool,
 }
 
 impl Plan {
-    /// For a run that follows no other of this process.
+    /// Returns the plan for a run that has no predecessor in this process.
     pub(super) fn single(args: &BackupArgs) -> Self {
         Self {
             replace: args.replace,
@@ -65,7 +65,7 @@ pub(super) struct Outcome {
     pub(super) state: MetadataState,
     pub(super) message_bytes_copied: u64,
     pub(super) snapshot_bytes: u64,
-    /// Since the last run, if there was one.
+    /// What clients have changed since the last run, if there was one.
     pub(super) changes: Option<Vec<Change>>,
     /// The generations that the backup had before this run, and no longer keeps.
     pub(super) replaced: Vec<Generation>,
@@ -76,7 +76,7 @@ pub(super) struct Outcome {
 impl Outcome {
     /// Removes what is no longer kept. The backup is complete without that.
     pub(super) fn tidy(&self, archive: &Archive, sweep: Sweep, watch: &FreezeWatch<'_>) {
-        // Applications wait for the end of a final run.
+        // Applications wait for the end of a final run, so it does not search for unused files.
         let sweep = if self.manifest.is_final() {
             Sweep::Later
         } else {
@@ -130,7 +130,7 @@ fn attempt(
     let share = match plan.checks {
         Checks::All => Share::ALL,
         Checks::Lengths => Share::NONE,
-        // Applications wait for this run.
+        // Applications wait for this run, so it reads no chunks back.
         _ if freeze.is_some() => Share::NONE,
         Checks::ByNumber => Share::by_number(archive.next_number(), &earlier.parts),
         Checks::ByTime => Share::by_time(earlier.began_at, began_at),
@@ -156,7 +156,8 @@ fn attempt(
     let partitions = (current.iter())
         .filter_map(|wanted| Some((wanted.group, parts.remove(wanted)?)))
         .filter(|(_, part)| part.end > 0 || !part.offsets.by_key().is_empty());
-    // The bytes of a snapshot tell when it was taken, so an equal one would make another file.
+    // A snapshot includes the time when it was taken. The earlier one is reused if the metadata is
+    // equal, or each run would write another file.
     let same_snapshot = earlier.snapshot.as_ref().filter(|(_, then)| {
         plan.effort == Effort::Light && (then.op, &then.state) == (snapshot.op, &snapshot.state)
     });
@@ -169,7 +170,7 @@ fn attempt(
         used_keys: client.keys(),
         restores: &earlier.restores | &client.restores(),
         history: client.history().id,
-        // Otherwise the generations of nightly runs would be gone in minutes.
+        // Otherwise a feed would push out the generations of nightly runs within minutes.
         is_interim: plan.is_feed && plan.keep.is_none() && freeze.is_none(),
         superseded: if plan.replace || plan.effort == Effort::SpaceSaving {
             Superseded::new()
@@ -248,7 +249,7 @@ fn copy(
     })
 }
 
-/// The latest generation, if it is of the same freeze. It keeps its place, since some nodes may
+/// The latest generation, if it is of the same freeze. It is not replaced, since some nodes may
 /// already have been restored from it, and the others need the same.
 fn latest_of_same_freeze(archive: &Archive, new: &Manifest) -> Option<Manifest> {
     let (latest, _) = archive.read(None).ok()?;

@@ -7,10 +7,10 @@ use std::{process, thread};
 use super::BackupError;
 use crate::driver::os::signals::Interruption;
 
-/// How long a run may take to end. To end it anywhere is safe, and only delays the next one.
+/// How long a run may take to end. Killing it at any point is safe, and only delays the next run.
 const GRACE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// What a shell shows for SIGTERM.
+/// The exit code that a shell shows for SIGTERM.
 const TERMINATED: i32 = 143;
 
 static INTERRUPTION: OnceLock<Interruption> = OnceLock::new();
@@ -39,7 +39,7 @@ pub(super) fn check() -> Result<(), BackupError> {
 
 /// Ends the process by its signal, since exit code 0 promises a final generation.
 pub(super) fn end() -> ! {
-    // Process 1 of a container cannot die of a signal of its own.
+    // Process 1 of a container cannot be killed by a signal that it sends to itself.
     if let Some(interruption) = INTERRUPTION.get().filter(|_| process::id() != 1) {
         interruption.resume();
     }

@@ -106,7 +106,7 @@ pub(super) fn create(
     if let Some(megabytes) = load.args.topic_max {
         let bytes = u64::from(megabytes) * 1_000_000;
         options.option("max_topic_size", TlvKind::U64, &bytes.to_le_bytes());
-        // Only whole segments go.
+        // Retention deletes only whole segments.
         options.option("segment_size", TlvKind::U64, &SEGMENT_SIZE.to_le_bytes());
     }
     create_topic(connection, stream, TOPIC, load.partitions(), &options)
@@ -248,7 +248,7 @@ impl<'a> Reader<'a> {
         let target = FetchTarget::new(partition, self.0.strategy, FETCH_BYTES, incarnation, 0);
         let body = Fetch::new(self.0, limits, vec![target]).encode();
         let reply = connection.read(code::FETCH, &body)?;
-        // The target's status is in the body, and a caller repeats by it.
+        // The target's status is in the body, and the caller needs it to decide on a retry.
         polled(&reply, Protocol::V12)?;
         Ok(reply)
     }

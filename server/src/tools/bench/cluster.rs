@@ -81,13 +81,13 @@ impl Cluster {
         (Ipv4Addr::LOCALHOST, self.base_port + node).into()
     }
 
-    /// Kills `node` with SIGKILL: it has no time for anything.
+    /// Kills `node` with SIGKILL: it cannot flush or hand over.
     pub(super) fn kill(&self, node: u16) -> Result<(), BenchError> {
         let pid = self.nodes.get(usize::from(node)).copied();
         usage::kill(pid.unwrap_or_default()).map_err(local("cannot kill a node"))
     }
 
-    /// The load of these words, for this cluster.
+    /// Parses `biplane bench` arguments into a load for this cluster.
     pub(super) fn load(
         &self,
         workload: Workload,

@@ -1,5 +1,5 @@
-//! The connection of a load: a link to the very port that was named, which repeats nothing, so
-//! that the figures are the server's.
+//! The connection of a load. It goes to exactly the given port and retries nothing, so that the
+//! figures measure only the server.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -70,12 +70,12 @@ impl Connection {
         })
     }
 
-    /// A request that is not replicated; its reply.
+    /// Sends a request that is not replicated, and returns its reply.
     pub(super) fn read(&mut self, code: u32, body: &[u8]) -> Result<Message, BenchError> {
         self.link.read(code, self.context, body).map_err(failure)
     }
 
-    /// A replicated request whose body is `prefix` and `body`; its reply.
+    /// Sends a replicated request whose body is `prefix` and then `body`, and returns its reply.
     pub(super) fn replicate(
         &mut self,
         operation: Operation,

@@ -182,7 +182,7 @@ fn consume(plan: &Plan, index: u32, mut connection: Connection) -> Result<Record
         if polled.messages_count == 0 {
             record.empty();
             match load.workload {
-                // All that was filled in has been read: once more.
+                // The consumer has read all prefilled messages, and starts again.
                 Workload::Consume => offset = 0,
                 _ => thread::sleep(pause),
             }

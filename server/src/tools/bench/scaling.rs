@@ -49,7 +49,7 @@ pub(super) fn run(args: &ScalingArgs, output: Output<'_>) -> Result<(), BenchErr
     let mut timeouts = args.heartbeat_timeouts.iter();
     let outcome = partitions(args, output, &mut lines)
         .and_then(|()| timeouts.try_for_each(|timeout| failover(args, timeout, &mut lines)));
-    // What was measured is worth telling, whatever ended the rest.
+    // The results so far are printed even if a later step has failed.
     let shown = show(lines, output);
     outcome.and(shown)
 }

@@ -174,7 +174,8 @@ pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
     output.figures(&reports)
 }
 
-/// Has the machine back so much memory, which is free again afterwards.
+/// Touches and frees this much memory, so that the machine has backed it with pages before the
+/// load.
 fn touch_memory(gigabytes: u64) {
     let size = usize::try_from(gigabytes << 30).unwrap_or(0);
     std::hint::black_box(vec![1_u8; size]);
@@ -216,7 +217,7 @@ fn table(runs: &[((Workload, &str), Vec<Report>)], idle: f64, repetitions: u32) 
     out
 }
 
-/// A number with three digits that count.
+/// A number with three significant digits.
 pub(super) fn number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),

@@ -1,5 +1,5 @@
-//! Where a relative move ends. Retention and crashes leave offsets without a message, and a reader
-//! that is moved only among those reads the same as before.
+//! Computes the target of a relative move of a consumer. Retention and crashes leave gaps in the
+//! offsets, and a move within a gap would change nothing that the consumer reads.
 
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ pub(super) fn move_by(
     }
 }
 
-/// `None` if `offset` has a message.
+/// Returns the gap that contains `offset`; `None` if `offset` has a message.
 fn gap_around(
     offset: u64,
     first_from: &mut impl FnMut(u64) -> Outcome<u64>,

@@ -1,4 +1,4 @@
-//! `biplane group`: where a consumer group stands, and moving it.
+//! `biplane group`: shows and moves the offsets of a consumer group.
 //!
 //! The nodes decide whether a seek is allowed. The checks here only spare the user a question.
 
@@ -82,12 +82,13 @@ struct Group {
     /// `None` from an older node.
     stalled_seconds: Option<u64>,
     partitions: Vec<PartitionProgress>,
-    /// By ids, so that a seek does not hit a group that has taken the name since.
+    /// The topic's path, by ids, so that a seek does not hit a group that has taken the name since.
     #[serde(skip)]
     topic_path: String,
     #[serde(skip)]
     stream_id: u64,
-    /// Read before the group. Within one incarnation of a topic, no group id is used again.
+    /// The topic's record, which is read before the group. Within one incarnation of a topic, no
+    /// group id is used again.
     #[serde(skip)]
     topic_record: Value,
 }

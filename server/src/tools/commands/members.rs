@@ -15,7 +15,8 @@ const NAMED_MAX: usize = 20;
 /// The most topics whose groups are read, at one request each.
 const TOPICS_MAX: usize = 100;
 
-/// `None` without the right, which is looked up first: a refusal would count towards an alert.
+/// Lists all group members; `None` if the user lacks the permission. That is checked first, because
+/// a refused request would count towards an alert.
 fn all_members(cluster: &Cluster) -> Option<Value> {
     let user = cluster.read("/users/me").ok()?;
     let rights = &user["permissions"]["global"];

@@ -90,7 +90,7 @@ fn message_size(text: &str) -> Result<u64, String> {
 struct Progress {
     messages: u64,
     bytes: u64,
-    /// All lines up to this one.
+    /// All lines up to this one are acknowledged.
     line: u64,
     empty_lines: u64,
 }
@@ -180,7 +180,7 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
         stop: stop.clone(),
     };
     let (built, chunks) = mpsc::sync_channel(0);
-    // It is not joined: after a failure it may wait for input that never comes.
+    // The thread is not joined: after a failure it may wait for input that never comes.
     std::thread::spawn(move || batcher.run(input, &built));
     let ends_retries = || stop.ends_retries();
     let mut sender = Sender::new(session, spread, &ends_retries)?;

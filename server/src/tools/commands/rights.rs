@@ -1,4 +1,4 @@
-//! Rights as people think of them, and the permissions that they stand for.
+//! The rights that users give on the command line, and the permissions that they stand for.
 
 use std::collections::BTreeSet;
 

@@ -306,12 +306,12 @@ pub(super) fn details(cluster: &Cluster, topic_address: &TopicAddress) -> Outcom
     found.map_err(|error| topic_address.explain(error, "read"))
 }
 
-/// The topic without its counts, which a partition in trouble must not keep from being changed.
+/// Reads the topic without its counts, so that an unavailable partition does not prevent a change.
 fn record(cluster: &Cluster, topic_address: &TopicAddress) -> Outcome<Value> {
     (cluster.read(&topic_address.path())).map_err(|error| topic_address.explain(error, "manage"))
 }
 
-/// By its id, which a new name does not change.
+/// Returns the topic's path by id, which a rename does not change.
 fn path_of(topic_address: &TopicAddress, topic: &Value) -> String {
     format!("{}/{}", topic_address.topics_path(), topic["id"])
 }
@@ -354,7 +354,7 @@ fn change_once(
     }
 }
 
-/// Each purge changes it. It is 0 where a node does not tell it.
+/// Returns the partition's incarnation, which each purge changes; 0 if the node does not report it.
 fn incarnation(partition: &Value) -> u64 {
     number(&partition["context"]["incarnation"])
 }
@@ -465,7 +465,7 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     let action = format!("delete the {messages} of {topic_address}");
     members::warn(&cluster, &topic_address.stream, &[&topic]);
     args.consent.require_for(&cluster, &path, &topic, &action)?;
-    // Another purge while the question was open does not stand for this one.
+    // A purge by another client while the prompt was open must not be mistaken for this one.
     let latest = cluster.read(&path).ok();
     let seen = latest
         .as_ref()
@@ -492,7 +492,7 @@ fn purge(args: &DeleteArgs) -> Outcome<()> {
     Ok(())
 }
 
-/// The user may have given an id.
+/// Returns the address with the topic's name, since the user may have given an id.
 fn named(topic_address: &TopicAddress, topic: &Value) -> TopicAddress {
     TopicAddress {
         stream: topic_address.stream.clone(),

@@ -1,4 +1,4 @@
-//! The topic that a command is about: its names in paths and requests, and its errors in words.
+//! The topic that a command is about: how paths, requests and error messages name it.
 
 use std::fmt;
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl fmt::Display for TopicAddress {
     }
 }
 
-/// The refusal of a request that a manager makes for `user`. `rule` says who may make it.
+/// Explains the refusal of a request that manages another `user`. `rule` says who may make it.
 pub(super) fn explain_managed(error: Error, user: &Target, rule: &str) -> Error {
     match error {
         _ if is_forbidden(&error) => format!("{error}: {rule}").into(),

@@ -288,7 +288,7 @@ fn grant(args: &GrantArgs) -> Outcome<()> {
         );
         args.consent
             .require_for(&cluster, &path_of(&user), &user, &action)?;
-        // Rights go by ids, which other topics may have taken while the question waited.
+        // Rights go by ids, which other topics may have taken while the prompt was open.
         permissions = Value::Null;
         args.rights.add_to(&mut permissions, resolver)?;
     }

@@ -99,7 +99,7 @@ pub(super) fn pair(text: &str) -> Result<(String, String), String> {
 pub(super) enum Position {
     Start,
     End,
-    /// So many messages before the end.
+    /// This many messages before the end.
     BeforeEnd(u64),
     Offset(u64),
     /// Microseconds since the epoch.
@@ -152,7 +152,7 @@ impl FromStr for Position {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Destination {
     At(Position),
-    /// So many offsets from where the group stands.
+    /// This many offsets from the group's current position.
     By(i64),
 }
 

@@ -52,9 +52,9 @@ pub(in crate::tools) struct Settings {
     pub(in crate::tools) addresses: Vec<Address>,
     pub(in crate::tools) cert_file: Option<PathBuf>,
     pub(in crate::tools) credential: Credential,
-    /// Those of the profile, if `addresses` come from it too.
+    /// The other nodes that the profile remembers, if `addresses` come from the profile too.
     pub(super) other_nodes: OtherNodes,
-    /// It is a running `biplane dev`, whose nodes may not listen yet.
+    /// The cluster is a running `biplane dev`, whose nodes may not listen yet.
     pub(super) is_dev: bool,
     /// The token is that of a profile.
     pub(super) is_from_profile: bool,
@@ -139,7 +139,7 @@ impl Access {
         let profile = match kept {
             Kept::Named(profile) => Some(profile),
             Kept::Default if !devs.iter().any(|dev| self.is_within(dev)) => {
-                // Its token goes only to the addresses that it was made for.
+                // A profile's token is sent only to the addresses that it was made for.
                 let fits = |it: &Profile| {
                     parsed(&it.addresses).is_ok_and(|known| is_among(&self.address, &known))
                 };
@@ -175,7 +175,7 @@ impl Access {
 
     fn complete_from(&mut self, profile: Profile) -> Outcome<()> {
         let known = parsed(&profile.addresses)?;
-        // A token for HTTPS does not travel in the clear because an address lacks its scheme.
+        // An address without a scheme must not cause a token for HTTPS to be sent in the clear.
         for address in &mut self.address {
             address.scheme = address.scheme.or(known[0].scheme);
         }

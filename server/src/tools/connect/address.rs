@@ -107,7 +107,7 @@ pub(super) async fn look_up_all(host: &str, port: u16) -> Result<Vec<SocketAddr>
         .collect())
 }
 
-/// The first of them.
+/// Returns the first IP address of a host.
 pub(super) async fn look_up(host: &str, port: u16) -> Result<SocketAddr, String> {
     Ok(look_up_all(host, port).await?[0])
 }
@@ -121,7 +121,8 @@ impl Given {
         Self(addresses.iter().map(with_host).collect())
     }
 
-    /// At least one, each with its host. The name of a node that is down may not resolve.
+    /// Returns at least one socket address, each with its host. The name of a node that is down may
+    /// not resolve.
     pub(super) async fn resolve(&self) -> Outcome<Vec<(SocketAddr, &str)>> {
         let found = join_all(self.0.iter().map(|(_, host)| host.resolve())).await;
         if let Err(why) = &found[0]

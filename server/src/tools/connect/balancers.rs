@@ -1,5 +1,5 @@
-//! How often a request is repeated at an address that may be a load balancer, until the balancer
-//! picks a node that is alive.
+//! Tracks which addresses are load balancers, and limits how often a request is retried there until
+//! the balancer picks a live node.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -9,13 +9,14 @@ use parking_lot::Mutex;
 
 /// How often a request is sent until a load balancer picks a node that can serve it.
 pub(super) const ATTEMPTS_MAX: usize = 16;
-/// The same when only the node that issued the token can serve it.
+/// The limit of attempts when only the node that issued the token can serve the request.
 const TOKEN_ATTEMPTS_MAX: usize = 64;
-/// For how long new turns begin at a known balancer.
+/// How long a request is retried at a known balancer.
 const BALANCER_TIME: Duration = Duration::from_secs(20);
-/// The same at the only given address before it is examined: enough to pass one silent node.
+/// The retry time at the only given address, before it is examined: enough to get past one silent
+/// node.
 const UNEXAMINED_TIME: Duration = Duration::from_secs(8);
-/// The same at any other given address, which may be a balancer with one live node.
+/// The retry time at any other given address, which may be a balancer with one live node.
 const BRIEF_TIME: Duration = Duration::from_secs(1);
 
 /// Which addresses lead to several nodes.
@@ -77,7 +78,8 @@ impl Balancers {
         }
     }
 
-    /// The turns of a request that begins now. None begins later than `time_max` from now.
+    /// Returns the retry budget of a request that begins now. No retry begins later than `time_max`
+    /// from now.
     pub(super) fn retry_budget(&self, address: SocketAddr, time_max: Duration) -> RetryBudget {
         let time = match self.known_as_balancer(address) {
             Some(true) => BALANCER_TIME,
@@ -92,14 +94,14 @@ impl Balancers {
     }
 }
 
-/// The attempts at one request.
+/// Limits the number of attempts at one request, and their time.
 pub(super) struct RetryBudget {
     taken: usize,
     end: Instant,
 }
 
 impl RetryBudget {
-    /// Whether the caller may try again.
+    /// Counts an attempt, and returns whether it is within the budget.
     pub(super) fn allows_retry(&mut self) -> bool {
         self.taken += 1;
         self.taken <= ATTEMPTS_MAX && Instant::now() < self.end

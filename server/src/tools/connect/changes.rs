@@ -33,7 +33,8 @@ fn explain_missing(error: Error) -> Error {
 }
 
 impl Cluster {
-    /// A change of the stream, topic or user whose record is `seen`, and of no successor.
+    /// Changes the stream, topic or user whose record is `seen`, but never a later one with the
+    /// same id.
     pub(in crate::tools) fn change(
         &self,
         seen: &Value,
@@ -100,7 +101,7 @@ impl Cluster {
         self.delete_unless(seen, path, |_| false)
     }
 
-    /// The same, where a refusal that `proves_deletion` counts as success.
+    /// Like [`Self::delete`], but a refusal that `proves_deletion` counts as success.
     pub(in crate::tools) fn delete_unless(
         &self,
         seen: &Value,

@@ -25,7 +25,7 @@ pub(in crate::tools) enum Error {
     NoCredential,
     #[error("{0}")]
     NoAnswer(Silence),
-    /// No address is known to be that of this node, and no other node can carry the request.
+    /// No address is known to be that of this node, and no other node can relay the request.
     #[error("node {0:?} {NOT_ASKED}")]
     OutOfReach(String),
     #[error("{0} did not answer, and may or may not have made the change; look before you repeat")]
@@ -51,7 +51,7 @@ pub(in crate::tools) enum Error {
     Evicted(EvictionReason),
     #[error("the cluster broke the protocol: {0}")]
     Protocol(String),
-    /// A whole sentence.
+    /// Any other error, as a complete message for the user.
     #[error("{0}")]
     Other(String),
 }

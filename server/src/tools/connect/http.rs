@@ -22,10 +22,10 @@ use crate::driver::os::runtime;
 
 /// How long a node may take to answer. A frozen process accepts connections and says nothing.
 const READ_LIMIT: Duration = Duration::from_secs(5);
-/// The same for a login, which waits for a password hash, and for a change, which a node repeats
+/// The timeout for a login, which waits for a password hash, and for a change, which a node repeats
 /// through an election.
 const CHANGE_LIMIT: Duration = Duration::from_secs(35);
-/// The same for a question that takes no login and no work.
+/// The timeout for a request that needs no login and no work.
 pub(super) const PROBE_LIMIT: Duration = Duration::from_secs(2);
 /// Logins that wait side by side at an address that may be a load balancer.
 const PARALLEL_LOGINS_MAX: u32 = 4;
@@ -68,7 +68,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// It asks who is there and how they are, whichever cluster that is.
+    /// Whether the request only asks for a node's identity or health, so that any cluster may
+    /// answer it.
     fn is_probe(&self) -> bool {
         self.target.starts_with("/health/")
     }
@@ -86,11 +87,13 @@ pub(super) struct HttpClient {
     trust: OnceLock<Arc<ClientConfig>>,
     credential: Credential,
     is_from_profile: bool,
-    /// From logins. Nodes without a common key refuse each other's tokens.
+    /// The token from the login at each address. Nodes without a common key refuse each other's
+    /// tokens.
     tokens: Mutex<HashMap<SocketAddr, String>>,
     /// The host name that led to an address; `None` where it goes by its IP address.
     names: Mutex<HashMap<SocketAddr, Option<String>>>,
-    /// The first that a given address has told. Every later request names it.
+    /// The cluster identity that one of the user's addresses reported first. Every later request
+    /// names it.
     pub(super) identity: OnceLock<String>,
     limit_max: Duration,
 }
@@ -127,7 +130,7 @@ impl HttpClient {
         (self.peers.answer_max, self.limit_max) = (answer_max, limit_max);
     }
 
-    /// Looks the user's addresses up; all IP addresses that they have now.
+    /// Resolves the user's addresses, and returns all their current IP addresses.
     pub(super) async fn resolve(&self) -> Outcome<Vec<SocketAddr>> {
         let mut seeds = Vec::new();
         for (address, host) in self.given.resolve().await? {
@@ -152,7 +155,7 @@ impl HttpClient {
         self.names.lock().get(&address).cloned().flatten()
     }
 
-    /// For `Host` and for the TLS handshake.
+    /// Returns the names of `address` for the `Host` header and for the TLS handshake.
     pub(super) fn names(&self, address: SocketAddr) -> (String, ServerName<'static>) {
         self.peers.names(address, self.name_of(address).as_deref())
     }
@@ -185,7 +188,8 @@ impl HttpClient {
         Arc::clone((self.trust).get_or_init(|| Arc::new(tls::trusting_the_system())))
     }
 
-    /// Spares a command the wait for a frozen node that happens to be named first.
+    /// Picks an address that answers, so that a command does not wait for a hung node that happens
+    /// to be listed first.
     pub(super) async fn first_serving(&self, seeds: &[SocketAddr]) -> SocketAddr {
         if seeds.len() == 1 {
             return seeds[0];
@@ -363,8 +367,9 @@ impl HttpClient {
         let mut retries = self.retry_budget(address);
         let mut opening = self.opening(address, request);
         if opening != Opening::Request && self.balancers.has(address) && random::<1>()?[0] < 128 {
-            // An HTTP balancer spends a turn on each ping, and would give all requests to every
-            // second node. One more ping, half of the time, breaks that rhythm.
+            // A round-robin HTTP balancer counts each ping as a request, so alternating pings and
+            // requests would reach only every second node. An extra ping, half of the time, breaks
+            // that pattern.
             let ping = Request {
                 limit: PROBE_LIMIT,
                 ..Request::get("/ping")

@@ -1,5 +1,5 @@
-//! A blocking connection in the client protocol: the fewest bytes moved and no thread between the
-//! caller and the socket.
+//! A blocking connection in the client protocol, with few copies and no thread between the caller
+//! and the socket.
 //!
 //! It speaks chapters 07 and 11 through the wire crate alone. One request is in flight; replies
 //! are read into the deframer's buffer and handed out without a copy.
@@ -25,7 +25,7 @@ use crate::core::cluster_identity::{self, KEYWORD};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
-/// A socket, or a session on one.
+/// A socket, or a TLS session on one.
 pub(in crate::tools) trait Stream: Read + Write + Send + std::fmt::Debug {}
 
 impl<T: Read + Write + Send + std::fmt::Debug> Stream for T {}
@@ -173,7 +173,7 @@ impl Link {
         Ok(link)
     }
 
-    /// A request that is not replicated; its reply.
+    /// Sends a request that is not replicated, and returns its reply.
     pub(in crate::tools) fn read(
         &mut self,
         code: u32,
@@ -185,7 +185,7 @@ impl Link {
         self.exchange(header, body)
     }
 
-    /// A replicated request whose body is `prefix` and `body`; its reply.
+    /// Sends a replicated request whose body is `prefix` and then `body`, and returns its reply.
     pub(in crate::tools) fn replicate(
         &mut self,
         operation: Operation,

@@ -16,7 +16,7 @@ use super::{Outcome, parsed};
 
 /// Logins in one search for a node.
 const LOGINS_MAX: usize = 32;
-/// Pause after a search in vain. Each login costs a node a password hash.
+/// The pause after a failed search. Each login costs a node a password hash.
 const SEARCH_PAUSE: Duration = Duration::from_secs(10);
 
 /// The tokens of single nodes. One search runs at a time, and keeps every token that it gets.
@@ -54,7 +54,8 @@ impl Logins {
         request: Request<'_>,
     ) -> Outcome<Vec<u8>> {
         if !web.logs_in_at_balancer(address) {
-            // The carrier is in direct reach, but a login at `node` may still need the balancer.
+            // The relaying node can be reached directly, but a login at `node` may still need the
+            // balancer.
             let balancer = web.balancers.first().filter(|_| web.has_password());
             return match (web.send(address, request).await, balancer) {
                 (Err(error), Some(balancer)) if error.has_status(401) => {

@@ -1,5 +1,5 @@
-//! Keeps a session with its topic. It follows a new name, and after a deletion the topic that takes
-//! the last name; never the one that takes the id.
+//! Keeps a session attached to its topic when the topic or its stream is renamed. After a deletion,
+//! the session moves to a new topic with the last known name, never to one that reuses the id.
 
 use biplane_wire::Identifier;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{Cluster, Outcome, segment};
 use crate::tools::words;
 
-/// What is known of one stream or topic.
+/// Tracks the name of one stream or topic.
 #[derive(Default)]
 pub(super) struct NameTracker {
     /// Its id and its `created_at`, if the user may see them.
@@ -15,7 +15,8 @@ pub(super) struct NameTracker {
 }
 
 impl NameTracker {
-    /// Makes `identifier` its present name in the list at `parent`, and returns its path.
+    /// Sets `identifier` to the object's current name in the list at `parent`, and returns the
+    /// object's path.
     pub(super) fn follow(
         &mut self,
         cluster: &Cluster,
@@ -50,7 +51,8 @@ impl NameTracker {
             if let Some(name) = name {
                 words::complain(format_args!("{name:?} is now called {present:?}"));
             }
-            // Requests borrow their names. A rename costs at most 255 bytes.
+            // Requests borrow their names, so the new name is leaked: at most 255 bytes for each
+            // rename.
             *identifier = Identifier::named(present.to_owned().leak()).unwrap_or(*identifier);
         }
         Ok(format!("{parent}/{}", record["id"]))

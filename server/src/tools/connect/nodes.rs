@@ -1,10 +1,13 @@
 //! The nodes of the cluster, and the way to each of them from here.
 //!
-//! What a node advertises may be wrong for this caller: inside a container 127.0.0.1 is the
-//! container, and behind a forwarded port only that port is open. So every address that might be
-//! the node's is asked who it is, and if none is, a node that answers carries the requests.
-//! The address of a load balancer is no node's, and only carries. Names prove nothing, since every
-//! `biplane dev` has the same: an address that the user did not give must show the identity.
+//! The address that a node advertises may be wrong for this caller: inside a container 127.0.0.1 is
+//! the container, and behind a forwarded port only that port is open. So each candidate address is
+//! asked for its node's *mark*, a value that identifies the node. If none matches, another node,
+//! the *carrier*, relays the requests. A load balancer's address belongs to no node, and serves
+//! only as a carrier.
+//!
+//! Node names prove nothing, since every `biplane dev` has the same ones. An address that the user
+//! did not give must show the cluster's identity.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -110,7 +113,8 @@ impl Cluster {
         let mut answers: FuturesUnordered<_> = (0..BALANCER_PROBES).map(probe).collect();
         let mut first = None;
         let mut saw_two_nodes = Some(false);
-        // Two marks settle it, so a silent node behind the balancer costs no wait.
+        // Two different marks prove a balancer, so the command does not wait for a silent node
+        // behind it.
         while saw_two_nodes != Some(true)
             && let Some(answer) = answers.next().await
         {
@@ -164,7 +168,8 @@ impl Cluster {
         }
     }
 
-    /// Its nodes have no marks, carry nothing for others, and cannot tell whether they are current.
+    /// Builds the list of nodes for an earlier release. Its nodes have no marks, relay no requests,
+    /// and cannot tell whether they are current.
     async fn list_of_earlier_release(&self, address: SocketAddr) -> Outcome<NodeList> {
         let own = self.at(address, Request::get("/status")).await?;
         let metadata = self.at(address, Request::get("/cluster/metadata")).await?;
@@ -221,7 +226,7 @@ impl Cluster {
         block_on(join_all(asked)).into_iter().flatten().collect()
     }
 
-    /// What those nodes answer that do so soon.
+    /// Sends a GET to all nodes, and returns the answers that arrive soon.
     pub(in crate::tools) fn get_from_all(&self, target: &str) -> Vec<Value> {
         let list = self.list();
         let asked = list
@@ -239,7 +244,7 @@ impl Cluster {
         Ok(parsed(&self.of(node, Request::get(target)).await?))
     }
 
-    /// A read of one node, by whichever way.
+    /// Sends a read to one node, directly or through a carrier.
     pub(in crate::tools) async fn of(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let answer = match self.path_to(node).await {
             NodePath::Direct(address) => self.web.send(address, request).await,
@@ -261,7 +266,7 @@ impl Cluster {
         let out_of_reach = || Error::OutOfReach(node.name.clone());
         let answer = if node.mark.is_empty() {
             if self.seeds().len() < self.list().nodes.len() {
-                // Nodes without marks carry nothing.
+                // Nodes without marks are of an earlier release, and relay nothing.
                 Err(out_of_reach())
             } else {
                 Err(Error::NoAnswer(Silence::default()))
@@ -289,7 +294,7 @@ impl Cluster {
         }
     }
 
-    /// A node of 0.2.0 carries nothing to itself, so a load balancer is asked for another.
+    /// A node of 0.2.0 relays no request to itself, so a load balancer is asked for another.
     async fn carry(&self, node: &Node, request: Request<'_>) -> Outcome<Vec<u8>> {
         let carrier = self.carrier();
         let send = || {
@@ -336,7 +341,7 @@ impl Cluster {
             .map(reasons_in)
     }
 
-    /// The same by whichever way.
+    /// Why `node` is not ready, asked directly or through a carrier.
     pub(in crate::tools) async fn reasons_of(&self, node: &Node) -> Outcome<Vec<Value>> {
         if let NodePath::Direct(address) = self.path_to(node).await {
             return self.reasons(address).await;

@@ -1,8 +1,8 @@
 //! The other nodes that a profile remembers, so that it works while its own node is down.
 //!
-//! Nobody typed these addresses, and another server may have them by now. So a command uses them
-//! only after the typed addresses have failed, with the same TLS settings, and sends a credential
-//! only to a node that has shown the identity which the cluster had at the login.
+//! The user did not type these addresses, and another server may have them by now. So a command
+//! uses them only after the typed addresses have failed, with the same TLS settings, and sends a
+//! credential only to a node that has shown the identity which the cluster had at the login.
 
 use std::net::SocketAddr;
 

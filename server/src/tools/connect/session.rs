@@ -19,7 +19,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const RECREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// A link that was idle for so long is tried before it is trusted with a write: a write that
+/// A link that was idle for this long is tested before it is trusted with a write: a write that
 /// fails on a dead link would have an unknown outcome.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 
@@ -33,13 +33,13 @@ pub(in crate::tools) struct Session<'a> {
     links: HashMap<u8, (Link, Instant)>,
     /// By partition.
     routes: HashMap<u32, Route>,
-    /// The last of each partition. Another one may belong to another topic.
+    /// The last seen incarnation of each partition. A different one may belong to another topic.
     incarnations: HashMap<u32, u64>,
     stream_tracker: NameTracker,
     topic_tracker: NameTracker,
 }
 
-/// The attempts at one thing.
+/// The retry state of one operation.
 pub(in crate::tools) struct Attempts {
     began: Instant,
     pause: Duration,
@@ -55,7 +55,7 @@ impl Default for Attempts {
 }
 
 impl Attempts {
-    /// Time that was spent on something else does not count.
+    /// Extends the timeout by time that was spent on other work.
     pub(in crate::tools) fn extend(&mut self, time: Duration) {
         self.began += time;
     }
@@ -161,7 +161,7 @@ impl<'a> Session<'a> {
         Ok(route)
     }
 
-    /// Looks up the present names of the stream and the topic; whether they have changed.
+    /// Looks up the current names of the stream and the topic. Returns whether they have changed.
     fn follow(&mut self) -> Outcome<bool> {
         let before = (self.stream, self.topic);
         let stream = self
@@ -183,7 +183,7 @@ impl<'a> Session<'a> {
                 .unwrap_or_else(|trouble| trouble.is_transient())
     }
 
-    /// Prepares the next attempt after `error`, or gives it back if there is no hope.
+    /// Prepares the next attempt after `error`, or returns the error if a retry cannot help.
     pub(in crate::tools) fn recover(
         &mut self,
         error: Error,
@@ -224,7 +224,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Repeats what is harmless to repeat, through a failover.
+    /// Retries an idempotent request, also through a failover.
     pub(in crate::tools) fn with_retries<T>(
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> Outcome<T>,

@@ -1,8 +1,9 @@
-//! A link to one node: through the HTTP port that the user named, and past it if that is possible.
+//! Opens a link to one node: first as a tunnel through the HTTP port that the user named, and then
+//! directly to the TCP port if that is possible.
 //!
-//! The login takes the tunnel, which is known to lead to the right cluster. The TCP port is then
-//! offered a bind, once it has shown the cluster's identity. So behind a forwarded port, another
-//! server that listens at the advertised address gets neither a secret nor the messages.
+//! The login uses the tunnel, which is known to lead to the right cluster. The session is bound at
+//! the TCP port only after that port has shown the cluster's identity. So behind a forwarded port,
+//! another server that listens at the advertised address gets neither a secret nor the messages.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
@@ -60,7 +61,7 @@ impl Cluster {
                 (self.dial_past_proxy(node, direct, &cause))
                     .and_then(|stream| Link::log_in(stream, client, &credentials))
             }
-            // The node has no place for another tunnel.
+            // The node has reached its limit of tunnels.
             (Err(Error::Refused { status: 503, .. }), Some(address)) => (self.dial_tcp(address))
                 .and_then(|stream| Link::log_in(stream, client, &credentials)),
             (Err(error), _) => Err(error),
@@ -215,7 +216,7 @@ impl Cluster {
             let began = Instant::now();
             match attempt() {
                 Err(error) if error.has_status(401) && token_attempts.next().is_some() => {}
-                // The carrier has waited for `node` in vain, and so would the next carrier.
+                // The carrier has timed out on `node`, and so would the next carrier.
                 Err(error) if error.has_status(502) && began.elapsed() >= PROBE_LIMIT => {
                     return Err(error);
                 }

@@ -20,7 +20,7 @@ struct Row {
     exited: Option<String>,
 }
 
-/// The table and the news since it was last drawn.
+/// The table of nodes, and the changes since it was last drawn.
 #[derive(Debug)]
 pub(super) struct Board {
     rows: Vec<Row>,

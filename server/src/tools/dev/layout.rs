@@ -206,7 +206,7 @@ impl Layout {
     }
 }
 
-/// 64 characters of chance.
+/// Returns a random secret of 64 characters.
 fn secret() -> std::io::Result<String> {
     let mut secret = [0; 32];
     getrandom::fill(&mut secret).map_err(std::io::Error::other)?;

@@ -84,7 +84,7 @@ impl<W: Write> Walk<'_, W> {
                     continue;
                 }
                 Err(PcapError::Eof) => return Ok(()),
-                // A record that is not whole after the buffer was filled to its end never is.
+                // A record that is still incomplete after the buffer was refilled is truncated.
                 Err(PcapError::Incomplete(_)) if refills == 2 => "the last record is cut",
                 Err(PcapError::Incomplete(_)) => match reader.refill() {
                     Ok(()) => {
@@ -100,7 +100,7 @@ impl<W: Write> Walk<'_, W> {
         }
     }
 
-    /// Takes a block; whether it is a packet.
+    /// Processes a block. Returns whether it is a packet.
     fn block(&mut self, block: PcapBlockOwned<'_>) -> bool {
         match block {
             PcapBlockOwned::LegacyHeader(header) => {
@@ -287,7 +287,7 @@ fn micros(seconds: u32, part: u32, resolution: u64) -> u64 {
     u64::from(seconds) * 1_000_000 + u64::try_from(part).unwrap_or(0)
 }
 
-/// In words what ends the reading of a file.
+/// Describes an error that ends the reading of a file.
 fn stop_of<I>(error: &PcapError<I>) -> Option<&'static str> {
     Some(match error {
         PcapError::Eof | PcapError::UnexpectedEof | PcapError::Incomplete(_) => {

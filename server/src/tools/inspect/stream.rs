@@ -1,9 +1,9 @@
-//! A byte stream to frames that goes on behind whatever is broken.
+//! Splits a byte stream into frames, and resynchronizes after damage.
 //!
-//! A connection must close at the first bad size; a reader for people must not. Behind damage it
-//! hunts: the next 256 bytes whose checksum and fields prove them a header are where frames start
-//! again. A header that does not hold is believed about its size only if another header or the
-//! end of the stream stands where its frame would end.
+//! A connection must close at the first bad size, but an inspection tool must go on. After damage
+//! it searches for the next 256 bytes whose checksum and fields prove them a header. The size in a
+//! damaged header is trusted only if another header, or the end of the stream, lies where that
+//! frame would end.
 
 use biplane_wire::{
     CheckedPart, CloseReason, Command, FrameRef, GenericHeader, HEADER_SIZE, Header, Summary,
@@ -51,7 +51,7 @@ pub(super) enum Reason {
     Joined,
     /// The size field is out of range.
     Size(CloseReason),
-    /// The header does not hold and no frame follows where its size says.
+    /// The header is invalid, and no frame follows where its size says.
     Header(Command),
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Splitter {
     skip: Option<Skip>,
 }
 
-/// Whether a frame starts somewhere; open until more bytes are there.
+/// Whether a frame starts at a position. That may be undecided until more bytes arrive.
 enum Certainty {
     Yes,
     No,
@@ -355,7 +355,7 @@ fn is_doubtful(header: &[u8; HEADER_SIZE]) -> bool {
     )
 }
 
-/// Whether a frame may start with these bytes: its fields and its checksum hold. Cheap questions
+/// Whether a frame may start with these bytes: its fields and its checksum are valid. Cheap checks
 /// come first, because the answer is no nearly everywhere.
 fn may_start(header: &[u8; HEADER_SIZE], size_max: u32) -> bool {
     let frame = &GenericHeader::over(header).frame;

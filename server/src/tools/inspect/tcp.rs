@@ -1,5 +1,5 @@
-//! TCP streams from captured segments: in order of sequence number, whatever order, overlap or
-//! repetition they were captured in, and on behind a hole.
+//! Reassembles TCP streams from captured segments, which may be out of order, overlap or repeat. A
+//! stream continues after a hole.
 //!
 //! Memory is bounded: segments that came early wait up to [`EARLY_SIZE_MAX`] bytes a direction,
 //! then what is missing counts as lost; the number of directions and the memory of all together
@@ -208,7 +208,7 @@ impl Stream {
         }
     }
 
-    /// Feeds what lies at or behind `next` of bytes that start at or before it.
+    /// Delivers the part of `payload` from `next` on. `start` must not be after `next`.
     fn deliver(&mut self, start: u64, payload: &[u8], sink: &mut StreamSink<'_>) {
         let known = usize::try_from(self.next - start).unwrap_or(usize::MAX);
         if let Some(new) = payload.get(known..).filter(|new| !new.is_empty()) {

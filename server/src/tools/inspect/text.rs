@@ -88,7 +88,7 @@ pub(super) fn walk(input: impl BufRead, printer: &mut Printer<impl Write>) -> io
     printer.check()
 }
 
-/// Lines in a row that are neither hex nor JSON, told once.
+/// Lines in a row that are neither hex nor JSON, which are reported together.
 #[derive(Default)]
 struct Unread {
     lines: Option<(u64, u64)>,

@@ -38,7 +38,8 @@ impl CompleteGeneration {
         self.manifest.is_final() && (self.later.iter()).all(|(_, later)| later == freeze)
     }
 
-    /// Names alone do not tell the runs of two clusters apart.
+    /// Whether `manifest` is of this generation. Names are not enough, since two clusters may
+    /// produce the same one.
     pub(super) fn is(&self, manifest: &Manifest) -> bool {
         let own = &self.manifest;
         (own.number, own.began_at, &own.metadata)
@@ -79,7 +80,8 @@ impl Record {
         (self.whole.as_ref()).filter(|_| self.settled().values().all(is_intact))
     }
 
-    /// Must precede a round's first change of the basis or the partitions.
+    /// Saves the state of the complete generation. A round must call this before it changes the
+    /// basis or the partitions.
     pub(super) fn keep_whole(&mut self) {
         if let (Some(whole), Some(basis)) = (&mut self.whole, &self.basis) {
             whole.kept.get_or_insert_with(|| BeforeRound {
@@ -100,7 +102,7 @@ impl Record {
         }
     }
 
-    /// The same, if the run is after the complete generation itself.
+    /// Forgets the round that is under way, if `manifest` is that of the complete generation.
     pub(super) fn return_to_whole_if_wanted(&mut self, manifest: Option<&Manifest>) {
         if (self.whole.as_ref().zip(manifest)).is_some_and(|(whole, wanted)| whole.is(wanted)) {
             self.return_to_whole();
@@ -110,7 +112,8 @@ impl Record {
     /// Marks the segments whose files are missing or short, as after an operator has freed space.
     pub(super) fn mark_missing(&mut self, root: &Path) {
         let mut partitions = std::mem::take(&mut self.partitions);
-        // If its directory aside is gone, a partition would claim the files of its predecessor.
+        // A partition whose temporary directory is gone is dropped, or it would claim the files of
+        // its predecessor.
         partitions.retain(|group, holding| {
             let folder = |holding| Folder::of(root, GroupId(*group), holding);
             let kept = self.kept().and_then(|kept| kept.get(group));

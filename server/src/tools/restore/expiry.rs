@@ -30,7 +30,8 @@ pub(super) struct Forecast {
 struct Counts {
     all: u64,
     expired: u64,
-    /// Those of the expired ones that neither their segment nor a consumer offset holds.
+    /// The expired messages that retention deletes at once: no later message in their segment and
+    /// no consumer offset keeps them.
     due: u64,
 }
 

@@ -43,7 +43,8 @@ pub(super) fn finish(
     let verified_at = manifest.map_or(source.metadata.created_at, |manifest| manifest.began_at);
     for mut spec in source.specs() {
         let mut contents = contents.remove(&spec.group).unwrap_or_default();
-        // A group that is younger than the metadata would pass its offset on to the next one.
+        // Drops the offsets of groups that the metadata does not have yet. The next group with that
+        // id would inherit them.
         let topic = state.streams().partition(spec.group);
         contents.offsets.retain(|key, _| match key.owner() {
             ConsumerKey::Consumer(_) => true,
@@ -106,8 +107,8 @@ fn write_partition(
     files.try_for_each(|(name, bytes)| target.write(format!("{partition}/{name}"), &bytes))
 }
 
-/// An empty segment begins the offsets that the source has skipped, and another says where they go
-/// on if no message does.
+/// Adds an empty segment at the start of each range of offsets that the source has skipped, and one
+/// at `end` if no message ends there.
 fn with_gaps(pieces: &[SegmentRecord], end: u64) -> Vec<SegmentRecord> {
     let mut chain: Vec<SegmentRecord> = Vec::new();
     let goes_on =

@@ -29,7 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A pause is this many times as long as the poll before it, which a large manifest makes costly.
 const PAUSE_FACTOR: u32 = 20;
-/// After so long the age, or the same trouble, is told again.
+/// How often the standby's age, or an error that persists, is printed again.
 const REMINDER: Duration = Duration::from_secs(60);
 
 pub(super) fn follow(
@@ -100,7 +100,8 @@ pub(super) fn follow(
     }
 }
 
-/// A round may be cut short anywhere, so nothing has to wait for it.
+/// Ends the process when it is asked to stop. A round can be interrupted at any point, so this does
+/// not wait for it.
 fn end_on_request(root: PathBuf, interruption: Interruption, format: Format) {
     thread::spawn(move || {
         while !interruption.has_come() && !target::is_wanted(&root) {
@@ -121,7 +122,7 @@ fn tell_event(format: Format, event: &str, line: &str) {
     format.show(&json!({ "event": event }), [line]);
 }
 
-/// Whether the backup may only be starting at the same time.
+/// Whether the error may only mean that the backup is being started at the same time.
 fn is_absence(error: &RestoreError) -> bool {
     matches!(error, RestoreError::Store(error)
         if error.is_transient() || matches!(error, StoreError::NoBackup(_)))

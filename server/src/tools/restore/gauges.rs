@@ -1,4 +1,5 @@
-//! What a follower tells monitors. It claims only what a finish could serve without the backup.
+//! The metrics that a follower publishes. They report only a generation that could be finished
+//! without the backup.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -32,13 +33,14 @@ impl Gauges {
         }
     }
 
-    /// The folder has the latest generation, which lacks nothing from before `current_at`.
+    /// Records that the folder has the latest generation, with every write from before
+    /// `current_at`.
     pub(super) fn confirm(&mut self, current_at: u64) {
         self.confirmed_at = current_at;
         self.checked_at = clock::wall_micros();
     }
 
-    /// The folder has all that was acknowledged before this time.
+    /// Returns the time up to which the folder has every acknowledged write.
     pub(super) fn current_at(&self, whole: &CompleteGeneration) -> u64 {
         whole.manifest.began_at.max(self.confirmed_at)
     }
@@ -47,7 +49,7 @@ impl Gauges {
         self.published_at.elapsed() >= PERIOD
     }
 
-    /// A monitor's folder that is full or gone is no reason to stop copying.
+    /// Publishes the metrics. A failure is only printed, because it is no reason to stop copying.
     pub(super) fn publish_or_complain(&mut self, record: &Record) {
         if let Err(error) = self.publish(record) {
             words::complain(error);
@@ -64,7 +66,7 @@ impl Gauges {
         outcome
     }
 
-    /// Takes the claim back, so that not even a power cut leaves it.
+    /// Durably withdraws the published generation, so that it does not reappear after a power cut.
     pub(super) fn withdraw(&self) -> Result<(), FileError> {
         let text = self.text(None);
         for file in self.files.iter().filter(|file| file.exists()) {

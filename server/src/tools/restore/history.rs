@@ -23,7 +23,8 @@ pub(super) enum Direction {
     Either,
 }
 
-/// Compares all but the messages; whether the generation is earlier than the folder's.
+/// Compares everything except the messages. Returns whether the generation is earlier than the
+/// folder's.
 pub(super) fn check_metadata(
     record: &Record,
     source: &Source<'_>,
@@ -104,7 +105,7 @@ pub(super) fn part<'a>(manifest: &'a Manifest, spec: &GroupSpec) -> &'a Part {
 }
 
 impl PartitionRecord {
-    /// Whether its offsets mean the messages of this partition.
+    /// Whether this record is of the same incarnation of the partition as `spec`.
     pub(super) fn is_of(&self, spec: &GroupSpec) -> bool {
         self.created_revision == spec.created_revision
             && self.purge_generation == spec.purge_generation
@@ -140,7 +141,7 @@ fn has_end_of(
     }
 }
 
-/// The same the other way round.
+/// Like `has_end_of`, but checks that the folder has the generation's last batch.
 fn holds_end_of(
     part: &Part,
     holding: &PartitionRecord,

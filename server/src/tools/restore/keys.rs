@@ -1,5 +1,6 @@
-//! Tells the operator which encryption keys the restored node will need. A restore needs none, so
-//! a standby would otherwise follow a change of the key in silence, and then fail to start.
+//! Tells the operator which encryption keys the restored node will need. A restore itself needs no
+//! key, so without a warning a standby would copy messages under a new key, and its node would
+//! later fail to start.
 
 use super::Node;
 use crate::core::used_keys::UsedKeys;

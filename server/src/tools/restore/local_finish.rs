@@ -1,7 +1,7 @@
-//! The finish of a standby from its own folder, which must work when the backup is lost.
+//! Finishes a standby from its own folder. This must work when the backup is lost.
 //!
-//! The backup is only asked whether it has moved on. Another thread asks, because even a path hangs
-//! if it leads to a file server of the lost site.
+//! The backup is only asked whether it has a later generation. That happens on another thread,
+//! because even a file access hangs if the path leads to a file server of the lost site.
 
 use std::sync::mpsc;
 use std::thread;
@@ -20,7 +20,7 @@ use crate::tools::words;
 
 /// How long the backup has to name its latest generation.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same for a final generation, where the answer may show that the freeze was undone.
+/// The timeout for a final generation, where the answer may show that the freeze was undone.
 const FINAL_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 struct Answer {
@@ -87,7 +87,8 @@ pub(super) fn finish(
     }
 }
 
-/// Whether it has finished the folder. The follower may have moved on before it ended.
+/// Tries to finish without the source, and returns whether it did. The follower may have copied a
+/// later generation before it stopped.
 fn from_folder(
     node: &Node,
     args: &RestoreArgs,
@@ -95,7 +96,7 @@ fn from_folder(
     own_damage: OwnDamage,
 ) -> Result<bool, RestoreError> {
     let target = Target::lock(node, None, Some(args.choice.timeout))?;
-    // A round that deleted first would delete its own source.
+    // The budget is unlimited, because a round that freed space first would delete its own source.
     let mut standby = Standby::open(target, Budget::unlimited(node))?;
     let record = &mut standby.record;
     let is_usable = own_damage == OwnDamage::Read || record.intact().is_some();
@@ -116,7 +117,8 @@ fn from_folder(
     Ok(true)
 }
 
-/// `None` unless the place is a backup that answers in time.
+/// Asks the backup for its latest generation; `None` unless `location` is a backup that answers in
+/// time.
 fn ask(location: &Location, whole: &CompleteGeneration) -> Option<Answer> {
     let timeout = if whole.manifest.is_final() {
         FINAL_ANSWER_TIMEOUT

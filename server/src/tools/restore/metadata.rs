@@ -73,7 +73,7 @@ impl Restored {
         &self.payload
     }
 
-    /// Comes when the partitions are durable.
+    /// Writes the metadata folder. The partitions must be durable first.
     pub(super) fn write(&self, target: &Target, node: NodeIdentity) -> Result<(), FileError> {
         target.write(SUPERBLOCK, &superblock(node, self.op, &self.payload))?;
         // The cluster may have run since an earlier restore from the same source.

@@ -1,4 +1,5 @@
-//! How far a restore has come. This is the content of its marker, so the two change in one step.
+//! The progress of a restore. The record is stored in the marker file of an unfinished restore, so
+//! the two change atomically.
 //!
 //! ```text
 //!   biplane-restore FORMAT BLAKE3 | line feed | JSON | line feed | the metadata of the basis
@@ -6,7 +7,8 @@
 //!
 //! During a round the metadata of the [complete generation](super::complete_generation) follows.
 //!
-//! It names only bytes that were durable before it was written, and no file goes while it names it.
+//! Invariants: the record names only bytes that were durable before it was written, and no file is
+//! removed while the record names it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,7 @@ use crate::tools::archive::Manifest;
 
 const MAGIC: &str = "biplane-restore";
 const FORMAT: u32 = 2;
-/// It has no complete generation, and no partition aside.
+/// The older format, without a complete generation or partitions in a temporary directory.
 const FIRST_FORMAT: u32 = 1;
 
 /// By group id.
@@ -27,11 +29,12 @@ pub(super) type PartitionRecords = BTreeMap<u64, PartitionRecord>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// `--follow` has run on the folder, so no failure gives its content up.
+    /// `--follow` has run on the folder, so its content is kept after any failure.
     pub(super) is_followed: bool,
     /// `None` before the first round, and for the copy of a node.
     pub(super) basis: Option<Basis>,
-    /// `None` before the first round has ended, and while a round has had to delete first.
+    /// The last generation that was copied completely. `None` until the first round has ended, and
+    /// during a round that had to delete it to make space.
     pub(super) whole: Option<CompleteGeneration>,
     /// What the folder has of the basis.
     pub(super) partitions: PartitionRecords,
@@ -73,10 +76,10 @@ pub(super) struct PartitionRecord {
     pub(super) created_revision: u64,
     pub(super) purge_generation: u64,
     pub(super) cuts: Segmentation,
-    /// It has all messages from this offset up to `end`, and perhaps a few before them.
+    /// The folder has all messages from this offset up to `end`, and perhaps a few before them.
     pub(super) first: u64,
     pub(super) end: u64,
-    /// Damage was left out, which the next round must not take for granted.
+    /// Damaged messages of the source were left out, so the next round must not reuse this copy.
     pub(super) lacks_messages: bool,
     pub(super) pieces: Vec<SegmentRecord>,
 }
@@ -87,7 +90,7 @@ impl PartitionRecord {
         (self.created_revision, self.purge_generation)
     }
 
-    /// The index of the piece that begins at this offset.
+    /// The index of the segment that begins at this offset.
     pub(super) fn position(&self, start: u64) -> Option<usize> {
         (self
             .pieces

@@ -155,7 +155,8 @@ impl Report<'_> {
     }
 
     fn is_final(&self) -> bool {
-        // Under one freeze nothing changes, so any other run has followed its end.
+        // Nothing changes during a freeze, so a later run that is not of the same freeze means that
+        // it was undone.
         self.source.manifest().is_some_and(|manifest| {
             let is_same_freeze = |(_, freeze): &(_, Option<String>)| *freeze == manifest.freeze;
             manifest.is_final() && self.later().is_none_or(is_same_freeze)

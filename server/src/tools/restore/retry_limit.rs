@@ -1,7 +1,8 @@
-//! Decides whether a plain restore goes on with the latest generation, after runs have removed the
-//! one that it was reading.
+//! Limits how often a plain restore restarts with the latest generation, after backup runs have
+//! removed the one that it was reading. A restore that is slower than the producers would otherwise
+//! never end.
 
-/// Generations in a row that may go without the restore getting nearer to its end.
+/// The most attempts in a row that leave no fewer bytes to copy than an earlier attempt did.
 const FUTILE_ATTEMPTS_MAX: u32 = 8;
 
 #[derive(Default)]
@@ -11,8 +12,8 @@ pub(super) struct RetryLimit {
 }
 
 impl RetryLimit {
-    /// Takes how much of the removed generation the folder lacked. A restore that is slower than
-    /// the producers would otherwise never end.
+    /// Records an attempt that ended with `lacking_bytes` still to copy. Returns whether to try
+    /// again.
     pub(super) fn allows_retry(&mut self, lacking_bytes: u64) -> bool {
         if (self.least_lacking_bytes).is_none_or(|least| lacking_bytes < least) {
             self.least_lacking_bytes = Some(lacking_bytes);

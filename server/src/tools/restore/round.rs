@@ -1,4 +1,4 @@
-//! One round: makes the folder's segments those of a generation, at the cost of the difference.
+//! One round: makes the folder's segments those of a generation, and copies only the difference.
 //!
 //! It copies the offsets that the folder lacks, and only then removes what the generation no longer
 //! has. A plain restore is one round on an empty folder.
@@ -27,16 +27,19 @@ use crate::tools::progress::Progress;
 use crate::tools::source::{Finding, Origin, Severity, Source};
 use crate::tools::words;
 
-/// What a kill makes the next round copy again, unless the record is large.
+/// The record is committed after this many copied bytes, unless it is large. That bounds what is
+/// copied again after a kill.
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
-/// A large record is written after so many times its size in messages.
+/// A large record is committed once this many times its own size has been copied.
 const RECORD_FACTOR: u64 = 32;
 
 /// Who runs a round.
 pub(super) enum Run<'a> {
-    /// It ends at damage in the source, unless this agrees to leave the damage out.
+    /// The round of a finish. It fails at damage in the source, unless the callback agrees to leave
+    /// the damage out.
     Finish(&'a mut dyn FnMut(&Finding) -> bool),
-    /// At damage it copies the other partitions, and then fails. Its removals wait for readers.
+    /// The round of a follower. At damage it copies the other partitions, and then fails. Its
+    /// removals wait for readers.
     Follower(&'a Gauges),
 }
 
@@ -66,7 +69,7 @@ struct MissingRange<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SegmentPlacement {
-    /// They replace the segment that begins at this offset.
+    /// The messages replace the segment that begins at this offset.
     Instead(u64),
     Back,
 }
@@ -92,7 +95,7 @@ impl Standby {
     }
 
     /// The source must have passed [`history::check`]. After a [`RestoreError::File`] the record in
-    /// memory is void; after another error all that was copied is kept.
+    /// memory is invalid; after another error all that was copied is kept.
     pub(super) fn round(
         &mut self,
         node: &Node,
@@ -191,7 +194,8 @@ impl Standby {
         Ok(())
     }
 
-    /// Gives up the complete generation only if the next one fits without it, and not beside it.
+    /// Frees space for the round. It deletes the complete generation only if that is necessary and
+    /// sufficient for the next one to fit.
     fn make_space(
         &mut self,
         source: &Source<'_>,
@@ -234,12 +238,12 @@ impl Standby {
         self.record.whole = None;
     }
 
-    /// The record must be committed.
+    /// Removes the files that the record does not name. The record must be committed.
     fn sweep(&mut self) -> Result<(), FileError> {
         self.pending_sweep.sweep(self.target.root(), &self.record)
     }
 
-    /// The same, unless a follower has to leave the files to a reader.
+    /// Like [`Self::sweep`], but a follower skips it while a command reads the folder.
     pub(super) fn sweep_for(&mut self, run: &Run<'_>) -> Result<(), FileError> {
         match run {
             _ if self.pending_sweep.is_empty() => Ok(()),
@@ -250,8 +254,8 @@ impl Standby {
         }
     }
 
-    /// Writes the segment in which the oldest message now lies anew, from the folder's own copy. If
-    /// that is damaged, the segment stays and is wanted from the source.
+    /// Rewrites the oldest segment without the messages before `first`, from the folder's own copy.
+    /// If that copy is damaged, the segment stays and is fetched from the source.
     fn cut_front(&mut self, group: GroupId, first: u64) -> Result<(), FileError> {
         let holding = &self.record.partitions[&group.0];
         let Some(oldest) = holding.pieces.first().filter(|piece| piece.start < first) else {
@@ -303,7 +307,8 @@ impl Standby {
         wants
     }
 
-    /// Where the batches go. A partition begins aside if another incarnation may use its directory.
+    /// Returns the directory for the batches. It is a temporary one if another incarnation of the
+    /// partition may still use the final one.
     fn folder_for(&mut self, want: &MissingRange<'_>) -> Result<Folder, FileError> {
         let group = want.spec.group;
         let root = self.target.root();
@@ -320,7 +325,7 @@ impl Standby {
         Ok(Folder::of(root, group, holding))
     }
 
-    /// The inner error is the source's.
+    /// Copies one missing range. The inner error is a problem of the source.
     fn copy(
         &mut self,
         source: &Source<'_>,
@@ -446,7 +451,7 @@ impl PartitionRecord {
         }
     }
 
-    /// Gives up the segments before these offsets, and the batches behind them.
+    /// Drops the segments before these offsets, and the batches after them.
     fn keep_only(&mut self, offsets: &Range<u64>, folder: &Folder) -> Result<(), FileError> {
         (self.pieces).retain(|piece| offsets.start < piece.next && piece.start < offsets.end);
         self.first = self.first.max(offsets.start);

@@ -11,10 +11,11 @@ use crate::config::Config;
 use crate::tools::files::FileError;
 use crate::tools::words;
 
-/// Passes begin so many times their length apart, unless `partition.scrub_interval` is shorter.
+/// The time between the starts of two passes, in multiples of a pass's duration, unless
+/// `partition.scrub_interval` is shorter.
 const PERIOD_FACTOR: u32 = 10;
 const PERIOD_MIN: Duration = Duration::from_secs(5);
-/// A smaller segment counts as so many bytes, for the cost of opening it.
+/// A smaller segment counts as this many bytes, for the cost of opening it.
 const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 
 pub(super) struct Scrub {

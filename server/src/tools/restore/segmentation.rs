@@ -1,9 +1,9 @@
 //! Where the segments of a restored partition end.
 //!
-//! Whether a segment ends depends only on the two batches at that place, and not on where it began.
-//! So all folders have the same segments, whenever they began to follow, and a new oldest message
-//! changes only the first one. It also follows that a file never has other bytes at one position
-//! than it had before, so writing it again destroys nothing.
+//! The boundaries are content-defined: whether a segment ends between two batches depends only on
+//! those batches, and not on where the segment began. So all standbys have the same segments,
+//! whenever they began to follow, and retention changes only the first segment. A position in a
+//! file therefore always gets the same bytes, so rewriting a file destroys nothing.
 
 use std::time::Duration;
 
@@ -16,19 +16,22 @@ use serde::{Deserialize, Serialize};
 /// Bounds of a segment's mean size. Retention in the source makes a round copy about one segment.
 const MEAN_BYTES_MIN: u64 = 256 << 10;
 const MEAN_BYTES_MAX: u64 = 16 << 20;
-/// A running node's segment holds so many of the mean size, so that few exceed it.
+/// The mean size is the topic's segment size divided by this, so that few segments exceed that
+/// size.
 const MEANS_PER_SEGMENT: u64 = 4;
 
-/// The rule for one topic. Its numbers are powers of two, so most changes of options leave it.
+/// The rule for the segment boundaries of one topic. Its numbers are rounded to powers of two, so
+/// that most changes of the topic's options do not change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Segmentation {
     mean_bytes: u64,
-    /// No segment has batches of two such periods.
+    /// A segment also ends where the timestamps cross a multiple of this period.
     span_micros: Option<u64>,
 }
 
 impl Segmentation {
-    /// Within the bounds at which a primary rolls. `pass` is the interval of retention.
+    /// Derives a rule that stays within the size and age at which a primary rolls a segment. `pass`
+    /// is the interval of retention.
     pub(super) fn of(spec: &GroupSpec, state: &MetadataState, pass: Duration) -> Self {
         let options = &spec.options;
         let topic = state.streams().partition(spec.group);
@@ -66,7 +69,7 @@ pub(super) struct LastBatch {
     length: u64,
 }
 
-/// A segment with messages: all that it takes to continue it, and to write its summary.
+/// What the record stores of one segment: enough to append to it, and to write its summary.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct SegmentRecord {
     pub(super) start: u64,
@@ -77,7 +80,7 @@ pub(super) struct SegmentRecord {
     /// The sum of the checksums of its batches.
     pub(super) sum: u64,
     pub(super) last: LastBatch,
-    /// Offset, timestamp and position.
+    /// The offset, timestamp and position of the last index entry.
     last_entry: Option<[u64; 3]>,
     /// Its files are known to be wrong, so the next round copies it again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -116,7 +119,7 @@ impl SegmentRecord {
         }
     }
 
-    /// Adds a batch; its entry in the index, if it gets one.
+    /// Adds a batch. Returns its index entry, if it gets one.
     pub(super) fn append(&mut self, batch: &BatchHeader) -> Option<IndexEntry> {
         let mut segment = self.segment();
         segment.append(&batch.meta());

@@ -51,7 +51,8 @@ impl Folder {
         Self(root.join(format!("{ASIDE}/{}-{revision}-{purges}", group.0)))
     }
 
-    /// Where the files of `holding` are now. The record does not say, so one rename moves them.
+    /// Where the files of `holding` are now. The record does not store the directory, so that a
+    /// single rename can move a partition.
     pub(super) fn of(root: &Path, group: GroupId, holding: &PartitionRecord) -> Self {
         let aside = Self::aside(root, group, holding);
         if aside.0.exists() {
@@ -133,7 +134,7 @@ impl Folder {
         Ok(entries.filter(is_inside).collect())
     }
 
-    /// The last entry of the index that `is_before` a place, or else the first batch.
+    /// The last entry of the index that satisfies `is_before`, or else the first batch.
     pub(super) fn last_entry(
         &self,
         piece: &SegmentRecord,
@@ -147,7 +148,8 @@ impl Folder {
         Ok(last.unwrap_or(first_batch(piece)))
     }
 
-    /// Gives `sink` the batches of a segment, `from` one of them on; whether those were intact.
+    /// Passes the batches of a segment to `sink`, starting at `from`. Returns whether they were
+    /// intact.
     pub(super) fn replay(
         &self,
         piece: &SegmentRecord,
@@ -212,7 +214,7 @@ pub(super) fn lengths(piece: &SegmentRecord) -> [(String, u64); 2] {
     ]
 }
 
-/// Never truncates: the record may count on what the file has.
+/// Never truncates: the record may name bytes beyond `position`.
 fn open_at(path: &Path, position: u64) -> Result<File, FileError> {
     let open = || -> io::Result<File> {
         let mut options = File::options();
@@ -224,7 +226,7 @@ fn open_at(path: &Path, position: u64) -> Result<File, FileError> {
     open().at(path)
 }
 
-/// Appends batches to a row of segments.
+/// Appends batches to consecutive segments.
 pub(super) struct Writer<'a> {
     folder: &'a Folder,
     cuts: Segmentation,
@@ -271,7 +273,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Hands all to the operating system. More may be appended.
+    /// Flushes the buffers without a sync. More batches may be appended afterwards.
     pub(super) fn close(&mut self) -> Result<(), FileError> {
         let mut open = self.open.take().into_iter().flatten();
         open.try_for_each(|(path, mut file)| file.flush().at(&path))

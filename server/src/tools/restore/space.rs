@@ -8,7 +8,7 @@ use crate::tools::words;
 
 /// What a directory and the ends of two files take beyond the messages in them.
 pub(super) const PARTITION_OVERHEAD: u64 = 12 << 10;
-/// A copy measures the disk again after so many bytes, since other processes write to it too.
+/// A copy measures the disk again after this many bytes, since other processes write to it too.
 const MEASURE_EVERY: u64 = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -27,17 +27,17 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Never deletes first, and fails only when a write does.
+    /// A budget under which a round never deletes to make space, and fails only when a write does.
     pub(super) fn unlimited(node: &Node) -> Self {
         Self::new(node, Limit::None)
     }
 
-    /// For the finish of a standby, which applications wait for.
+    /// A budget of the whole disk, for the finish of a standby, which applications wait for.
     pub(super) fn whole_disk(node: &Node) -> Self {
         Self::new(node, Limit::WholeDisk)
     }
 
-    /// For a follower or a rehearsal.
+    /// A budget that leaves space to a running node, for a follower or a trial restore.
     pub(super) fn beside_node(node: &Node) -> Self {
         Self::new(node, Limit::BesideNode)
     }
@@ -77,7 +77,7 @@ impl Budget {
         Err(RestoreError::NoSpace(self.root.clone(), amounts))
     }
 
-    /// Must precede a write of so many bytes.
+    /// Accounts for `bytes`. Call it before they are written.
     pub(super) fn spend(&mut self, bytes: u64) -> Result<(), RestoreError> {
         self.unmeasured += bytes;
         if self.unmeasured < MEASURE_EVERY {

@@ -1,7 +1,7 @@
 //! The complete generation in a standby's folder, as a source for `restore` and `verify`.
 //!
 //! A reader changes nothing there. It holds a shared lock, under which the follower goes on copying
-//! and puts its removals off.
+//! and defers its removals.
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
@@ -64,13 +64,13 @@ pub(in crate::tools) struct StandbyReader {
     root: PathBuf,
     whole: CompleteGeneration,
     record: Record,
-    /// The partitions that may still move to their own directory.
+    /// The partitions in a temporary directory, which may still move to their own.
     aside: BTreeSet<u64>,
     _lock: Option<Lock>,
 }
 
 impl StandbyReader {
-    /// `None` if the place is a backup, the folder of a node, or anything else.
+    /// Opens a standby; `None` if the location is a backup, the folder of a node, or anything else.
     pub(in crate::tools) fn open(
         location: &Location,
         generation: Option<&Generation>,
@@ -167,7 +167,7 @@ impl StandbyReader {
     }
 
     /// A follower that lacks disk space does not wait for readers, and neither does a finish. So a
-    /// flaw is damage only if the folder still counts on the segment.
+    /// bad segment is damage only if the folder's record still names it.
     fn finding(&self, spec: &GroupSpec, piece: &SegmentRecord, damage: Damage) -> Finding {
         let is_dropped = target::read_record(&self.root).is_ok_and(|now| {
             let holding = (now.settled().get(&spec.group.0)).filter(|holding| holding.is_of(spec));

@@ -15,9 +15,9 @@ use crate::tools::files::{self, At as _, FileError};
 /// Levels from `streams` down to the directory of a partition.
 const PARTITION_DEPTH: usize = 5;
 
-/// Where such files may be.
+/// The partitions that may have files which the record does not name.
 pub(super) enum PendingSweep {
-    /// After a start, since the last run may have been killed.
+    /// All partitions. This holds after a start, since the last run may have been killed.
     Everywhere,
     Groups(BTreeSet<u64>),
 }
@@ -65,7 +65,7 @@ impl PendingSweep {
     }
 }
 
-/// The holdings of a partition that have files, that of the complete generation first.
+/// The records of a partition that have files, that of the complete generation first.
 fn owners(record: &Record, group: GroupId) -> impl Iterator<Item = &PartitionRecord> {
     let generations = record.kept().into_iter().chain([&record.partitions]);
     let holdings = generations.filter_map(move |holdings| holdings.get(&group.0));

@@ -1,8 +1,9 @@
 //! The data folder that a restore fills.
 //!
-//! A marker is durable before the first file and goes after the last. No node starts while it is
-//! there, and it proves that all else in the folder is an unfinished restore. Files are written
-//! without a sync of their own: one sync of the file system precedes each change of the marker.
+//! A marker file is made durable before the first file is written, and is removed after the last.
+//! No node starts while it exists, and it proves that everything else in the folder belongs to an
+//! unfinished restore. Files are not synced one by one: a sync of the file system precedes each
+//! change of the marker.
 
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
@@ -26,7 +27,7 @@ use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
 use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 
-/// The age of a standby, for monitors.
+/// The file with the metrics of a standby, such as its age.
 pub(super) const METRICS: &str = "standby.prom";
 /// Locked by a run that waits for a follower to end.
 const HANDOVER: &str = "restore.handover";
@@ -122,14 +123,15 @@ pub(super) fn is_wanted(root: &Path) -> bool {
 
 pub(super) struct Target {
     root: PathBuf,
-    /// When it was locked.
+    /// The state of the folder when it was locked.
     pub(super) state: State,
     _lock: Lock,
 }
 
 impl Target {
-    /// Changes nothing that is there. `source` is the folder that is read, unless that is a bucket.
-    /// With `follower_timeout`, a follower is asked to end, and gets that long to do so.
+    /// Locks the folder, and changes no existing file. `source` is the folder that is read, unless
+    /// that is a bucket. With `follower_timeout`, a follower is asked to end, and gets that long to
+    /// do so.
     pub(super) fn lock(
         node: &Node,
         source: Option<&Path>,
@@ -140,7 +142,7 @@ impl Target {
             State::Taken => Err(RestoreError::NotEmpty(root.clone())),
             state => Ok(state),
         };
-        // Once before the lock, so that a refusal leaves no file behind.
+        // The state is also checked before the lock, so that a refusal leaves no file behind.
         free_state()?;
         let absolute = std::path::absolute(root).at(root)?;
         let existing = (absolute.ancestors()).find_map(|folder| folder.canonicalize().ok());
@@ -179,7 +181,7 @@ impl Target {
         &self.root
     }
 
-    /// `None` while a command reads the folder.
+    /// Locks readers out; `None` while a command reads the folder.
     pub(super) fn exclude_readers(&self) -> Result<Option<Lock>, FileError> {
         Lock::exclusive(&self.root.join(READERS))
     }
@@ -189,8 +191,8 @@ impl Target {
         Folder::home(&self.root, group)
     }
 
-    /// Keeps nodes out, and takes back what an earlier finish, or a start that failed, has written
-    /// outside the partitions.
+    /// Keeps nodes from starting, and removes what an earlier finish, or a start that failed, has
+    /// written outside the partitions.
     pub(super) fn begin(&self, node: &Node) -> Result<(), FileError> {
         let marker = self.root.join(RESTORE_UNFINISHED);
         match self.state {
@@ -223,7 +225,8 @@ impl Target {
         platform::sync_tree(&self.root).at(&self.root)
     }
 
-    /// Makes all that was written durable, and then the record of it; how long that is.
+    /// Syncs all written files, and then durably writes `record`. Returns the record's size in
+    /// bytes.
     pub(super) fn commit(&self, record: &Record) -> Result<u64, FileError> {
         self.sync()?;
         let bytes = record.encode();
@@ -231,7 +234,8 @@ impl Target {
         Ok(bytes.len() as u64)
     }
 
-    /// A restore may run as root, and the node or a follower as the owner of the folder.
+    /// Gives the files to the owner of the folder. A restore may run as root, while the node or a
+    /// follower runs as that owner.
     pub(super) fn restore_ownership(&self) -> Result<(), FileError> {
         give_to_owner(&self.root, &MARKS)?;
         give_to_owner(
@@ -257,7 +261,7 @@ impl Target {
         files::sync_dir(&self.root)
     }
 
-    /// Takes back what was written. If that fails, the marker stays.
+    /// Removes what the restore has written. If that fails, the marker stays.
     pub(super) fn abandon(&self) -> Result<(), FileError> {
         let marker = self.root.join(RESTORE_UNFINISHED);
         files::replace(&marker, b"")?;
@@ -274,7 +278,7 @@ pub(super) fn create_dirs_unsynced(path: &Path) -> Result<(), FileError> {
     (DirBuilder::new().recursive(true).mode(0o700).create(path)).at(path)
 }
 
-/// A reader never sees half of the file, and other users may read it whatever the umask.
+/// Replaces a file atomically, without a sync. Other users may read it whatever the umask.
 pub(super) fn replace_unsynced(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");

@@ -29,7 +29,7 @@ struct Backup<'a> {
     checked: &'a Checked,
 }
 
-/// Without a `generation` it is the latest.
+/// Opens a generation, by default the latest, and calls `work` with it.
 pub(super) fn with<T>(
     archive: &Archive,
     generation: Option<&Generation>,

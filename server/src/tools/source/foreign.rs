@@ -11,12 +11,12 @@ use biplane_wire::GroupId;
 use crate::core::boot::stored_history_id;
 use crate::driver::storage::file_disk::FileView;
 
-/// Whose folder has the place of a partition's own.
+/// What was found in place of a partition's own folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::tools) enum Foreign {
-    /// That of the same partition in another history.
+    /// The folder of the same partition from another cluster history.
     Copy,
-    /// The same, from a node whose tail log may have had its newest ops.
+    /// Like `Copy`, from a node whose tail log may have had the partition's newest ops.
     CopyAfterCrash,
     OtherPartition,
 }

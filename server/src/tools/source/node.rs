@@ -167,7 +167,7 @@ fn single(cluster: ClusterId) -> Identity {
     }
 }
 
-/// The newer of the copies that can be read.
+/// Returns the newer of the superblock's readable copies.
 fn superblock(folder: &Path) -> Option<SuperblockRecord> {
     let read = |name: &&str| decode_superblock(&fs::read(folder.join(name)).ok()?).ok();
     let newest = SUPERBLOCKS.iter().filter_map(read).max_by_key(|it| it.0);

@@ -12,7 +12,8 @@ use crate::driver::storage::file_disk::FileView;
 const DEPTH_MAX: usize = 3;
 
 /// The derived files that the build of the last start did not keep up to date. The configuration
-/// names the runtime folder, and is not at hand: it is the one that was written last.
+/// names the runtime folder, but is not available here, so the most recently written runtime folder
+/// is used.
 pub(super) fn outdated_files(root: &Path) -> Vec<&'static str> {
     let (mut level, mut newest) = (vec![root.to_owned()], None);
     for _ in 0..DEPTH_MAX {
@@ -29,7 +30,7 @@ pub(super) fn outdated_files(root: &Path) -> Vec<&'static str> {
     newest.map(|(_, outdated)| outdated).unwrap_or_default()
 }
 
-/// A folder without the files that describe others, which an older build has not kept up to date.
+/// A view of a folder that hides the derived files which an older build has not kept up to date.
 pub(super) struct WithoutDerived<'a>(pub(super) &'a dyn DiskView, pub(super) &'a [&'a str]);
 
 impl WithoutDerived<'_> {

@@ -157,7 +157,7 @@ fn is_frozen(freeze: &Value) -> bool {
         .is_some_and(|state| state != "open")
 }
 
-/// As the primary tells it, or else any node that is frozen.
+/// Writes the state of a freeze, as the primary reports it, or else any frozen node.
 fn freeze(out: &mut String, status: &ClusterStatus) {
     let frozen = (status.nodes.iter()).filter(|node| is_frozen(node.field("/freeze")));
     let Some(node) = frozen.max_by_key(|node| status.primary.as_ref() == Some(&node.name)) else {

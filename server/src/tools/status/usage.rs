@@ -85,7 +85,7 @@ pub(in crate::tools) struct Reader<'a> {
 pub(in crate::tools) struct Figures {
     pub(in crate::tools) rows: Vec<Value>,
     node: String,
-    /// Partitions that they leave out.
+    /// The number of partitions that the rows leave out.
     unknown: u64,
     is_stale: bool,
 }
@@ -103,7 +103,7 @@ impl Figures {
         }
     }
 
-    /// For a [`Cluster::at_current_node`] that takes nothing less.
+    /// Fails unless the figures are exact, so that [`Cluster::at_current_node`] tries another node.
     pub(in crate::tools) fn exact(self) -> Outcome<Self> {
         if self.is_stale || self.unknown > 0 {
             Err(Error::Stale(self.node))
@@ -163,7 +163,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Those of a current node, and if possible of one that has all partitions.
+    /// Returns the figures of a current node, if possible of one that has all partitions.
     pub(in crate::tools) fn figures(&self, list: &str) -> Outcome<Figures> {
         let partial = RefCell::new(None);
         let exact = self.cluster.at_current_node(|node| {

@@ -11,7 +11,7 @@ use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 use crate::tools::words;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A shorter wait for the lock is not worth a line.
+/// A shorter wait for the lock is not reported.
 const TELL_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) struct Folder {
@@ -107,7 +107,7 @@ impl Store for Folder {
         Ok(owner.replace(&path, bytes)?)
     }
 
-    /// The lock leaves no other writer.
+    /// Needs no comparison, because the lock excludes other writers.
     fn replace(&self, name: &str, _: Option<&[u8]>, new: &[u8]) -> Result<(), StoreError> {
         self.write(name, new)
     }

@@ -29,7 +29,8 @@ pub(super) struct Backlog<'a> {
     buffer: Vec<u8>,
     written: usize,
     entries: VecDeque<Entry>,
-    /// The messages behind those. The buffer may end with pieces of the first.
+    /// The messages that are not completely in the buffer yet. The buffer may end with pieces of
+    /// the first.
     waiting: VecDeque<Rendering<'a>>,
     /// A part of the oldest message is written.
     is_within_message: bool,
@@ -63,8 +64,8 @@ impl<'a> Backlog<'a> {
         Ok(())
     }
 
-    /// Writes what `file` takes soon, in whole messages where they fit. `length` counts the bytes
-    /// that were written to `file`.
+    /// Writes as much as `file` accepts without a long wait, in whole messages where they fit.
+    /// `length` counts the bytes that were written to `file`.
     pub(super) fn write_some(
         &mut self,
         mut file: &File,

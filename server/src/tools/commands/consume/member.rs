@@ -1,5 +1,5 @@
-//! The output of a member of a group. It stores an offset once the message has left the output,
-//! and shows that it is alive while it waits for that.
+//! The output of a member of a group. The member stores an offset once the message has been read
+//! from the output, and keeps its session alive while it waits for that.
 
 use std::time::{Duration, Instant};
 

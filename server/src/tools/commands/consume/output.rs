@@ -107,8 +107,8 @@ impl Output {
         }
     }
 
-    /// Whether the reader goes within `wait`. It tells without a write, so that
-    /// `consume --follow | head -1` ends on a quiet topic too.
+    /// Whether the reader closes the pipe within `wait`. This needs no write, so that `consume
+    /// --follow | head -1` ends on a quiet topic too.
     pub(super) fn is_closed(&self, wait: Duration) -> bool {
         let mut asked = [PollFd::new(self.writer.get_ref(), PollFlags::empty())];
         let is_told = poll(

@@ -1,5 +1,5 @@
-//! Where `biplane consume` stands in each partition, and the requests that take it further
-//! (chapter 12 sections 4 and 5). Offsets may have gaps, so it goes on where the cluster says.
+//! The position of `biplane consume` in each partition, and the requests that advance it (chapter
+//! 12 sections 4 and 5). Offsets may have gaps, so each reply decides the next offset.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -34,7 +34,7 @@ const WAIT: Duration = Duration::from_millis(300);
 const TIMEOUT_MICROS: u64 = 30_000_000;
 /// The time between two checks of the partitions of the topic, or of the member.
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
-/// Reads in no group's name. It stores no offset.
+/// The consumer for reads outside a group. It stores no offset.
 const UNGROUPED_CONSUMER: Consumer<'static> = Consumer {
     kind: ConsumerKind::Consumer,
     id: Identifier::Numeric(1),
@@ -44,11 +44,11 @@ const NOT_OWNED: ErrorCode = ErrorCode::ConsumerGroupPartitionNotOwned;
 
 #[derive(Clone, Copy)]
 struct Cursor {
-    /// `None`: behind the group's stored offset.
+    /// The next offset to read; `None` means after the group's stored offset.
     next: Option<u64>,
     /// The offset behind the last message that is wanted.
     end: u64,
-    /// Offsets mean nothing in another one.
+    /// The partition's incarnation. The offsets are valid only within it.
     incarnation: u64,
 }
 
@@ -80,8 +80,8 @@ pub(super) struct Reader<'a> {
     topic_address: &'a TopicAddress,
     group: Option<Identifier<'a>>,
     cursors: BTreeMap<u32, Cursor>,
-    /// It outlasts the cursor of a partition that moves to another member, because the new owner
-    /// waits for these offsets.
+    /// The offsets to store. They are kept when a partition moves to another member, because the
+    /// new owner waits for them.
     unstored: Unstored,
     /// `None` when the next check is due at once.
     reviewed: Option<Instant>,
@@ -272,7 +272,7 @@ impl<'a> Reader<'a> {
             page.trouble = Some(AGAIN);
             return Ok(page);
         }
-        // Other members have all these partitions in work, and this read did not wait.
+        // Other members are still processing all these partitions, and this read did not wait.
         if fetched.entries.is_empty() && !self.args.follow {
             std::thread::sleep(WAIT);
         }
@@ -400,7 +400,8 @@ impl<'a> Reader<'a> {
         Ok(outcome)
     }
 
-    /// Goes on behind what is written out, since what was fetched beyond that is dropped.
+    /// Moves the cursors back to the end of the written messages, since those fetched beyond them
+    /// are dropped.
     pub(super) fn return_to_delivered(&mut self) {
         for (partition, cursor) in &mut self.cursors {
             cursor.next = self.unstored.last_offset(*partition).map(|last| last + 1);
@@ -474,7 +475,7 @@ fn is_missing_group(error: &Error) -> bool {
     )
 }
 
-/// The member's partitions, ascending; `None` for one who is no member.
+/// The member's partitions, ascending; `None` if the client is no member.
 fn assignment(session: &mut Session<'_>, group: Identifier<'_>) -> Outcome<Option<Vec<u32>>> {
     let (code, body) = (
         ClientCode::SyncConsumerGroup.as_u32(),

@@ -116,7 +116,7 @@ impl<'s, 'a> Probe<'s, 'a> {
         Ok((PollHead::decode(head)?, offsets))
     }
 
-    /// The offset at which such a poll begins, else the end.
+    /// Returns the first offset that this poll finds, or else the end of the partition.
     fn first(&mut self, at: PollingStrategy, count: u64) -> Outcome<u64> {
         let (_, offsets) = self.peek(at, count)?;
         Ok(offsets

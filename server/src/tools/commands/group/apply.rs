@@ -1,4 +1,5 @@
-//! The writes of a seek. None of them makes retention delete what the group is to read at once.
+//! Stores the offsets of a seek, so that retention does not immediately delete the messages that
+//! the group is to read.
 
 use biplane_wire::ErrorCode;
 use serde_json::{Value, json};
@@ -19,7 +20,7 @@ pub(super) fn moves(
     explain: impl Fn(Error) -> Error,
 ) -> Outcome<()> {
     let target = format!("{}/offsets", group.path());
-    // Those to the start come first, so that an older cluster refuses before anything has moved.
+    // Moves to the start come first, so that an older cluster refuses before anything has moved.
     let mut moves = Vec::from_iter(moves);
     moves.sort_by_key(|step| step.to > 0);
     let next_offset = |step: &&Move| match step.to {
@@ -54,7 +55,8 @@ pub(super) fn moves(
     Ok(())
 }
 
-/// The offsets for a cluster in which a move to 0 deletes the group's offset, and with it its hold.
+/// The offsets for a cluster in which a move to 0 deletes the group's offset, so that the group no
+/// longer blocks retention.
 fn for_older_cluster(cluster: &Cluster, group: &Group, moves: &[&Move]) -> Outcome<Vec<Value>> {
     let retention = RetentionCheck::read(cluster, group)?;
     let mut offsets = Vec::new();
@@ -79,7 +81,8 @@ fn for_older_cluster(cluster: &Cluster, group: &Group, moves: &[&Move]) -> Outco
     Ok(offsets.into_iter().map(Value::from).collect())
 }
 
-/// Then a group at offset 1 has read nothing that is left, and holds all of it.
+/// Whether offset 0 has no message any more. A group at offset 1 then skips nothing, and still
+/// blocks retention for all remaining messages.
 fn is_first_message_gone(cluster: &Cluster, group: &Group, step: &Move) -> Outcome<bool> {
     let query = format!(
         "partition_id={}&kind=offset&value=0&count=1",

@@ -12,7 +12,7 @@ use crate::tools::status::usage::Reader;
 /// A message that expires within this time is gone before the group's members can start.
 const IMMINENT_MICROS: u64 = 5_000_000;
 
-/// What the consumers of a topic keep from retention.
+/// The consumers of a topic, and the messages that their offsets protect from retention.
 pub(super) struct RetentionCheck<'a> {
     cluster: &'a Cluster,
     group: &'a Group,
@@ -22,7 +22,7 @@ pub(super) struct RetentionCheck<'a> {
 }
 
 impl<'a> RetentionCheck<'a> {
-    /// Asks anew, since the prompt of the seek may have waited for long.
+    /// Reads fresh figures, since the seek's prompt may have waited for a long time.
     pub(super) fn read(cluster: &'a Cluster, group: &'a Group) -> Outcome<Self> {
         let topic = cluster.read(&group.topic_path)?;
         let stream_id = group.stream_id.to_string();
@@ -41,7 +41,7 @@ impl<'a> RetentionCheck<'a> {
         })
     }
 
-    /// Whether only the group's offset keeps messages of this partition that are due.
+    /// Whether this partition has messages that only the group's offset protects from retention.
     pub(super) fn would_delete(&self, step: &Move) -> Outcome<bool> {
         if step.from == 0 || step.from >= step.end_offset {
             return Ok(false);
@@ -69,7 +69,7 @@ impl<'a> RetentionCheck<'a> {
         }
     }
 
-    /// Goes by the newest message, because a segment stays until all of it has expired.
+    /// Checks the newest message, because a segment stays until all of it has expired.
     fn is_about_to_expire(&self, partition: u64) -> Outcome<bool> {
         let Some(expiry) = self.expiry_micros else {
             return Ok(false);

@@ -142,14 +142,15 @@ pub(super) enum Framing {
 pub(super) enum Spread {
     One(u32),
     RoundRobin,
-    /// That of this key.
+    /// The partition of this key.
     Key(Vec<u8>),
-    /// By the text before this separator.
+    /// The partition of each line's key, which is the text before this separator.
     ByKey(Vec<u8>),
 }
 
 impl Spread {
-    /// Where a batch for `gone` belongs among fewer partitions, if that is one place.
+    /// Returns the partition for a batch whose partition `gone` was deleted, if all its messages
+    /// belong to the same one.
     pub(super) fn successor(&self, gone: u32, partitions: u32) -> Option<u32> {
         match self {
             Self::RoundRobin => gone.checked_rem(partitions),
@@ -186,7 +187,7 @@ pub(super) struct Chunk {
 pub(super) struct Batcher {
     pub(super) framing: Framing,
     pub(super) spread: Spread,
-    /// How many the topic has, as the sender has last seen.
+    /// The topic's number of partitions, as the sender last saw it.
     pub(super) partitions: Arc<AtomicU32>,
     pub(super) headers: Vec<u8>,
     pub(super) count_max: u32,
@@ -214,7 +215,7 @@ struct Open<'a> {
 }
 
 impl Open<'_> {
-    /// Waits until the sender takes it.
+    /// Ends the chunk, and blocks until the sender takes it.
     fn close(&mut self) -> Outcome<()> {
         let next = Chunk {
             last_line: self.chunk.last_line,
@@ -250,7 +251,8 @@ impl Open<'_> {
 }
 
 impl Batcher {
-    /// Hands over the chunks up to the last, or those before a wrong line or a stop and then why.
+    /// Sends all chunks to `built`. At an invalid line or a stop, it sends the chunks before that,
+    /// and then the error.
     pub(super) fn run(&self, mut input: Input, built: &SyncSender<Outcome<Chunk>>) {
         if input.reader.get_ref().is_terminal() {
             eprintln!("Type the messages, one a line; Ctrl-D ends.");
@@ -263,7 +265,8 @@ impl Batcher {
                 builders: BTreeMap::new(),
                 bytes: 0,
                 began: (Instant::now(), 0),
-                // Runs of one line each do not all go to the first partition.
+                // The start is random, so that commands that send one line each do not all use the
+                // first partition.
                 turn: (first_id >> 96) as u32,
                 partitions: 1,
                 next_id: first_id + 1,
@@ -350,7 +353,7 @@ impl Batcher {
         }
     }
 
-    /// A line without its end.
+    /// Returns a line without its line ending.
     fn payload<'a>(&self, message: &'a [u8]) -> &'a [u8] {
         if self.framing == Framing::Whole {
             return message;

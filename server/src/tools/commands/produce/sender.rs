@@ -14,7 +14,7 @@ pub(super) struct Sender<'a> {
     spread: Spread,
     ends_retries: &'a dyn Fn() -> bool,
     id: u64,
-    /// The place of the next batch, by partition.
+    /// The epoch and sequence of the next batch, by partition.
     next: HashMap<u32, Producer>,
     /// An attempt at the present batch may have been executed.
     is_uncertain: bool,
@@ -67,7 +67,8 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// How many partitions the topic has now. Trouble is left to the next batch.
+    /// How many partitions the topic has now. An error is ignored here; the next batch will meet
+    /// it.
     pub(super) fn partitions(&mut self) -> Option<u32> {
         self.session
             .partitions()
@@ -75,7 +76,7 @@ impl<'a> Sender<'a> {
             .ok()
     }
 
-    /// After a failure: whether the cluster may have some of that chunk.
+    /// After a failure: whether the cluster may have stored part of the current chunk.
     pub(super) fn may_have_stored(&self) -> bool {
         self.is_uncertain || self.acknowledged > 0
     }

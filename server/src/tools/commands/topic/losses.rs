@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 20;
 
 #[derive(Default)]
 pub(super) struct Losses {
-    /// Each continues the word "delete".
+    /// Phrases for the prompt, each of which follows the word "delete".
     pub(super) parts: Vec<String>,
     /// Retention deletes some of them, and so waits for consumers.
     is_by_retention: bool,
@@ -115,7 +115,7 @@ impl Losses {
         if !self.is_by_retention {
             return;
         }
-        // A partition in trouble must not keep the topic from being changed.
+        // An unavailable partition must not keep the topic from being changed.
         let Ok(figures) = topic_address.reader(cluster).consumers(true) else {
             return;
         };

@@ -21,7 +21,7 @@ const TOKEN_REFUSALS: [&str; 2] = ["InvalidIdentityToken", "ExpiredTokenExceptio
 pub(super) struct Issuer {
     source: Source,
     agent: Agent,
-    /// Only reads answers; the request to the store does the repeating.
+    /// Used only to read answers. The request to the store does the retrying.
     retries: Retries,
 }
 

@@ -45,7 +45,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Waits for `timeout`, and longer while it is open whether another run lives.
+    /// Waits for `timeout`, and longer while it is unclear whether another run is alive.
     pub(super) fn take(objects: &Arc<Objects>, timeout: Duration) -> Result<Self, StoreError> {
         let began = Instant::now();
         let mut seen = LastWrites::new();
@@ -154,8 +154,8 @@ impl Claim {
         format!("{}{ending}", self.id)
     }
 
-    /// The other runs that may live, after the silent ones are removed. `None` if this claim is
-    /// not listed.
+    /// Removes the expired claims, and returns the other runs that may be alive. `None` if this
+    /// claim is not listed.
     fn other_writers(&self) -> Result<Option<LastWrites>, StoreError> {
         let mut removed = Vec::new();
         loop {
@@ -213,7 +213,7 @@ impl Claim {
 }
 
 impl Drop for Claim {
-    /// What stays behind expires.
+    /// Removes the claim's objects. Any that cannot be removed expire later.
     fn drop(&mut self) {
         let delete = |ending| self.objects.delete(&self.name(ending), RetryPolicy::Brief);
         let _ = delete(CLAIM).and_then(|()| delete(ALIVE));

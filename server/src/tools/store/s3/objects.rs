@@ -25,7 +25,7 @@ pub(super) struct Objects {
     identity: Identity,
     agent: Agent,
     retries: Retries,
-    /// Until the store refuses the header.
+    /// Whether uploads carry a checksum header. That ends when the store refuses the header.
     sends_checksums: AtomicBool,
 }
 
@@ -62,8 +62,8 @@ struct Upload<'a> {
     bytes: &'a [u8],
     condition: Condition<'a>,
     checksum: Option<&'a str>,
-    /// Waits for the store's consent before the body. A store that refuses a large upload closes
-    /// the connection, and its reason is lost unless the client is listening.
+    /// Whether the upload waits for `100 Continue` before it sends the body. A store that refuses a
+    /// large upload closes the connection, and its reason is lost unless the client is listening.
     asks_first: bool,
 }
 
@@ -141,7 +141,7 @@ impl Objects {
         })
     }
 
-    /// A get that takes an object for absent only if the listing agrees. Gateways answer 404 for
+    /// Gets an object, and treats it as absent only if the listing agrees. Gateways answer 404 for
     /// reasons of their own.
     pub(super) fn find(&self, name: &str) -> Result<Option<Answer>, StoreError> {
         let found = self.get(name, RetryPolicy::Full)?;
@@ -156,7 +156,8 @@ impl Objects {
         })
     }
 
-    /// It is done when the store has confirmed the checksum, or has given the same bytes back.
+    /// Writes an object. The write counts as done when the store has confirmed the checksum, or has
+    /// given the same bytes back.
     pub(super) fn put(
         &self,
         name: &str,

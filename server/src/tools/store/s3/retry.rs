@@ -1,4 +1,4 @@
-//! Reads the answers of an AWS service, tells passing failures from lasting ones, and repeats
+//! Reads the answers of an AWS service, tells transient failures from permanent ones, and repeats
 //! requests.
 
 use std::fmt;
@@ -21,7 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3);
 const BRIEF: Duration = Duration::from_secs(2);
 /// After this time a request that keeps failing is reported, once.
 const WARN_AFTER: Duration = Duration::from_secs(5);
-/// How long a [`AttemptError::MaybeTransient`] request is repeated before the server has answered once.
+/// How long an [`AttemptError::MaybeTransient`] request is repeated before the server has answered
+/// once.
 const DOUBT_MAX: Duration = Duration::from_secs(5);
 /// Bounds what a wrong server can make this process hold. A manifest for 50 TB stays below.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
@@ -36,8 +37,9 @@ pub(super) enum AttemptError {
     Transient(String),
     /// No connection came about. Until the server has answered once, the address is likely wrong.
     Unreachable(String),
-    /// A refusal that may pass, but that a wrong setting causes too. It ends a request after a few
-    /// seconds, unless the server has answered before, which shows that the settings are right.
+    /// A refusal that may be transient, but that a wrong setting causes too. It ends a request
+    /// after a few seconds, unless the server has answered before, which shows that the settings
+    /// are right.
     MaybeTransient(String),
     Permanent(String),
     /// The store has no space for the object.
@@ -73,7 +75,7 @@ pub(super) trait Permit: Sync {
 /// How long a request is repeated.
 #[derive(Clone, Copy)]
 pub(super) enum RetryPolicy<'a> {
-    /// For a moment: nothing depends on the outcome.
+    /// Only briefly, because nothing depends on the outcome.
     Brief,
     Full,
     While(&'a dyn Permit),
@@ -247,7 +249,7 @@ impl Retries {
         self.receive_into(sent, None)
     }
 
-    /// The same; a `sink` gets the body of status 200 in place of the answer.
+    /// Like `receive`, but a `sink` gets the body of status 200 in place of the answer.
     pub(super) fn receive_into(
         &self,
         sent: Result<Response<Body>, ureq::Error>,
@@ -282,7 +284,7 @@ impl Retries {
         let text = format!("{}: {error}", self.server);
         match error {
             ureq::Error::BodyExceedsLimit(_) => AttemptError::Permanent(text),
-            // Its own text would show the signed URL.
+            // The error's own text would show the signed URL.
             ureq::Error::BadUri(_) => {
                 AttemptError::Permanent(format!("{} is not a URL", self.server))
             }
@@ -303,7 +305,8 @@ impl Retries {
     }
 }
 
-/// Between half of `pause` and all of it, so that those who failed together do not return together.
+/// Returns a random time between half of `pause` and all of it, so that requests that failed
+/// together are not retried together.
 pub(super) fn with_jitter(pause: Duration) -> Duration {
     let share = f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
     pause.mul_f64(0.5 + share / 2.0)
