@@ -24,7 +24,8 @@ pub(super) fn parse(bytes: &[u8]) -> io::Result<EnvFile> {
         text = Zeroizing::new(text.replace('\r', "\n"));
     }
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').lines().collect();
-    let (mut whole, mut at) = (Zeroizing::new(String::new()), 0);
+    let mut whole = Zeroizing::new(String::new());
+    let mut at = 0;
     let mut doubts = Vec::new();
     while let Some(line) = lines.get(at) {
         let refuse = |reason: &str| {

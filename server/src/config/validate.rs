@@ -309,7 +309,8 @@ fn partition(config: &Config, rules: &mut Rules<'_>) {
     rules.range("partition.consumer_offsets_max", 1, 262_144);
     rules.range("partition.evicted_ring_capacity", 1, 65_536);
     rules.range("partition.offset_reservation_lease", 1, 16_777_216);
-    let (key, wal) = ("partition.wal_bytes_max", partition.wal_bytes_max);
+    let key = "partition.wal_bytes_max";
+    let wal = partition.wal_bytes_max;
     rules.bytes(key, 2 * (64 * MIB + 4096), 4 * GIB);
     rules.check(
         wal.0.is_multiple_of(4096),

@@ -88,7 +88,8 @@ impl Progress {
             let share = (u128::from(state.done) * u128::from(of)).checked_div(state.total.into());
             share.map_or(of, |share| share as u64)
         };
-        let (verb, percent) = (self.verb, share(100));
+        let verb = self.verb;
+        let percent = share(100);
         let amounts = format!(
             "{} of {}",
             (self.unit)(state.done),

@@ -125,7 +125,8 @@ fn serve(args: &ServeArgs) -> Result<(), ServeError> {
     let leftovers = deleted.transpose().map_err(BootError::Folder)?;
     let min_free = config.safety().min_free_space.map(|size| size.0);
     let logs = LogFiles::of(&config.logging, folder.path()).map(|it| it.with_min_free(min_free));
-    let (level, export) = (&config.logging.level, config.export(&identity));
+    let level = &config.logging.level;
+    let export = config.export(&identity);
     observe::install_queued(level, variables.get("RUST_LOG"), logs, export)?;
     let _level = observe::follow_level(args.config.clone(), &variables);
     exit_at_panics();

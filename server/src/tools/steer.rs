@@ -105,7 +105,8 @@ fn drain(args: DrainArgs) -> Result<(), SteerError> {
 
 fn lead(args: LeadArgs) -> Result<(), SteerError> {
     let cluster = Cluster::connect(&args.access)?;
-    let (list, unknown) = (cluster.list(), || SteerError::NoSuchNode(args.node.clone()));
+    let list = cluster.list();
+    let unknown = || SteerError::NoSuchNode(args.node.clone());
     let by_name = list.nodes.iter().find(|it| it.name == args.node);
     let by_id = || (list.nodes.iter()).find(|it| args.node.parse() == Ok(it.replica_id));
     let node = by_name.or_else(by_id).ok_or_else(unknown)?;
@@ -152,7 +153,8 @@ fn wait(
     ask: impl Fn() -> Outcome<Value>,
     left: impl Fn(&Value) -> u64,
 ) -> Result<Value, SteerError> {
-    let (mut fewest, mut since) = (u64::MAX, Instant::now());
+    let mut fewest = u64::MAX;
+    let mut since = Instant::now();
     loop {
         let report = match ask() {
             // The metadata group is changing its primary.

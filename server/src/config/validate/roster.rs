@@ -22,7 +22,9 @@ pub(super) fn roster(cluster: &Cluster, problems: &mut Problems) {
         key,
         format!("at most {NODES_MAX} replicas form a cluster"),
     );
-    let (mut names, mut ids, mut endpoints) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut names = BTreeSet::new();
+    let mut ids = BTreeSet::new();
+    let mut endpoints = BTreeSet::new();
     for (index, node) in cluster.nodes.iter().enumerate() {
         let key = |name: &str| format!("cluster.nodes[{index}].{name}");
         problems.check(

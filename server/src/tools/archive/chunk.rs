@@ -42,7 +42,8 @@ pub(in crate::tools) struct Chunk {
 impl Chunk {
     fn name(&self) -> String {
         let (first, end, (base, checksum)) = (self.first, self.end, self.last_batch);
-        let (bytes, hash) = (self.bytes, self.hash);
+        let bytes = self.bytes;
+        let hash = self.hash;
         format!("{first:020}-{end}-{base}-{checksum}-{bytes}-{hash}{SUFFIX}")
     }
 

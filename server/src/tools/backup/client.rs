@@ -190,7 +190,8 @@ impl Client {
     }
 
     async fn survey_of(&self, index: usize, query: &[u8], count: usize) -> Result<Survey, Failure> {
-        let (node, began) = (&self.list.nodes[index], Instant::now());
+        let node = &self.list.nodes[index];
+        let began = Instant::now();
         let name = node.name.clone();
         if self.silent_until.lock()[index].is_some_and(|until| began < until) {
             return Err(Failure::NoAnswer(name));

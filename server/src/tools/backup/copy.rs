@@ -125,7 +125,8 @@ impl<'a> Copier<'a> {
         let leads = second.values().map(|primary| &primary.lead);
         let total = leads.map(|lead| lead.count(lead.first..lead.end)).sum();
         let progress = (self.plan.start_progress)("Backing up", total, words::messages);
-        let (queue, parts) = (Mutex::new(second.into_iter()), Mutex::new(BTreeMap::new()));
+        let queue = Mutex::new(second.into_iter());
+        let parts = Mutex::new(BTreeMap::new());
         let failure = Mutex::new(None);
         let next =
             |uploads: &Uploads<'_>| queue.lock().next().filter(|_| !self.has_failed(uploads));
@@ -135,7 +136,8 @@ impl<'a> Copier<'a> {
                     Ok(None) => {}
                     Ok(Some(mut part)) => {
                         let lead = &first[&partition].lead;
-                        (part.offsets, part.view) = (lead.offsets.clone(), lead.view);
+                        part.offsets = lead.offsets.clone();
+                        part.view = lead.view;
                         parts.lock().insert(partition, part);
                     }
                     Err(error) => {

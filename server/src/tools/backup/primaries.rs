@@ -82,7 +82,8 @@ impl Retry {
     pub(super) fn wait(&mut self, trouble: impl FnOnce() -> String) -> Result<(), BackupError> {
         stop::check()?;
         if self.since.elapsed() >= self.timeout {
-            let (timeout, trouble) = (self.timeout, trouble());
+            let timeout = self.timeout;
+            let trouble = trouble();
             let text = format!("no progress for {timeout:?}: {trouble}");
             return Err(BackupError::Stalled(text));
         }
@@ -154,7 +155,8 @@ impl Client {
 
     /// Returns the current metadata, as bytes and decoded.
     pub(super) fn metadata(&self) -> Result<(Vec<u8>, Snapshot), BackupError> {
-        let (mut search, mut retry) = (Search::default(), Retry::new(self.timeout));
+        let mut search = Search::default();
+        let mut retry = Retry::new(self.timeout);
         loop {
             let surveys = self.survey(&SurveyQuery::default());
             let trouble = match search.find_primary(&statuses(&surveys, |it| &it.metadata)) {
@@ -210,7 +212,8 @@ impl Client {
     ) -> Result<BTreeMap<Incarnation, Primary>, BackupError> {
         let open = partitions.iter().map(|it| (*it, Search::default()));
         let mut open: BTreeMap<Incarnation, Search> = open.collect();
-        let (mut found, mut retry) = (BTreeMap::new(), Retry::new(self.timeout));
+        let mut found = BTreeMap::new();
+        let mut retry = Retry::new(self.timeout);
         loop {
             let mut trouble = None;
             let asked: Vec<Incarnation> = open.keys().copied().collect();

@@ -242,7 +242,8 @@ impl<'a> Reader<'a> {
             return self.poll(connection, offset);
         }
         self.0.strategy.value = offset;
-        let (wait, partition) = (wait.as_micros() as u64, self.0.partition.0.unwrap_or(0));
+        let wait = wait.as_micros() as u64;
+        let partition = self.0.partition.0.unwrap_or(0);
         let limits = ReadLimits::new(wait, 1, FETCH_BYTES, wait + FETCH_MARGIN);
         let incarnation = connection.context.incarnation;
         let target = FetchTarget::new(partition, self.0.strategy, FETCH_BYTES, incarnation, 0);

@@ -103,7 +103,8 @@ fn idle(
     lines: &mut Vec<Line>,
 ) -> Result<(), BenchError> {
     thread::sleep(REST);
-    let (before, started) = (cluster.cpu_seconds()?, Instant::now());
+    let before = cluster.cpu_seconds()?;
+    let started = Instant::now();
     thread::sleep(IDLE);
     let used = cluster.cpu_seconds()? - before;
     let share = used / started.elapsed().as_secs_f64() / f64::from(NODES) * 100.0;

@@ -155,7 +155,8 @@ fn copy(mut reader: Reader<'_>, args: &ConsumeArgs) -> Outcome<()> {
         deadline::ask_for_grace("the member could not leave its group; see `biplane evict`".into());
     }
     let is_stopped = || is_stopped.load(Ordering::Relaxed) || deadline::has_passed();
-    let (mut left, mut attempts) = (args.count.unwrap_or(u64::MAX), Attempts::default());
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let mut attempts = Attempts::default();
     let mut member = Member::default();
     while left > 0 && !is_stopped() && !output.is_closed(Duration::ZERO) {
         let (fetches, mut trouble) = match reader.plan() {

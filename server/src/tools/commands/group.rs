@@ -187,7 +187,8 @@ impl GroupAddress {
     }
 
     fn read(&self, cluster: &Cluster, node: &Node) -> Outcome<Group> {
-        let (topic_address, name) = (&self.topic_address, &self.group);
+        let topic_address = &self.topic_address;
+        let name = &self.group;
         let topic_record = block_on(cluster.get(node, &topic_address.path()))?;
         let list = format!("consumers?partitions={}", u32::MAX);
         let figures = block_on(topic_address.reader(cluster).figures_of(node, &list))?.exact()?;

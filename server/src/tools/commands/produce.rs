@@ -144,7 +144,8 @@ impl ProduceArgs {
 }
 
 pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
-    let (headers, input) = (args.headers()?, Input::open(args.file.as_deref())?);
+    let headers = args.headers()?;
+    let input = Input::open(args.file.as_deref())?;
     let cluster = args.common.connect()?;
     let topic_address = cluster.with_retries(FAILOVER_TIMEOUT, || {
         args.topic_address.resolve(&cluster, Intent::Use)
@@ -247,7 +248,8 @@ impl Progress {
     }
 
     fn report(&self, args: &ProduceArgs, outcome: Outcome<()>) -> Outcome<()> {
-        let (messages, bytes) = (words::messages(self.messages), words::bytes(self.bytes));
+        let messages = words::messages(self.messages);
+        let bytes = words::bytes(self.bytes);
         if args.common.json {
             let json = json!({
                 "messages": self.messages, "bytes": self.bytes, "lines": self.line,

@@ -150,7 +150,8 @@ fn read_password(cluster: &Cluster, prompt: &str) -> Outcome<String> {
 }
 
 fn create(args: &CreateArgs) -> Outcome<()> {
-    let (cluster, name) = (args.common.connect()?, &args.name);
+    let cluster = args.common.connect()?;
+    let name = &args.name;
     let password = if args.password_stdin {
         read_password(&cluster, "Password of the new user")?
     } else {
@@ -259,7 +260,8 @@ impl UserArgs {
     fn show_rights(&self, cluster: &Cluster, user: &Target) -> Outcome<()> {
         let user = read(cluster, user)?;
         self.common.show(&user, || {
-            let (name, status) = (word(&user["username"]), word(&user["status"]));
+            let name = word(&user["username"]);
+            let status = word(&user["status"]);
             let rights = table(
                 &["where", "permissions"],
                 &rights::rows(&user["permissions"], cluster),

@@ -127,7 +127,8 @@ impl HttpClient {
     }
 
     pub(super) fn set_limits(&mut self, answer_max: usize, limit_max: Duration) {
-        (self.peers.answer_max, self.limit_max) = (answer_max, limit_max);
+        self.peers.answer_max = answer_max;
+        self.limit_max = limit_max;
     }
 
     /// Resolves the user's addresses, and returns all their current IP addresses.
@@ -437,7 +438,8 @@ impl HttpClient {
         match runtime::timeout(limit, self.hand(address, opening, &handed)).await {
             Some(Handover::Answered(answer)) => Ok((answer.status, answer.body)),
             Some(Handover::Untrusted(reason)) => {
-                let (key, source) = ("--cert-file", reason.into());
+                let key = "--cert-file";
+                let source = reason.into();
                 Err(TlsError::Refused { key, source }.into())
             }
             Some(Handover::Broken | Handover::Late) | None if !request.is_repeatable => {

@@ -131,7 +131,8 @@ impl Link {
         client: &Arc<Client>,
         credentials: &[u8],
     ) -> Outcome<Self> {
-        let (mut link, mut body) = (Self::new(stream, client, 0), client.version.encode());
+        let mut link = Self::new(stream, client, 0);
+        let mut body = client.version.encode();
         if client.is_v12() {
             Secret::new(&client.secret).write(&mut body);
         }
@@ -165,7 +166,8 @@ impl Link {
 
     /// Another link of this session. It sends no credential, and only its cluster accepts it.
     pub(super) fn bind(&self, stream: Box<dyn Stream>) -> Outcome<Self> {
-        let (client, session) = (&self.client, self.session);
+        let client = &self.client;
+        let session = self.session;
         let secret = Secret::new(&client.secret);
         let body = BindSession::new(client.version, client.id, session, 0, secret).encode();
         let mut link = Self::new(stream, client, session);

@@ -78,7 +78,8 @@ impl Cluster {
                 self.web.balancers.record(address, false);
                 known.paths.insert(list.node, NodePath::Direct(address));
             }
-            (known.entry, known.list) = (address, Arc::new(list));
+            known.entry = address;
+            known.list = Arc::new(list);
             has_answer.set(true);
             is_current.then_some(()).ok_or(Error::Stale(String::new()))
         });
@@ -181,7 +182,8 @@ impl Cluster {
         };
         for (replica_id, entry) in (0..).zip(metadata["nodes"].as_array().into_iter().flatten()) {
             if entry["name"] == own["name"] {
-                (list.node, list.primary) = (replica_id, Some(replica_id));
+                list.node = replica_id;
+                list.primary = Some(replica_id);
             }
             let port = entry["endpoints"]["http"].as_u64();
             list.nodes.push(Node {

@@ -38,7 +38,8 @@ impl Cluster {
             let why = "serves no TCP clients (tcp.enabled), or runs an earlier release";
             return Err(format!("node {:?} {why}", node.name).into());
         }
-        let (node_path, credentials) = (block_on(self.path_to(node)), self.credentials()?);
+        let node_path = block_on(self.path_to(node));
+        let credentials = self.credentials()?;
         let link = match (
             self.tunnel(node, node_path),
             self.tcp_address(node, node_path),
@@ -244,7 +245,8 @@ impl Cluster {
 fn upgrade(stream: &mut Box<dyn Stream>, request: &str) -> io::Result<u16> {
     stream.write_all(request.as_bytes())?;
     stream.flush()?;
-    let (mut head, mut byte) = (Vec::new(), [0]);
+    let mut head = Vec::new();
+    let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_MAX {
         stream.read_exact(&mut byte)?;
         head.extend(byte);
@@ -259,7 +261,8 @@ fn upgrade(stream: &mut Box<dyn Stream>, request: &str) -> io::Result<u16> {
 fn broken(error: io::Error) -> Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(source @ rustls::Error::InvalidCertificate(_)) => {
-            let (key, source) = ("--cert-file", source.clone());
+            let key = "--cert-file";
+            let source = source.clone();
             TlsError::Refused { key, source }.into()
         }
         _ => Error::Broken(error),

@@ -240,7 +240,8 @@ impl<W: Write> Walk<'_, W> {
 }
 
 fn say(printer: &mut Printer<impl Write>, micros: u64, direction: Direction, event: &Event<'_>) {
-    let (seconds, part) = (micros / 1_000_000, micros % 1_000_000);
+    let seconds = micros / 1_000_000;
+    let part = micros % 1_000_000;
     let (from, to) = direction;
     let place = format!("{seconds:>4}.{part:06} {from} > {to}");
     say_at(printer, &place, event);

@@ -181,7 +181,8 @@ impl Splitter {
             self.end_skip(sink);
         } else if left > 0 {
             let size = self.header().map(|header| header.frame.size());
-            let (offset, have) = (self.offset, left);
+            let offset = self.offset;
+            let have = left;
             sink(Found::Cut { offset, have, size });
             self.consume(left);
         }

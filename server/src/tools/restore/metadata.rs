@@ -48,7 +48,8 @@ pub(super) struct Restored {
 impl Restored {
     /// Sessions end, and consumer groups lose their members: those belong to the old cluster.
     pub(super) fn new(source: &Snapshot) -> Self {
-        let (op, timestamp) = (source.op.next(), source.created_at.max(1));
+        let op = source.op.next();
+        let timestamp = source.created_at.max(1);
         let mut state = source.state.clone();
         for client in source.state.members() {
             let logout = state.apply(&Prepared {

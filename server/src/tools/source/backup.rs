@@ -40,7 +40,8 @@ pub(super) fn with<T>(
     let later = latest.map(|latest| (latest.generation(), latest.freeze));
     let later = later.filter(|(name, _)| Some(name) != generation);
     let (manifest, metadata) = archive.read(generation)?;
-    let (cluster, time) = (&manifest.cluster, words::time(manifest.began_at));
+    let cluster = &manifest.cluster;
+    let time = words::time(manifest.began_at);
     let id = manifest.metadata.get(..12).unwrap_or_default();
     let mut title = format!("backup {id} of cluster {cluster:?} from {time}");
     if archive.generations().count() > 1 {

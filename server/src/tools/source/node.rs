@@ -62,7 +62,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         }
         _ => {}
     }
-    let (files, mut findings) = (FileView::of(path), Vec::new());
+    let files = FileView::of(path);
+    let mut findings = Vec::new();
     // A later feature level may store messages in files that this build does not read.
     boot::levels::check(&files)
         .map_err(|error| error.source)
@@ -260,7 +261,8 @@ fn apply_log(
     metadata: &mut Snapshot,
 ) -> Result<(), Finding> {
     let found = |severity, text: String| Finding::new(severity, None, format!("{JOURNAL}: {text}"));
-    let (queue, slots) = (QueueId(0), JOURNAL_SLOTS_DEFAULT);
+    let queue = QueueId(0);
+    let slots = JOURNAL_SLOTS_DEFAULT;
     let config = WalConfig::metadata(queue, cluster, slots, FRAME_SIZE_MAX_LIMIT);
     let log = recover(&config, view, metadata.op);
     let log = log.map_err(|error| Finding::new(Data, None, error))?;
@@ -276,7 +278,8 @@ fn apply_log(
                 body: prepare.body(),
             });
             applied.map_err(|error| found(Data, format!("op {}: {error}", header.op())))?;
-            (metadata.op, metadata.created_at) = (header.op(), header.timestamp());
+            metadata.op = header.op();
+            metadata.created_at = header.timestamp();
         }
     }
     let is_damaged = |entry: &Entry| entry.message().is_none() && entry.op() > floor;

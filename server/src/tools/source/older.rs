@@ -15,7 +15,8 @@ const DEPTH_MAX: usize = 3;
 /// names the runtime folder, but is not available here, so the most recently written runtime folder
 /// is used.
 pub(super) fn outdated_files(root: &Path) -> Vec<&'static str> {
-    let (mut level, mut newest) = (vec![root.to_owned()], None);
+    let mut level = vec![root.to_owned()];
+    let mut newest = None;
     for _ in 0..DEPTH_MAX {
         let entries = level.iter().flat_map(fs::read_dir).flatten().flatten();
         let folders = entries.map(|entry| entry.path());

@@ -109,7 +109,8 @@ fn line(out: &mut String, node: &NodeStatus) {
         let _ = writeln!(out, "{:<14} {:<22} {problem}", name(node), node.address);
         return;
     };
-    let (metadata, groups) = (&report["metadata"], &report["partitions"]);
+    let metadata = &report["metadata"];
+    let groups = &report["partitions"];
     let state = if node.is_ready() {
         if is_frozen(&report["freeze"]) {
             "frozen"
@@ -231,7 +232,8 @@ fn reasons(out: &mut String, status: &ClusterStatus) {
         };
         let _ = writeln!(out, "\n{who} is not ready");
         for reason in &node.reasons {
-            let (scope, code) = (word(&reason["scope"]), word(&reason["code"]));
+            let scope = word(&reason["scope"]);
+            let code = word(&reason["code"]);
             let _ = write!(out, "  {scope}");
             if scope == "partitions" {
                 let groups = items(&reason["groups"]);
@@ -386,7 +388,8 @@ fn work(out: &mut String, status: &ClusterStatus) {
     let mut head = true;
     for node in &status.nodes {
         for group in std::iter::once(node.field("/metadata")).chain(items(node.field("/groups"))) {
-            let (lag, work) = (number(&group["lag"]), &group["work"]);
+            let lag = number(&group["lag"]);
+            let work = &group["work"];
             if lag == 0 && work.is_null() {
                 continue;
             }
@@ -416,8 +419,11 @@ fn progress(work: &Value) -> String {
     let text = |key: &str| work[key].as_str().unwrap_or("?");
     let (done, total) = (number(&work["done"]), number(&work["total"]));
     let part = (done * 100).checked_div(total).unwrap_or(0);
-    let (kind, phase, unit) = (text("kind"), text("phase"), text("unit"));
-    let (peer, rate) = (number(&work["peer"]), number(&work["per_second"]));
+    let kind = text("kind");
+    let phase = text("phase");
+    let unit = text("unit");
+    let peer = number(&work["peer"]);
+    let rate = number(&work["per_second"]);
     let left = work["seconds_left"].as_u64();
     let left = left.map_or(String::new(), |left| format!(", about {left} s left"));
     format!(

@@ -93,7 +93,8 @@ pub(in crate::tools) struct Figures {
 impl Figures {
     /// Figures that leave partitions out may be printed, but are no success.
     pub(in crate::tools) fn check_complete(&self) -> Outcome<()> {
-        let (node, partitions) = (&self.node, words::counted(self.unknown, "partition"));
+        let node = &self.node;
+        let partitions = words::counted(self.unknown, "partition");
         match self.unknown {
             0 => Ok(()),
             _ => Err(
@@ -140,9 +141,11 @@ impl<'a> Reader<'a> {
 
     /// All pages of one node.
     pub(in crate::tools) async fn figures_of(&self, node: &Node, list: &str) -> Outcome<Figures> {
-        let (mut rows, mut is_stale) = (Vec::new(), false);
+        let mut rows = Vec::new();
+        let mut is_stale = false;
         loop {
-            let (filter, from) = (&self.filter, rows.len());
+            let filter = &self.filter;
+            let from = rows.len();
             let target = format!("/status/{list}&{filter}&from={from}&count={ROWS_MAX}");
             let page = match self.cluster.get(node, &target).await {
                 Err(error) if error.has_status(404) && !filter.is_empty() => {

@@ -38,7 +38,8 @@ impl Member {
         is_stopped: impl Fn() -> bool,
     ) -> Outcome<Written> {
         let earlier = output.length();
-        let (mut kept_alive_at, mut is_refused) = (Instant::now(), false);
+        let mut kept_alive_at = Instant::now();
+        let mut is_refused = false;
         while !backlog.is_empty() {
             if output.write_some(&mut backlog)? == Written::Unread {
                 // A reader that quits early, like `head`, has discarded most of its last read. So
@@ -68,7 +69,8 @@ impl Member {
     /// Stores the last offsets. What is still in the pipe counts as read only if the reader keeps
     /// the pipe open throughout the wait: it may be one that reads after this process has ended.
     pub(super) fn finish(&self, output: &Output, reader: &mut Reader<'_>) -> Outcome<()> {
-        let (limit, mut kept_alive_at) = (self.drain_limit(), Instant::now());
+        let limit = self.drain_limit();
+        let mut kept_alive_at = Instant::now();
         let length = loop {
             if output.length_read() == output.length() || output.is_closed(DRAIN_PERIOD) {
                 break output.length_read();

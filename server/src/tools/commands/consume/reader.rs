@@ -264,7 +264,8 @@ impl<'a> Reader<'a> {
         reply: &'r Message,
         mut deliver: impl FnMut(Delivery<'r>),
     ) -> Outcome<Page> {
-        let (fetched, mut page) = (Fetched::decode(reply.body())?, Page::default());
+        let fetched = Fetched::decode(reply.body())?;
+        let mut page = Page::default();
         let refused = fetched.entries.iter().find(|(entry, _)| entry.status != 0);
         if let Some((entry, _)) = refused
             && (self.session).may_be_of_another_topic(&Error::Status(entry.status))
@@ -312,7 +313,8 @@ impl<'a> Reader<'a> {
             }
             if entry.messages_count > 0 {
                 cursor.next = Some(entry.next_offset);
-                (self.turn, self.is_busy) = (partition + 1, true);
+                self.turn = partition + 1;
+                self.is_busy = true;
             } else if is_empty && !self.args.follow {
                 // The group has read the rest already, or retention has taken it.
                 cursor.end = 0;

@@ -79,13 +79,15 @@ impl Input {
     /// Fails if compressed data begins with the line that was just read.
     fn check_compression(&self, text: &[u8], line: u64) -> Outcome<()> {
         // A header may contain a newline, so the bytes behind a short line count too.
-        let (mut head, mut length) = ([0; HEAD_BYTES], 0);
+        let mut head = [0; HEAD_BYTES];
+        let mut length = 0;
         for part in [text, self.reader.buffer()] {
             let count = part.len().min(HEAD_BYTES - length);
             head[length..length + count].copy_from_slice(&part[..count]);
             length += count;
         }
-        let (head, name) = (&head[..length], &self.name);
+        let head = &head[..length];
+        let name = &self.name;
         let is_first = line == 1;
         let by_beginning = || is_first.then(|| compression::by_beginning(head, Path::new(name)))?;
         let Some((format, command)) = compression::by_signature(head).or_else(by_beginning) else {
@@ -231,7 +233,8 @@ impl Open<'_> {
                 bytes,
             });
         }
-        (self.bytes, self.turn) = (0, self.turn.wrapping_add(1));
+        self.bytes = 0;
+        self.turn = self.turn.wrapping_add(1);
         self.built
             .send(Ok(chunk))
             .map_err(|_| "the sender has stopped".into())
@@ -302,7 +305,8 @@ impl Batcher {
     }
 
     fn read_all(&self, input: &mut Input, open: &mut Open<'_>) -> Outcome<()> {
-        let (mut message, mut warnings) = (Vec::new(), Warnings::default());
+        let mut message = Vec::new();
+        let mut warnings = Warnings::default();
         let has_lines = self.framing != Framing::Whole;
         loop {
             self.wait_for(input, open)?;
