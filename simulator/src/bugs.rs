@@ -2,13 +2,13 @@
 
 use biplane_vsr::mutation::{Bug, COMPILED_IN, Mutation as Core};
 
+use crate::boundary_bugs::Mutation;
 use crate::options::{Options, Profile};
-use crate::seams::Mutation;
 
-mod mended;
+mod regressions;
 mod table;
 
-pub use mended::MENDED;
+pub use regressions::MENDED;
 pub use table::{BUGS, MUTATIONS, NEEDED, SURVIVORS};
 
 /// What is known of a [`Mutation`] or a [`Bug`] before it runs.

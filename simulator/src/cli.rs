@@ -225,7 +225,7 @@ impl Tally {
     }
 
     /// An excuse that is needed so often that a bug may hide behind it.
-    fn worn_excuse(&self) -> Option<&str> {
+    fn overused_excuse(&self) -> Option<&str> {
         let most = self.runs.div_ceil(1_000) * EXCUSED_PER_THOUSAND;
         self.excuses().find(|it| it.1 > most).map(|it| it.0)
     }
@@ -236,7 +236,7 @@ impl Tally {
     pub fn exit_code(&self) -> u8 {
         let vacuous = self.verdicts.get("vacuous").copied().unwrap_or(0);
         match self.worst {
-            0 if self.worn_excuse().is_some() => 2,
+            0 if self.overused_excuse().is_some() => 2,
             0 if vacuous > 0 && (self.runs == 1 || vacuous * 10 > self.runs) => 4,
             worst => worst,
         }
@@ -296,7 +296,7 @@ impl Tally {
             let _ = writeln!(text, "{count:>10} {name}");
         }
         text.push_str(&self.frames.table());
-        if let Some(excuse) = self.worn_excuse() {
+        if let Some(excuse) = self.overused_excuse() {
             let cap = EXCUSED_PER_THOUSAND;
             let _ = writeln!(text, "LIVENESS: over {cap} in a thousand need the {excuse}");
         }

@@ -11,10 +11,10 @@ mod broken;
 mod calls;
 mod content;
 mod device;
+mod folder_mistakes;
 mod outage;
 mod pages;
 mod reserve;
-mod slips;
 mod stray;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -37,8 +37,8 @@ pub use self::calls::Stall;
 pub use self::content::{CrashMode, Damage, FileContent, SECTOR, Stray};
 pub(crate) use self::device::Speed;
 use self::device::{Device, syncs_of};
+pub use self::folder_mistakes::FolderSlip;
 pub(crate) use self::reserve::Reserve;
-pub use self::slips::FolderSlip;
 use crate::prng::Prng;
 use crate::time::Nanos;
 
@@ -149,7 +149,7 @@ pub struct VirtualDisk {
     /// Whether the disk has no free space.
     full: bool,
     /// Whether a write has taken the last of the free space since the disk became full.
-    is_brimful: bool,
+    is_exhausted: bool,
     pub(crate) reserve: Reserve,
     /// Whether logs keep what stood under their last writes.
     remembers: bool,
@@ -182,7 +182,7 @@ impl VirtualDisk {
             damage_met: Cell::new(0),
             strays_met: Default::default(),
             full: false,
-            is_brimful: false,
+            is_exhausted: false,
             reserve: Reserve::Absent,
             remembers: false,
             spared: false,
@@ -304,8 +304,8 @@ impl VirtualDisk {
         if self.spared && !matches!(op, DiskOp::Read { .. }) {
             return None;
         }
-        if !self.take_room(op) {
-            return Some(self.run_out_of_room(op));
+        if !self.take_space(op) {
+            return Some(self.run_out_of_space(op));
         }
         match op {
             DiskOp::Read { .. } if self.prng.chance(options.read_error_parts) => {}

@@ -2,7 +2,7 @@
 //!
 //! Every record that a policy promises to keep has copies on a replication quorum at least.
 //! Damage must hit fewer of them, so that what it takes can be recovered while all nodes are
-//! reachable. Ops and groups are dealt out to the nodes here; `world/rot.rs` also looks at what
+//! reachable. Ops and groups are dealt out to the nodes here; `world/corruption.rs` also looks at what
 //! has been hit so far.
 
 use biplane_wire::{GroupId, Op};

@@ -25,6 +25,7 @@
 #![forbid(unsafe_code)]
 
 pub mod bare;
+mod boundary_bugs;
 mod bugs;
 pub mod bundle;
 mod cipher;
@@ -53,7 +54,6 @@ pub mod queue;
 pub mod report;
 mod requests;
 mod sdks;
-mod seams;
 pub mod shrink;
 pub mod tape;
 pub mod time;

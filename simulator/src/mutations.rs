@@ -10,7 +10,7 @@ pub mod measure;
 
 pub use biplane_vsr::mutation::{Bug, Mutation as Core};
 
+pub use crate::boundary_bugs::Mutation;
 pub use crate::bugs::{
     BUGS, Expectation, MENDED, MUTATIONS, NEEDED, SURVIVORS, bug_named, expectations, switch_on,
 };
-pub use crate::seams::Mutation;

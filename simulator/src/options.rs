@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 
 use biplane_vsr::Timers;
 
+use crate::boundary_bugs::Mutation;
 use crate::disk::DiskOptions;
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
 use crate::network::NetworkOptions;
 use crate::prng::{Prng, Streams};
-use crate::seams::Mutation;
 use crate::time::{MICROSECOND, MILLISECOND, Nanos, SECOND};
 
 /// Named sets of faults.

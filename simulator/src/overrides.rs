@@ -1,9 +1,9 @@
 //! Options set by hand on top of what the seed draws; part of the line that reproduces a run.
 
+use crate::boundary_bugs::Mutation;
 use crate::faults::FaultClass;
 use crate::knobs::Knobs;
 use crate::options::{MachineKind, Options, Variation};
-use crate::seams::Mutation;
 use crate::time::{MILLISECOND, SECOND};
 
 /// Applies `key=value`.

@@ -7,10 +7,10 @@ mod bounds;
 mod connections;
 mod draws;
 mod facts;
-mod ledger;
 mod links;
 mod marks;
-mod mishaps;
+mod node_faults;
+mod request_memory;
 mod setup;
 mod space;
 mod threads;
@@ -32,10 +32,10 @@ use self::connections::Connections;
 use self::draws::Draws;
 use self::facts::Facts;
 pub(crate) use self::facts::directory;
-use self::ledger::Ledger;
 use self::marks::Marks;
-pub use self::mishaps::Mishap;
-use self::mishaps::Mishaps;
+pub use self::node_faults::Mishap;
+use self::node_faults::NodeFaults;
+use self::request_memory::RequestMemory;
 pub(crate) use self::setup::{TINY_SCALE, sessions_max, shares};
 use self::space::SpaceWatch;
 use self::threads::Threads;
@@ -75,12 +75,12 @@ pub struct PlanesNode {
     threads: Threads,
     outputs: Vec<Output>,
     connections: Connections,
-    pub(crate) ledger: Ledger,
+    pub(crate) unreleased: RequestMemory,
     /// By link, for the world to take; `None` closes it.
     link_replies: Vec<(u64, Option<Reply>)>,
     tools: Tools,
     marks: Marks,
-    mishaps: Mishaps,
+    node_faults: NodeFaults,
     variation: Variation,
     /// Where batches end.
     draws: Draws,
@@ -157,11 +157,11 @@ impl PlanesNode {
             threads,
             outputs,
             connections: Connections::new(variation.has_tools),
-            ledger: Ledger::default(),
+            unreleased: RequestMemory::default(),
             link_replies: Vec::new(),
             tools: Tools::default(),
             marks: Marks::default(),
-            mishaps: Mishaps::default(),
+            node_faults: NodeFaults::default(),
             variation,
             draws: Draws(!config.seed),
             is_in_batch: false,
@@ -199,11 +199,11 @@ impl PlanesNode {
     }
 
     pub(crate) fn suffer(&mut self, mishap: Mishap, ticks: u64) {
-        self.mishaps.begin(mishap, self.core.tick() + ticks);
+        self.node_faults.begin(mishap, self.core.tick() + ticks);
     }
 
-    pub(crate) fn has_mishap(&self) -> bool {
-        self.mishaps.is_any()
+    pub(crate) fn has_node_fault(&self) -> bool {
+        self.node_faults.is_any()
     }
 
     pub(crate) fn has_heard_clocks(&self) -> bool {
@@ -264,10 +264,10 @@ impl PlanesNode {
             let last = ends_batch.then_some(Input::EndOfBatch);
             for input in first.chain(inputs.drain(..)).chain(last) {
                 self.marks.note_input(&input);
-                self.ledger.note_input(&input);
+                self.unreleased.note_input(&input);
                 let clock = self
                     .wall_micros
-                    .saturating_add_signed(self.mishaps.clock_error());
+                    .saturating_add_signed(self.node_faults.clock_error());
                 self.core.step(clock, input, &mut self.outputs);
             }
             self.marks.note_pressure(self.core.pressure());
@@ -324,7 +324,7 @@ impl PlanesNode {
         disk: &dyn DiskView,
         out: &mut Vec<Effect>,
     ) -> Option<Input> {
-        self.ledger.note_output(&output);
+        self.unreleased.note_output(&output);
         match output {
             Output::SendMetadata(to, message) | Output::SendPartition(to, message) => {
                 out.push(Effect::Send { to: to.0, message });
@@ -342,7 +342,7 @@ impl PlanesNode {
             Output::Close(id) => self.connections.on_closed(id, out),
             Output::Exported(number, exported) => self.tools.on_exported(number, &exported),
             Output::Identified(number, owner) => self.tools.on_identified(number, owner),
-            Output::Disk(request) => out.extend(self.mishaps.pass(request).map(Effect::Disk)),
+            Output::Disk(request) => out.extend(self.node_faults.pass(request).map(Effect::Disk)),
             Output::Recover(recovery) => self.results.push(Input::Recovered(recovery.run(disk))),
             Output::RunShard(job) => self.threads.start(job),
             Output::Job(token, job) => {
@@ -388,7 +388,7 @@ impl Machine for PlanesNode {
             _ if self.stopped_cleanly.is_some() => return,
             Cause::Tick { wall_micros } => {
                 self.wall_micros = wall_micros;
-                let (mut inputs, released) = self.mishaps.tick(self.core.tick());
+                let (mut inputs, released) = self.node_faults.tick(self.core.tick());
                 out.extend(released.into_iter().map(Effect::Disk));
                 inputs.append(&mut self.tick_inputs());
                 inputs

@@ -302,7 +302,7 @@ impl Play {
 
     /// Damages a byte of a segment, if another node has a good copy; says whether.
     pub fn damage_segment(&mut self, node: u8, path: &str, position: u64) -> bool {
-        DiskPath::new(path).is_ok_and(|path| self.world.rot_segment(node, &path, position))
+        DiskPath::new(path).is_ok_and(|path| self.world.corrupt_segment(node, &path, position))
     }
 
     /// Like [`Self::damage_segment`], but the whole sector becomes unreadable.
@@ -321,7 +321,7 @@ impl Play {
 
     /// Kills a node, and damages a file that its partitions share; says whether it has that file.
     pub fn damage_shared_file(&mut self, node: u8, path: &str) -> bool {
-        DiskPath::new(path).is_ok_and(|path| self.world.rot_shared_file(node, &path))
+        DiskPath::new(path).is_ok_and(|path| self.world.corrupt_shared_file(node, &path))
     }
 
     /// `biplane recover force-lead` on a node that is down.
@@ -362,7 +362,7 @@ impl Play {
 
     /// Something befalls a node for so many milliseconds.
     pub fn suffer(&mut self, node: u8, mishap: Mishap, milliseconds: u64) {
-        self.world.sdks.health.note_mishap(mishap);
+        self.world.sdks.health.on_node_fault(mishap);
         self.world.suffer(node, mishap, milliseconds / 10);
     }
 

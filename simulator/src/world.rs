@@ -11,9 +11,12 @@ mod audit;
 mod boot;
 mod calls;
 mod copies;
+mod corruption;
 mod departure;
 mod digests;
+mod disk_faults;
 mod faults;
+mod folder_mistakes;
 mod jobs;
 mod links;
 mod liveness;
@@ -24,17 +27,14 @@ mod nodes;
 mod operator;
 mod outages;
 mod removals;
-mod rot;
 mod script;
 mod sdks;
-mod slips;
 mod slow;
 mod tools;
 mod transport;
 pub(crate) mod usage;
 mod v12;
 mod watch;
-mod wear;
 mod wipes;
 mod wires;
 
@@ -103,13 +103,13 @@ pub(crate) enum Event {
     /// The present partition comes or goes, as it does many times.
     Flap,
     /// A link begins to stand still, as one of several.
-    Stand { from: u8, to: u8, until: Nanos },
+    StallLink { from: u8, to: u8, until: Nanos },
     /// A node that is slow has time for what waits.
     Work { node: u8, boot: u32 },
     /// A node is as quick as ever.
-    Quick { node: u8 },
+    EndSlowness { node: u8 },
     /// A disk has free space again.
-    Room { node: u8 },
+    FreeSpace { node: u8 },
     /// Time to look whether the phase is over.
     Check,
     /// A tick of the nodes that run on wrong folders.
@@ -184,9 +184,9 @@ pub struct World {
     pub(crate) failure: Option<Verdict>,
     /// A crash that waits for a disk.
     pub(crate) trap: Option<script::Trap>,
-    ambush: Option<outages::Ambush>,
+    planned_outage: Option<outages::PlannedOutage>,
     has_struck_at_rest: bool,
-    slipping: Option<slips::Slipping>,
+    folder_restart: Option<folder_mistakes::FolderRestart>,
     restoring: Option<copies::Restoring>,
     pub(crate) script: script::Script,
     pub(crate) trace: u64,
@@ -268,10 +268,10 @@ impl World {
             leaderless: BTreeMap::new(),
             failure: None,
             trap: None,
-            ambush: None,
+            planned_outage: None,
             has_struck_at_rest: false,
             restoring: None,
-            slipping: None,
+            folder_restart: None,
             mixups: mixups::Mixups::default(),
             script: script::Script::default(),
             trace: 0,
@@ -411,20 +411,20 @@ impl World {
             Event::Copy { node } => self.copy_disk(node),
             Event::Rejoin if self.phase == Phase::Safety => self.rejoin(),
             Event::Flap if self.phase == Phase::Safety => self.flap(),
-            Event::Stand { from, to, until } if self.phase == Phase::Safety => {
+            Event::StallLink { from, to, until } if self.phase == Phase::Safety => {
                 self.network.swizzle(from, to, until);
             }
             Event::Work { node, boot } => self.work(node, boot),
-            Event::Quick { node } if self.is_in_core(node) => self.quicken(node),
-            Event::Room { node } if self.is_in_core(node) => self.make_room(node),
+            Event::EndSlowness { node } if self.is_in_core(node) => self.quicken(node),
+            Event::FreeSpace { node } if self.is_in_core(node) => self.end_full_disk(node),
             Event::Start { .. }
             | Event::Stop { .. }
             | Event::Resume { .. }
             | Event::Rejoin
             | Event::Flap
-            | Event::Stand { .. }
-            | Event::Quick { .. }
-            | Event::Room { .. } => {}
+            | Event::StallLink { .. }
+            | Event::EndSlowness { .. }
+            | Event::FreeSpace { .. } => {}
             Event::Check => return self.on_check(),
         }
         None
@@ -498,7 +498,7 @@ impl World {
         match self.phase {
             Phase::Safety => {
                 self.operate();
-                self.draw_mishap();
+                self.draw_node_fault();
                 self.judge_timestamps();
                 self.use_tool();
                 let enough = self.completed >= self.options.requests;

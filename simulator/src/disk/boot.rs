@@ -71,7 +71,7 @@ impl Folder for BootDisk<'_> {
         if self.disk.full {
             self.disk.reserve.release();
         }
-        if !self.disk.take_room(op) {
+        if !self.disk.take_space(op) {
             self.has_failed = true;
             return Err(io::ErrorKind::StorageFull.into());
         }

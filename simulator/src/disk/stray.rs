@@ -9,7 +9,7 @@ use super::{VirtualDisk, gather};
 
 impl VirtualDisk {
     /// Whether an operation fits. On a full disk it takes its space from the reserve.
-    pub(super) fn take_room(&mut self, op: &DiskOp) -> bool {
+    pub(super) fn take_space(&mut self, op: &DiskOp) -> bool {
         if !self.full {
             return true;
         }
@@ -38,18 +38,18 @@ impl VirtualDisk {
     }
 
     /// A write ends where the free space ends, which may be before its first byte.
-    pub(super) fn run_out_of_room(&mut self, op: &DiskOp) -> DiskErrorKind {
+    pub(super) fn run_out_of_space(&mut self, op: &DiskOp) -> DiskErrorKind {
         self.counts.refused += 1;
         let is_refused = self.reserve.refuses(op, self.growth(op));
         if let DiskOp::Write {
             path, offset, data, ..
         } = op
             && let Ok(file) = self.tree.file_mut(path)
-            && !self.is_brimful
+            && !self.is_exhausted
             && !is_refused
             && self.prng.chance(500_000)
         {
-            self.is_brimful = true;
+            self.is_exhausted = true;
             let mut bytes = gather(data);
             let room = file.size().saturating_sub(*offset);
             let fits = room
@@ -67,7 +67,7 @@ impl VirtualDisk {
 
     /// Makes the disk full, or gives it free space again.
     pub fn fill(&mut self, full: bool) {
-        self.is_brimful &= self.full && full;
+        self.is_exhausted &= self.full && full;
         self.full = full;
         if !full {
             self.reserve.renew();

@@ -59,7 +59,7 @@ pub(crate) struct Variation {
     pub(crate) hold_ticks: Option<u64>,
     pub(crate) has_cipher: bool,
     /// Most starts of the last node hold the feature level at 1, so it rises late or never.
-    pub(crate) holds_level: bool,
+    pub(crate) pins_level: bool,
     /// A batch of the core may span several inputs.
     pub(crate) has_batches: bool,
     /// Otherwise polls and transfers meet the damage first.
@@ -70,7 +70,7 @@ pub(crate) struct Variation {
     /// Orders of `biplane recover`, damaged redo files, and power cuts during a boot.
     pub(crate) has_recovery: bool,
     /// Clocks that jump, disks that hang, drains, and stray root passwords, one node at a time.
-    pub(crate) has_mishaps: bool,
+    pub(crate) has_node_faults: bool,
     /// Clients of protocol 0.12, beside those of 0.11.
     pub(crate) v12_clients: usize,
     /// Their frames that break a link, and as many that stall one, in parts of a million.
@@ -78,7 +78,7 @@ pub(crate) struct Variation {
     /// Most topics spread their primaries.
     pub(crate) has_spread: bool,
     /// Node reports replace idle heartbeats, as on nodes with many partitions.
-    pub(crate) vouches: bool,
+    pub(crate) coalesces_heartbeats: bool,
     /// Bytes a second of every link between nodes; `None` for links without a rate and a scheduler.
     pub(crate) link_rate: Option<u64>,
     /// The links that have only a part of that rate.
@@ -104,17 +104,17 @@ impl Default for Variation {
             jump: None,
             hold_ticks: None,
             has_cipher: false,
-            holds_level: false,
+            pins_level: false,
             has_batches: false,
             has_scrub: false,
             has_operator: false,
             has_tools: false,
             has_recovery: false,
-            has_mishaps: false,
+            has_node_faults: false,
             v12_clients: 0,
             link_fault_parts: 0,
             has_spread: false,
-            vouches: false,
+            coalesces_heartbeats: false,
             link_rate: None,
             narrow: None,
             disk_speed: None,
@@ -159,13 +159,13 @@ impl Variation {
         self.has_batches = prng.chance(500_000);
         self.has_tools = prng.chance(300_000);
         self.has_recovery = prng.chance(300_000) && options.faults.crash.is_some();
-        self.has_mishaps = prng.chance(300_000);
+        self.has_node_faults = prng.chance(300_000);
         self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
         self.jump = [Some(JUMP_MIN), Some(100), None][streams.stream("options/jump").index(3)];
         self.has_spread = chance("options/spread", 150_000);
-        self.holds_level = chance("options/hold", 300_000);
+        self.pins_level = chance("options/hold", 300_000);
         self.is_aged = chance("options/aged", 150_000);
-        self.vouches = chance("options/vouch", 250_000);
+        self.coalesces_heartbeats = chance("options/vouch", 250_000);
         let mut prng = streams.stream("options/rate");
         let rate = 1 << prng.between(19, 25);
         self.link_rate = prng.chance(400_000).then_some(rate);
@@ -215,9 +215,9 @@ impl Variation {
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "spread" => self.has_spread = truth()?,
-            "hold" => self.holds_level = truth()?,
+            "hold" => self.pins_level = truth()?,
             "aged" => self.is_aged = truth()?,
-            "vouch" => self.vouches = truth()?,
+            "vouch" => self.coalesces_heartbeats = truth()?,
             "cipher" => self.has_cipher = truth()?,
             "batches" => self.has_batches = truth()?,
             "operator" => self.has_operator = truth()?,
@@ -232,7 +232,7 @@ impl Variation {
             }
             "tools" => self.has_tools = truth()?,
             "recovery" => self.has_recovery = truth()?,
-            "mishaps" => self.has_mishaps = truth()?,
+            "mishaps" => self.has_node_faults = truth()?,
             _ => return Ok(false),
         }
         Ok(true)
@@ -263,17 +263,17 @@ mod tests {
         has(|it| it.lease.is_none());
         has(|variation| variation.jump.is_some());
         has(|it| it.has_cipher);
-        has(|variation| variation.holds_level);
+        has(|variation| variation.pins_level);
         has(|it| it.sharding == Sharding::Drawn);
         has(|it| it.has_batches);
         has(|it| it.has_tools);
         has(|it| it.v12_clients > 0);
-        has(|it| it.vouches);
+        has(|it| it.coalesces_heartbeats);
         has(|variation| variation.link_rate.is_some());
         has(|variation| variation.link_rate.is_some() && variation.narrow.is_some());
         has(|variation| variation.disk_speed.is_some());
         has(|it| it.has_recovery);
-        has(|it| it.has_mishaps);
+        has(|it| it.has_node_faults);
         for seed in seeds.clone() {
             let set = of(seed, &["budget=64", "cipher=true", "cipher=false"]);
             assert_eq!((set.budget, set.has_cipher), (Some(64 << 10), false));

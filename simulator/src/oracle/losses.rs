@@ -91,7 +91,7 @@ pub(crate) struct Start {
     /// Nodes that its primary has waited for as long as it must.
     pub(crate) absent: BTreeSet<u8>,
     /// The inherited op that counts as committed, so that the pipeline has capacity for a jump.
-    pub(crate) makes_room: Option<Checksum>,
+    pub(crate) forced_commit: Option<Checksum>,
     /// Nodes that refill, or have crashed and do not hold the head of the view that they are in.
     /// The guarantees count them as failed, so they keep only what they have synced.
     pub(crate) catching_up: BTreeSet<u8>,
@@ -184,7 +184,7 @@ impl Losses {
     }
 
     /// A node whose ticks take `tick` acknowledges something from memory.
-    pub(crate) fn goes_on(&mut self, node: u8, now: Nanos, tick: Nanos) {
+    pub(crate) fn on_memory_ack(&mut self, node: u8, now: Nanos, tick: Nanos) {
         for memory in self.memories(node) {
             memory.keep_older(now, WRITE_BOUND_TICKS * tick, SYNC_BOUND_TICKS * tick);
         }
@@ -248,10 +248,10 @@ impl Losses {
         self.crashed.contains(&node) && !memory.is_some_and(|memory| memory.has_caught_up)
     }
 
-    /// See [`Start::makes_room`].
-    pub(crate) fn makes_room(&self, key: GroupKey, identity: Checksum) -> bool {
+    /// See [`Start::forced_commit`].
+    pub(crate) fn is_forced_commit(&self, key: GroupKey, identity: Checksum) -> bool {
         let group = self.groups.get(&key);
-        group.is_some_and(|group| group.start.makes_room == Some(identity))
+        group.is_some_and(|group| group.start.forced_commit == Some(identity))
     }
 
     /// A node reports that a group may have lost ops.

@@ -145,10 +145,13 @@ impl Partition {
     }
 
     /// Where a replica may have a message. One that is astray has those of lost ops too.
-    pub(crate) fn places_of(&self, generation: u64, id: u128, is_astray: bool) -> Vec<u64> {
-        let lost = self
-            .lost
-            .range(..if is_astray { u64::MAX } else { self.adopted.1 });
+    pub(crate) fn places_of(&self, generation: u64, id: u128, has_lost_ops: bool) -> Vec<u64> {
+        let end = if has_lost_ops {
+            u64::MAX
+        } else {
+            self.adopted.1
+        };
+        let lost = self.lost.range(..end);
         let lost = lost.filter(|(_, values)| values.iter().any(|it| it.id == id));
         lost.map(|(at, _)| *at)
             .chain(self.offset_of(generation, id))
@@ -222,7 +225,7 @@ pub(crate) struct Reading {
     /// The purges that it knew of when it was asked.
     pub(crate) purges: u64,
     /// Whether it has applied ops that its group has lost.
-    pub(crate) is_astray: bool,
+    pub(crate) has_lost_ops: bool,
 }
 
 impl Epoch {

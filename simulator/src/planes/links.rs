@@ -53,7 +53,7 @@ impl PlanesNode {
     /// Names something that the node still keeps for clients.
     pub(crate) fn leftover(&self) -> Option<&'static str> {
         let unreleased = self
-            .ledger
+            .unreleased
             .has_unreleased()
             .then_some("the memory of a request");
         unreleased.or_else(|| self.core.leftover())

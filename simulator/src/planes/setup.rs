@@ -55,7 +55,7 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
         _ => config.replica_count,
     };
     let is_last = config.replica + 1 == config.replica_count;
-    let keys = if variation.holds_level && is_last && !seed.is_multiple_of(5) {
+    let keys = if variation.pins_level && is_last && !seed.is_multiple_of(5) {
         &HOLDING
     } else {
         &DEFAULTS
@@ -103,7 +103,7 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
         .read_chunk_bytes
         .min(variation.budget.unwrap_or(AMPLE_BUDGET) / 64);
     limits.prepare_queue_depth = variation.queue_depth.unwrap_or(limits.prepare_queue_depth);
-    if variation.vouches {
+    if variation.coalesces_heartbeats {
         setup.policy.vouches_above = 0;
     }
     let options = &mut setup.partition_options;

@@ -18,7 +18,7 @@ const HOUR: i64 = 3_600_000_000;
 
 pub(super) struct Agreement {
     prng: Prng,
-    next_mishap: Nanos,
+    next_fault_at: Nanos,
     /// Nodes whose clocks have jumped ahead. A peer that was cut off then still goes by that.
     were_ahead: BTreeSet<u8>,
     /// Nodes that knew too few clocks to outvote one at the last check.
@@ -33,7 +33,7 @@ impl Agreement {
     pub(super) fn new(streams: &Streams) -> Self {
         Self {
             prng: streams.stream("mishaps"),
-            next_mishap: SECOND,
+            next_fault_at: SECOND,
             were_ahead: BTreeSet::new(),
             undecided: BTreeSet::new(),
             stamped_late: BTreeSet::new(),
@@ -55,14 +55,14 @@ impl World {
     }
 
     /// One at a time.
-    pub(super) fn draw_mishap(&mut self) {
+    pub(super) fn draw_node_fault(&mut self) {
         let (now, count) = (self.queue.now(), self.options.replicas);
-        let is_due = self.variation.has_mishaps && now >= self.agreement.next_mishap;
-        if !is_due || count < 3 || self.has_mishap() {
+        let is_due = self.variation.has_node_faults && now >= self.agreement.next_fault_at;
+        if !is_due || count < 3 || self.has_node_fault() {
             return;
         }
         let prng = &mut self.agreement.prng;
-        self.agreement.next_mishap = now + prng.exponential(2 * SECOND);
+        self.agreement.next_fault_at = now + prng.exponential(2 * SECOND);
         let [node, other] = [(); 2].map(|()| prng.below(count.into()) as u8);
         let ticks = prng.between(1, 4 * u64::from(self.options.timers.heartbeat));
         let mishap = [
@@ -83,10 +83,10 @@ impl World {
         }
     }
 
-    pub(super) fn has_mishap(&mut self) -> bool {
+    pub(super) fn has_node_fault(&mut self) -> bool {
         self.nodes
             .iter_mut()
-            .any(|node| node.planes().is_some_and(|it| it.has_mishap()))
+            .any(|node| node.planes().is_some_and(|it| it.has_node_fault()))
     }
 
     /// A request from before the healing can last so long that its node rightly hands over.
@@ -149,7 +149,7 @@ impl World {
             return None;
         }
         let is_whole = !self.core.contains(&false);
-        if is_whole && (self.has_mishap() || self.has_hanging_disk()) {
+        if is_whole && (self.has_node_fault() || self.has_hanging_disk()) {
             return Some("a mishap has not ended".to_owned());
         }
         let primary = self.fit_primary()?;

@@ -133,7 +133,7 @@ impl World {
         self.with_network(|network, now, events| network.start(now, node, events));
         self.queue.schedule(first_tick, Event::Tick { node, boot });
         self.judge_losses(node);
-        self.come_to(node, Moment::Start);
+        self.on_moment(node, Moment::Start);
         self.carry_out(node, None, effects);
     }
 

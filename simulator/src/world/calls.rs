@@ -234,7 +234,7 @@ impl World {
         if matches!(answer, Answer::Replied { code: 0, .. })
             && self.memory_only(node, group).is_some()
         {
-            self.hold_to_bounds(node);
+            self.apply_flush_bounds(node);
         }
         let key = GroupKey::of(group, &facts);
         let known = known.filter(|known| known.incarnation == key.incarnation);
@@ -261,14 +261,14 @@ impl World {
                     };
                     self.judge(judged);
                     if repeated {
-                        self.come_to(node, Moment::Duplicate);
+                        self.on_moment(node, Moment::Duplicate);
                     }
                 }
                 let is_it = |it: &PrepareHeader| {
                     (it.op(), it.client(), it.request()) == (header.op(), what.client, what.request)
                 };
                 if planes && !group.is_metadata() && repeated
-                    || self.is_astray(node, group) && self.losses.all_lost(key).any(is_it)
+                    || self.has_lost_ops(node, group) && self.losses.all_lost(key).any(is_it)
                 {
                     return;
                 }
@@ -288,8 +288,11 @@ impl World {
                 let is_timed = by_time && has_messages(body);
                 self.counters
                     .add("polls by time with messages", u64::from(is_timed));
-                let is_astray = self.is_astray(node, group);
-                let reading = Reading { purges, is_astray };
+                let has_lost_ops = self.has_lost_ops(node, group);
+                let reading = Reading {
+                    purges,
+                    has_lost_ops,
+                };
                 self.oracles.messages.served(node, key, body, reading)
             }
             _ => return,

@@ -12,7 +12,7 @@ use crate::time::{Nanos, SECOND};
 use crate::v12::{Link, Order};
 
 /// Covers the longest wait of a request, and the lease of its session after that.
-const PATIENCE: Nanos = 40 * SECOND;
+const CLEANUP_TIMEOUT: Nanos = 40 * SECOND;
 
 pub(super) struct Departure {
     deadline: Nanos,
@@ -40,7 +40,7 @@ impl World {
         }
         self.log(|| "---- the clients leave ----".to_owned());
         self.departure = Some(Departure {
-            deadline: now + PATIENCE,
+            deadline: now + CLEANUP_TIMEOUT,
             nodes: (0..self.options.replicas).collect(),
         });
         (0..self.options.replicas).for_each(|node| self.send_oversized(node));
@@ -50,7 +50,7 @@ impl World {
     /// The last request of each 0.11 connection is too large, and must leave nothing behind either.
     fn send_oversized(&mut self, node: u8) {
         let planes = self.nodes[usize::from(node)].planes();
-        let open = planes.map(|planes| planes.ledger.settled());
+        let open = planes.map(|planes| planes.unreleased.settled());
         for id in open.into_iter().flatten().filter(|id| *id < Link::FIRST_ID) {
             let header = requests::header(Operation::SendMessages, ClientId(id.into()), 1, 1 << 40);
             let frame = decode_client(Message::from_parts(header, &[])).expect("a valid request");
@@ -82,7 +82,7 @@ impl World {
     fn hang_up(&mut self, node: u8) {
         let planes = self.nodes[usize::from(node)].planes();
         for id in planes
-            .map(|planes| planes.ledger.settled())
+            .map(|planes| planes.unreleased.settled())
             .unwrap_or_default()
         {
             self.step_link(Order::Close(Link { node, id }));

@@ -86,7 +86,7 @@ impl World {
             for &(a, b) in links {
                 self.queue.schedule(
                     from,
-                    Event::Stand {
+                    Event::StallLink {
                         from: a,
                         to: b,
                         until,

@@ -103,7 +103,7 @@ impl World {
 
     pub(super) fn check_liveness(&mut self, now: Nanos) -> Option<Verdict> {
         if now < self.phase_ends
-            && (self.is_restoring() || self.is_slipping() || self.is_mixed_up())
+            && (self.is_restoring() || self.advance_folder_mistake() || self.is_mixed_up())
         {
             return None;
         }

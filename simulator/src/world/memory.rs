@@ -22,7 +22,7 @@ use crate::time::TICK;
 
 /// View change timeouts for which an election waits for absent replicas: twelve, on a clock that
 /// may be fast.
-const PATIENCE_TIMEOUTS: u64 = 9;
+const ABSENCE_TIMEOUTS: u64 = 9;
 
 /// Whether a group has no log on disk.
 pub(super) fn is_memory_only(machine: &dyn Machine, group: GroupId) -> bool {
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Whether a replica has applied ops that its group has lost.
-    pub(super) fn is_astray(&self, node: u8, group: GroupId) -> bool {
+    pub(super) fn has_lost_ops(&self, node: u8, group: GroupId) -> bool {
         let found = self.memory_only(node, group).zip(self.replica(node, group));
         found.is_some_and(|(key, it)| {
             it.is_detached() || !self.is_canonical(key, it.commit_min(), it.applied_identity())
@@ -81,7 +81,9 @@ impl World {
         let options = self.options.disk;
         let this = &mut self.nodes[usize::from(node)];
         let planes = this.planes();
-        let hangs = planes.as_ref().is_some_and(|planes| planes.has_mishap());
+        let hangs = planes
+            .as_ref()
+            .is_some_and(|planes| planes.has_node_fault());
         let is_full = planes.is_some_and(|planes| planes.counts_as_full()) || this.disk.is_full();
         let has_errors = options.has_errors() || this.disk.accesses.failures() > 0;
         let loses_data = has_errors || self.options.faults.rot.is_some();
@@ -96,10 +98,10 @@ impl World {
     }
 
     /// A node acknowledges something that it has only in memory.
-    pub(super) fn hold_to_bounds(&mut self, node: u8) {
+    pub(super) fn apply_flush_bounds(&mut self, node: u8) {
         let tick = self.nodes[usize::from(node)].clock.tick_interval();
         if self.disk_health(node) != DiskHealth::Unbound {
-            self.losses.goes_on(node, self.queue.now(), tick);
+            self.losses.on_memory_ack(node, self.queue.now(), tick);
         }
     }
 
@@ -180,7 +182,7 @@ impl World {
         if let Some(key) = self.memory_only(node, header.group()) {
             self.losses
                 .acknowledged(node, key, header.prepare_checksum());
-            self.hold_to_bounds(node);
+            self.apply_flush_bounds(node);
         }
     }
 
@@ -293,10 +295,10 @@ impl World {
             return Ok(());
         }
         let (root, above) = self.branch(key, replica, applied);
-        let makes_room = self.makes_room_for_jump(key, &above, replica);
+        let forced_commit = self.forced_commit_for_jump(key, &above, replica);
         let count = self.options.replicas;
         let timeout = u64::from(self.options.timers.view_change_status) * TICK;
-        let absent = match self.queue.now().checked_sub(PATIENCE_TIMEOUTS * timeout) {
+        let absent = match self.queue.now().checked_sub(ABSENCE_TIMEOUTS * timeout) {
             Some(since) => self.losses.apart(node, key, count, since),
             None => BTreeSet::new(),
         };
@@ -314,7 +316,7 @@ impl World {
             primary: node,
             inherited: above.iter().map(identity).collect(),
             absent,
-            makes_room,
+            forced_commit,
             catching_up: (0..count).filter(is_catching_up).collect(),
         };
         self.losses.started(key, start);
@@ -333,7 +335,7 @@ impl World {
     }
 
     /// The op that needs no quorum, because a view inherits a full pipeline and begins with a jump.
-    fn makes_room_for_jump(
+    fn forced_commit_for_jump(
         &self,
         key: GroupKey,
         above: &[Message],

@@ -9,6 +9,7 @@ use biplane_wire::{GroupId, Message, Op, PrepareHeader, decode_replica};
 use super::arrival::Arrival;
 use super::digests::{command_name, digest_cause, digest_effect};
 use super::{Event, Verdict, World};
+use crate::boundary_bugs::Mutation;
 use crate::disk::{CrashMode, Reserve, VirtualDisk};
 use crate::machine::{Bound, Cause, Effect, Machine, commit_min};
 use crate::network::{Packet, Payload};
@@ -17,7 +18,6 @@ use crate::oracle::{Look, isolation, show_group};
 use crate::planes::Slip;
 use crate::prng::{Prng, Streams};
 use crate::report::catch_core;
-use crate::seams::Mutation;
 use crate::time::{Clock, Nanos};
 
 /// Steps between two looks at the bounds of a node.
@@ -488,7 +488,7 @@ impl World {
             match effect {
                 Effect::Send { to, message } => {
                     self.counters.add(command_name(message.command()), 1);
-                    let message = self.worn(message);
+                    let message = self.maybe_corrupt_chunk(message);
                     let replicas = self.options.replicas;
                     let mutation = self.options.mutation;
                     let before = mutation.and_then(|it| it.forged_before(&message));

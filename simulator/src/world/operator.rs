@@ -117,8 +117,9 @@ impl World {
             }
             _ => {
                 self.counters.add("operator: disks replaced", 1);
-                let slips = self.variation.has_mishaps && self.operator.prng.chance(500_000);
-                self.nodes[usize::from(node)].slip = slips.then_some(Slip::RootPassword);
+                let is_mistaken =
+                    self.variation.has_node_faults && self.operator.prng.chance(500_000);
+                self.nodes[usize::from(node)].slip = is_mistaken.then_some(Slip::RootPassword);
                 self.wipe(node);
             }
         }

@@ -19,7 +19,7 @@ pub(super) enum Moment {
 
 /// What happens to the next node that comes to a moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ambush {
+pub(super) struct PlannedOutage {
     moment: Moment,
     /// Disk requests that it still executes; `None` asks it to stop instead.
     requests: Option<u64>,
@@ -96,7 +96,7 @@ impl World {
             return;
         }
         self.log(|| format!("n{node} is asked to stop"));
-        self.come_to(node, Moment::Stop);
+        self.on_moment(node, Moment::Stop);
         self.give(node, Cause::Flush);
     }
 
@@ -109,7 +109,7 @@ impl World {
         }[prng.index(4)];
         let stops = moment == Start && prng.chance(400_000);
         let requests = prng.exponential(if moment == Duplicate { 0 } else { 8 });
-        self.ambush = Some(Ambush {
+        self.planned_outage = Some(PlannedOutage {
             moment,
             requests: (!stops).then_some(requests),
             heard: prng.chance(500_000),
@@ -118,13 +118,16 @@ impl World {
     }
 
     /// A node comes to a moment at which an ambush may wait.
-    pub(super) fn come_to(&mut self, node: u8, moment: Moment) {
+    pub(super) fn on_moment(&mut self, node: u8, moment: Moment) {
         let may_strike = self.trap.is_none() && self.phase == Phase::Safety;
-        let Some(ambush) = self.ambush.take_if(|it| may_strike && it.moment == moment) else {
+        let Some(outage) = self
+            .planned_outage
+            .take_if(|it| may_strike && it.moment == moment)
+        else {
             return;
         };
         let now = self.queue.now();
-        let Some(requests) = ambush.requests else {
+        let Some(requests) = outage.requests else {
             self.counters.add("stops before partitions open", 1);
             return self.queue.schedule(now, Event::Stop { node });
         };
@@ -136,7 +139,7 @@ impl World {
         };
         self.counters.add(name, 1);
         let step = self.disk_steps(node) + requests;
-        self.crash_at_step(node, step, ambush.mode, ambush.heard);
+        self.crash_at_step(node, step, outage.mode, outage.heard);
         self.trap.iter_mut().for_each(|trap| trap.restarts = true);
         self.queue.schedule(now, Event::Disk { node });
     }
@@ -163,7 +166,7 @@ impl World {
             2 => (0..count).for_each(|node| self.crash_for_a_while(node)),
             3 => (0..count).for_each(|node| self.ask_to_stop(node)),
             4 if self.may_restore() => self.restore_all_but(node),
-            5 => self.slip_everywhere(),
+            5 => self.begin_folder_mistake(),
             _ => return false,
         }
         self.counters.add("outages at rest", 1);

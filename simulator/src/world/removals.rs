@@ -14,7 +14,7 @@ use crate::time::SECOND;
 const PREPARE_LOG: &str = "prepares.wal";
 
 pub(super) fn scale(options: &Options, variation: &Variation) -> Scale {
-    let are_clocks_right = options.clock_severity == 0 && !variation.has_mishaps;
+    let are_clocks_right = options.clock_severity == 0 && !variation.has_node_faults;
     Scale {
         size_divisor: if options.tiny_limits { TINY_SCALE } else { 1 },
         clock_slack: if are_clocks_right {

@@ -46,7 +46,7 @@ impl World {
         let label = format!("slow/{node}/{number}");
         self.slow_down(node, cost_mean, &label);
         self.log(|| format!("n{node} is slow: {} us a step", cost_mean / MICROSECOND));
-        self.queue.after(time, Event::Quick { node });
+        self.queue.after(time, Event::EndSlowness { node });
         true
     }
 

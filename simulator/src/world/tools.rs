@@ -53,7 +53,7 @@ impl World {
             };
             let reading = Reading {
                 purges: backup.purges,
-                is_astray: self.is_astray(node, key.group),
+                has_lost_ops: self.has_lost_ops(node, key.group),
             };
             let has_batches = !backup.batches.is_empty();
             self.counters.add("reads of a backup", has_batches.into());

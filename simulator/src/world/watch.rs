@@ -360,7 +360,7 @@ impl World {
                 self.history.placed(header, place);
                 // The copies of an op that comes back were counted at its first commit.
                 let needs_quorum =
-                    !is_back && !self.losses.makes_room(key, header.frame.checksum());
+                    !is_back && !self.losses.is_forced_commit(key, header.frame.checksum());
                 let machine = self.machine(node).filter(|_| needs_quorum);
                 let policy = machine.map(|it| it.durability(key.group, header.operation()));
                 if let Some(policy) = policy {
@@ -448,7 +448,7 @@ impl World {
         if after.transfer_stage == TransferStage::Installing
             && before.transfer_stage != after.transfer_stage
         {
-            self.come_to(node, Moment::Install);
+            self.on_moment(node, Moment::Install);
         }
         self.log(|| {
             let role = match (after.status, after.is_primary) {

@@ -61,7 +61,7 @@ impl World {
             && self.options.replicas >= 3
             && forgotten + 1 < replication_quorum(self.options.replicas)
             && (!self.is_decayed() || others().all(is_level))
-            && !self.has_rot_beside(node)
+            && !self.has_damage_elsewhere(node)
     }
 
     /// Whether `other` has applied everything that `node` holds.

@@ -40,7 +40,9 @@ impl Messages {
         }
         let partition = self.partitions.get(&key);
         let epochs = partition.map_or(&[][..], |it| &it.epochs);
-        let lost = partition.filter(|_| reading.is_astray).map(|it| &it.lost);
+        let lost = partition
+            .filter(|_| reading.has_lost_ops)
+            .map(|it| &it.lost);
         let lost_end = lost
             .and_then(|it| it.keys().next_back())
             .map(|last| last + 1);
@@ -101,7 +103,7 @@ impl Messages {
             return wrong(format!("offset {} follows {}", pair[1].0, pair[0].0));
         }
         let is_lost = |at, value| {
-            let partition = partition.filter(|it| reading.is_astray || at < it.adopted.1);
+            let partition = partition.filter(|it| reading.has_lost_ops || at < it.adopted.1);
             partition
                 .and_then(|it| it.lost.get(&at))
                 .is_some_and(|it| it.contains(&value))

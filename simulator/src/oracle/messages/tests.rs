@@ -81,7 +81,7 @@ fn offsets_start_again_after_a_purge_and_only_then() {
     commit(&mut messages, 3, &[3], 0).expect("purged");
     let knows = Reading {
         purges: 1,
-        is_astray: false,
+        has_lost_ops: false,
     };
     let old = poll(&[batch(&[1, 2], 0)], 2);
     assert!(messages.served(0, key(), &old, knows).is_err());
@@ -106,12 +106,15 @@ fn lost_offsets_are_not_used_again_and_only_a_replica_astray_serves_the_lost() {
     messages.rewind(key(), Op(1));
     commit(&mut messages, 2, &[3], 1).expect_err("a consumer may have read that offset");
     let old = poll(&[batch(&[1, 2], 0)], 2);
-    for is_astray in [false, true] {
+    for has_lost_ops in [false, true] {
         let reading = Reading {
             purges: 0,
-            is_astray,
+            has_lost_ops,
         };
-        assert_eq!(messages.served(0, key(), &old, reading).is_ok(), is_astray);
+        assert_eq!(
+            messages.served(0, key(), &old, reading).is_ok(),
+            has_lost_ops
+        );
     }
 }
 

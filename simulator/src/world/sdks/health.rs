@@ -25,7 +25,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    pub(crate) fn note_mishap(&mut self, mishap: Mishap) {
+    pub(crate) fn on_node_fault(&mut self, mishap: Mishap) {
         self.is_frozen = mishap == Mishap::Freeze || self.is_frozen && mishap != Mishap::Thaw;
     }
 }
@@ -61,7 +61,7 @@ impl World {
 
     fn healthy_view(&mut self, node: u8, group: GroupId) -> Option<View> {
         let view = self.led_view(node, group)?;
-        let has_order = self.has_mishap() || self.sdks.health.is_frozen;
+        let has_order = self.has_node_fault() || self.sdks.health.is_frozen;
         let primary = &self.nodes[usize::from(node)];
         // The order of a handover is over long before a busy group has followed it.
         let gives_up_lead = self.replica(node, group)?.is_handing_over();

@@ -333,9 +333,9 @@ impl World {
         token: u64,
         reply: &Reply,
     ) -> Result<(), Violation> {
-        let (key, is_astray) = (
+        let (key, has_lost_ops) = (
             self.key_on(node, attempt.group),
-            self.is_astray(node, attempt.group),
+            self.has_lost_ops(node, attempt.group),
         );
         let generation = attempt.request.incarnation() >> 40;
         let offsets = |id| {
@@ -343,7 +343,7 @@ impl World {
                 self.oracles
                     .messages
                     .partition(key?)
-                    .map(|it| it.places_of(generation, id, is_astray))
+                    .map(|it| it.places_of(generation, id, has_lost_ops))
                     .unwrap_or_default(),
             )
         };
@@ -432,7 +432,7 @@ impl World {
             && !self.script.is_running;
         let is_healed = self.phase == Phase::Liveness && !self.core.contains(&false);
         let is_healthy = (is_calm || is_healed)
-            && !self.has_mishap()
+            && !self.has_node_fault()
             && (0..self.options.replicas)
                 .all(|it| self.machine(it).is_some_and(|it| it.is_ready()));
         let Some(planes) = self.nodes[usize::from(node)].planes() else {

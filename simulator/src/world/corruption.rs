@@ -80,7 +80,7 @@ impl World {
             self.counters.add(counter(role), 1);
             self.healed.harm(node);
             if matches!(role, Role::State | Role::Setting) {
-                self.rot_state(node);
+                self.corrupt_state(node);
                 (self.nodes[usize::from(node)].damaged_state).insert(path.clone());
             }
             let this = &mut self.nodes[usize::from(node)];
@@ -116,14 +116,14 @@ impl World {
 
     /// The damage shows at the next start, from which on the node may have forgotten anything. It
     /// goes down at once, while the cluster can do without its disk.
-    fn rot_state(&mut self, node: u8) {
+    fn corrupt_state(&mut self, node: u8) {
         self.crash_for_a_while(node);
         self.nodes[usize::from(node)].has_forgotten = true;
         self.release_promises(node);
     }
 
     /// A node goes down, and a byte goes bad at the start of a file that its partitions share.
-    pub(crate) fn rot_shared_file(&mut self, node: u8, path: &DiskPath) -> bool {
+    pub(crate) fn corrupt_shared_file(&mut self, node: u8, path: &DiskPath) -> bool {
         self.crash(node, CrashMode::KeepAll);
         self.release_promises(node);
         let this = &mut self.nodes[usize::from(node)];
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// A byte of a segment goes bad, if the cluster can do without it; says whether.
-    pub(crate) fn rot_segment(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
+    pub(crate) fn corrupt_segment(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
         if !self.claim(Role::Segment, node, path, &(position..position + 1)) {
             return false;
         }
@@ -146,7 +146,7 @@ impl World {
 
     /// The sector of a segment at `position` becomes unreadable, if the cluster can do without it.
     pub(crate) fn break_sector(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
-        self.rot_segment(node, path, position) && {
+        self.corrupt_segment(node, path, position) && {
             let disk = &mut self.nodes[usize::from(node)].disk;
             disk.damage(path, position, Damage::Unreadable)
         }
@@ -216,7 +216,7 @@ impl World {
     }
 
     /// Whether a file other than a log is damaged on a node other than this one.
-    pub(super) fn has_rot_beside(&self, node: u8) -> bool {
+    pub(super) fn has_damage_elsewhere(&self, node: u8) -> bool {
         let is_copy = |path: &str| {
             self.kind_on_disk(path)
                 .is_some_and(|kind| kind.0 != Role::Log)

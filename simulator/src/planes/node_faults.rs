@@ -25,14 +25,14 @@ pub enum Mishap {
 }
 
 #[derive(Default)]
-pub(super) struct Mishaps {
+pub(super) struct NodeFaults {
     /// Each with the tick at which it ends.
     present: Vec<(Mishap, u64)>,
     orders: Vec<Steering>,
     hanging: Vec<DiskRequest>,
 }
 
-impl Mishaps {
+impl NodeFaults {
     pub(super) fn begin(&mut self, mishap: Mishap, until: u64) {
         self.orders.extend(match mishap {
             Mishap::Drain => Some(Steering::Drain),

@@ -22,7 +22,7 @@ fn mount_points() -> [DiskPath; 2] {
 
 impl VirtualDisk {
     /// Makes a slip, or corrects the last one.
-    pub(crate) fn set_slip(&mut self, slip: Option<FolderSlip>) {
+    pub(crate) fn set_folder_mistake(&mut self, slip: Option<FolderSlip>) {
         let [mounted, unmounted] = mount_points();
         // A node without partitions has neither folder.
         if std::mem::replace(&mut self.slip, slip) == Some(FolderSlip::NotMounted) {

@@ -1,7 +1,7 @@
 //! Disk faults: no free space, writes and reads that go to another place, writes that were
 //! confirmed and never happened.
 //!
-//! The cluster keeps all copies of each record but one (`rot.rs`).
+//! The cluster keeps all copies of each record but one (`corruption.rs`).
 
 use biplane_wire::{Command, Message, StateChunkHeader};
 
@@ -39,7 +39,7 @@ impl World {
             self.log(|| format!("another program takes the reserve of n{node}"));
         }
         self.log(|| format!("the disk of n{node} is full for {} ms", time / MILLISECOND));
-        self.queue.after(time, Event::Room { node });
+        self.queue.after(time, Event::FreeSpace { node });
     }
 
     /// Tells a node what its disk has synced and whether it lives on its reserve, and tells the
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// A disk has free space again.
-    pub(super) fn make_room(&mut self, node: u8) {
+    pub(super) fn end_full_disk(&mut self, node: u8) {
         self.log(|| format!("the disk of n{node} has room"));
         self.nodes[usize::from(node)].disk.fill(false);
     }
@@ -155,7 +155,7 @@ impl World {
 
     /// A frame as it leaves: a chunk of state may be what a disk gave back damaged, which its
     /// sender does not know and seals.
-    pub(super) fn worn(&mut self, message: Message) -> Message {
+    pub(super) fn maybe_corrupt_chunk(&mut self, message: Message) -> Message {
         let is_chunk = message.command() == Command::StateChunk && !message.body().is_empty();
         let parts = self.options.chunk_parts;
         if !is_chunk || self.phase == Phase::Liveness || !self.chunk_prng.chance(parts) {

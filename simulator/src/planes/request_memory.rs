@@ -7,9 +7,9 @@ use biplane_server::core::{ClientInput, ConnectionId, Input, Output};
 
 /// The unreleased bytes of each open connection.
 #[derive(Default)]
-pub(crate) struct Ledger(BTreeMap<ConnectionId, usize>);
+pub(crate) struct RequestMemory(BTreeMap<ConnectionId, usize>);
 
-impl Ledger {
+impl RequestMemory {
     pub(super) fn note_input(&mut self, input: &Input) {
         match input {
             Input::Client(id, ClientInput::Opened(..)) => _ = self.0.insert(*id, 0),

@@ -6,7 +6,7 @@
 use super::{Core, Expectation, Mutation};
 use crate::options::Profile;
 
-const fn mended(
+const fn regression(
     rule: Core,
     name: &'static str,
     found_by: &'static [&'static str],
@@ -29,28 +29,28 @@ const SLOW_HASHING: &[&str] = &["knobs=chunks+reads+buffers"];
 
 /// Each reverts the fix of a real bug; `docs/protocol/rules.md` has the rules.
 pub const MENDED: &[Expectation] = &[
-    mended(
+    regression(
         Core::OvertakenIsAdopted,
         "overtaken-is-adopted",
         &["O11"],
         Profile::Correlated,
         32_000_070,
     ),
-    mended(
+    regression(
         Core::HeadlessClaimsView,
         "headless-claims-view",
         &["O17"],
         Profile::Lite,
         50_036_204,
     ),
-    mended(
+    regression(
         Core::LaterCommitRecorded,
         "later-commit-recorded",
         &["O1"],
         Profile::Lite,
         50_077_108,
     ),
-    mended(
+    regression(
         Core::StaleRecordNames,
         "stale-record-names",
         &["O1"],
@@ -59,7 +59,7 @@ pub const MENDED: &[Expectation] = &[
     ),
     Expectation {
         settings: SLOW_HASHING,
-        ..mended(
+        ..regression(
             Core::AbsentPeerAsked,
             "absent-peer-asked",
             &["O17"],
@@ -67,28 +67,28 @@ pub const MENDED: &[Expectation] = &[
             95_000_049,
         )
     },
-    mended(
+    regression(
         Core::PurgeAfterInstall,
         "purge-after-install",
         &["O14"],
         Profile::Purge,
         60_400_014,
     ),
-    mended(
+    regression(
         Core::FarQuestionHeard,
         "far-question-heard",
         &["O11"],
         Profile::Churn,
         19_000_134,
     ),
-    mended(
+    regression(
         Core::WaitEndsNear,
         "wait-ends-near",
         &["O17"],
         Profile::Transfer,
         73_120_033,
     ),
-    mended(
+    regression(
         Core::LaggardAskedAgain,
         "laggard-asked-again",
         &["O14"],
@@ -97,7 +97,7 @@ pub const MENDED: &[Expectation] = &[
     ),
     Expectation {
         settings: SLOW_HASHING,
-        ..mended(
+        ..regression(
             Core::SilentPeerAsked,
             "silent-peer-asked",
             &["O17"],
