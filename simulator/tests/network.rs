@@ -7,7 +7,7 @@ mod unequal;
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::play::Shape;
 
-use crate::site::{PATIENCE, Site, link};
+use crate::site::{Site, WAIT_TIMEOUT, link};
 
 const MB: u64 = 1_000_000;
 const BYTES_MAX: f64 = 1.05;
@@ -202,7 +202,7 @@ fn catch_up(absence: Absence, shape: Shape, partitions: u32, megabytes: u64) -> 
         missing += u64::from(partitions) * MB;
     }
     site.play.start(2);
-    site.play.run_while_not(PATIENCE, |play| {
+    site.play.run_while_not(WAIT_TIMEOUT, |play| {
         play.carried(0, 2) < MB && play.carried(1, 2) < MB
     });
     let start = site.mark();

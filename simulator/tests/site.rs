@@ -14,7 +14,7 @@ use biplane_wire::{
 };
 
 /// Milliseconds after which a test gives up waiting.
-pub(crate) const PATIENCE: u64 = 600_000;
+pub(crate) const WAIT_TIMEOUT: u64 = 600_000;
 pub(crate) const FIRST: Identifier<'static> = Identifier::Numeric(0);
 
 /// A link of so many megabits a second, and a round trip of so many microseconds.
@@ -147,7 +147,7 @@ impl Site {
 
     fn wait(&mut self, token: u64) -> Answer {
         self.play
-            .run_while_not(PATIENCE, |play| play.answer(token).is_some());
+            .run_while_not(WAIT_TIMEOUT, |play| play.answer(token).is_some());
         self.play.answer(token).expect("an answer").clone()
     }
 
@@ -282,7 +282,7 @@ impl Site {
 
     /// The producers send until `is_done`, and then wait for their answers.
     pub(crate) fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
-        let deadline = self.now + PATIENCE;
+        let deadline = self.now + WAIT_TIMEOUT;
         while !is_done(self) {
             assert!(self.now < deadline, "{}", self.play.describe());
             self.send();
@@ -320,7 +320,7 @@ impl Site {
 
     /// Waits until every node has everything.
     pub(crate) fn settle(&mut self) {
-        let deadline = self.now + PATIENCE;
+        let deadline = self.now + WAIT_TIMEOUT;
         while !(0..self.nodes).all(|node| self.is_whole(node)) {
             assert!(self.now < deadline, "{}", self.play.describe());
             self.advance();

@@ -13,7 +13,7 @@ pub(super) const NODES: [u8; 3] = [0, 1, 2];
 /// A run pays for each op, so history is cheap in large batches.
 pub(super) const LARGE: u64 = 250 * KB;
 /// Milliseconds.
-const PATIENCE: u64 = 30_000;
+const WAIT_TIMEOUT: u64 = 30_000;
 const QUICK_DISK: u64 = 10_000 * MB;
 
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +91,7 @@ impl Archive {
     }
 
     pub(super) fn wait(&mut self, is_done: impl Fn(&mut Play) -> bool) {
-        let deadline = self.waited + PATIENCE;
+        let deadline = self.waited + WAIT_TIMEOUT;
         while !is_done(&mut self.site.play) {
             assert!(self.waited < deadline, "{}", self.site.play.describe());
             self.site.advance();
@@ -133,11 +133,11 @@ impl Archive {
     pub(super) fn restart(&mut self) {
         self.settle();
         self.stop(&NODES);
-        self.mend();
+        self.start_all();
     }
 
     /// Starts the nodes that are down, and lets node 0 lead.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn start_all(&mut self) {
         self.start(&NODES);
         self.site.lead_from_first();
         self.wait(|play| leads(play, 0));

@@ -198,7 +198,7 @@ fn a_node_that_is_cut_off_does_not_go_by_an_expiry_that_was_raised() {
     });
 }
 
-fn slip_on_all_nodes(stage: &mut Stage, slip: FolderSlip) {
+fn restart_with_folder_mistake(stage: &mut Stage, slip: FolderSlip) {
     stage.create_topic("persisted");
     stage.write(10);
     stage.play.restart_all_with(Some(slip));
@@ -216,7 +216,7 @@ fn slip_on_all_nodes(stage: &mut Stage, slip: FolderSlip) {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_wrong_owner_on_all_nodes_loses_nothing() {
     assert_caught(Bug::UnavailableIsDamaged, "O31", |stage| {
-        slip_on_all_nodes(stage, FolderSlip::WrongOwner)
+        restart_with_folder_mistake(stage, FolderSlip::WrongOwner)
     });
 }
 
@@ -224,7 +224,7 @@ fn a_wrong_owner_on_all_nodes_loses_nothing() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_disk_that_is_mounted_on_no_node_loses_nothing() {
     assert_caught(Bug::MissingStartsEmpty, "Violation", |stage| {
-        slip_on_all_nodes(stage, FolderSlip::NotMounted)
+        restart_with_folder_mistake(stage, FolderSlip::NotMounted)
     });
 }
 

@@ -101,7 +101,7 @@ fn inflict(stage: &mut Stage, fault: Fault, node: u8) {
     }
 }
 
-fn mend(stage: &mut Stage, fault: Fault, node: u8) {
+fn end_fault(stage: &mut Stage, fault: Fault, node: u8) {
     match fault {
         Fault::Isolated | Fault::Deaf => stage.play.heal_network(),
         Fault::Paused => stage.play.resume(node),
@@ -161,10 +161,10 @@ fn freeze_among_faults(stage: &mut Stage) {
         stage.expect(earlier.replace(id.clone()) != Some(id), "a new id");
         if round % 2 == 0 {
             producer.run(stage, TIMEOUT / 4);
-            mend(stage, fault, victim);
+            end_fault(stage, fault, victim);
             producer.run(stage, TIMEOUT);
         } else if matches!(fault, Fault::Paused | Fault::Crashed) {
-            mend(stage, fault, victim);
+            end_fault(stage, fault, victim);
         }
         cut_all_power(stage);
         log_in_everywhere(stage);
