@@ -17,20 +17,20 @@ use biplane_wire::{ClusterId, GroupId, Operation, ReplicaId};
 use self::group::BareGroup;
 use crate::machine::{Answer, Call, Cause, Effect, GroupFacts, Machine};
 
-/// What a bare node is made from.
+/// The configuration of a [`BareNode`].
 #[derive(Clone, Debug)]
 pub struct BareConfig {
     /// This replica.
     pub replica: u8,
     /// Members of the cluster.
     pub replica_count: u8,
-    /// The groups and what acknowledging in them promises.
+    /// The groups, each with the durability that its acknowledgements promise.
     pub groups: Vec<(GroupId, Durability)>,
     /// Intervals.
     pub timers: biplane_vsr::Timers,
     /// Sizes.
     pub limits: biplane_vsr::Limits,
-    /// Another one at every boot.
+    /// The seed of the node's random choices. It differs at every boot.
     pub seed: u64,
 }
 

@@ -1,5 +1,5 @@
-//! The deliberate bugs that need no change of the cores: disks that lie, forged frames and wrong
-//! answers.
+//! Deliberate bugs at the boundary of a node, which need no change of the cores: disks that lie,
+//! forged frames and wrong answers.
 
 use biplane_journal::{DiskOp, DiskRequest};
 use biplane_vsr::mutation::Mutation as Core;
@@ -25,7 +25,7 @@ pub enum Mutation {
     RestartForgetsTheDisk,
     /// Backups hear that everything prepared is committed.
     CommitAboveHead,
-    /// No backup ever misses a primary.
+    /// No backup ever notices that the primary is gone.
     NoElection,
     /// Polls return one message less than they say.
     PollDropsAMessage,
@@ -37,7 +37,7 @@ pub enum Mutation {
     FrameOfAnotherGroup,
     /// A prepare that is sent for repair has another body than the one that was committed.
     RepairedBodyDiffers,
-    /// A rule of the consensus core, or of what stands on it, does not hold.
+    /// A rule of the consensus core, or of the planes above it, is switched off.
     Core(Core),
 }
 
@@ -61,7 +61,7 @@ impl Mutation {
             (Self::SuperblockIsNotWritten, DiskOp::Replace { path, .. })
                 if path.name().starts_with("superblock") =>
             {
-                // Something harmless that is answered in the same way.
+                // A harmless operation with the same kind of completion.
                 DiskOp::SyncDir {
                     path: path.parent().unwrap_or(path),
                 }
@@ -113,7 +113,7 @@ impl Mutation {
         }
     }
 
-    /// A frame that a node takes for one of another of its groups too.
+    /// A copy of `message` for another of the node's groups, which the node then handles too.
     #[must_use]
     pub fn strayed(self, message: &Message, groups: &[GroupId]) -> Option<Message> {
         if self != Self::FrameOfAnotherGroup || message.command() != Command::Commit {

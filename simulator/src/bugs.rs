@@ -11,23 +11,23 @@ mod table;
 pub use regressions::MENDED;
 pub use table::{BUGS, MUTATIONS, NEEDED, SURVIVORS};
 
-/// What is known of a [`Mutation`] or a [`Bug`] before it runs.
+/// How a [`Mutation`] or a [`Bug`] is expected to be found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expectation<M = Mutation> {
     /// The bug.
     pub mutation: M,
     /// Name on the command line.
     pub name: &'static str,
-    /// Oracles of which one must object, by their numbers; `panic` stands for a core that stops
-    /// itself.
+    /// The numbers of the oracles of which one must report a violation. `panic` stands for a failed
+    /// assertion in a core.
     pub found_by: &'static [&'static str],
-    /// In runs of this profile.
+    /// The profile of the runs that must find it.
     pub profile: Profile,
-    /// With these options set by hand.
+    /// The settings of those runs.
     pub settings: &'static [&'static str],
-    /// Within this many seeds.
+    /// The number of seeds within which it must be found.
     pub seeds: u64,
-    /// A seed that once showed it, where it is too rare to search for. A scripted scenario holds
+    /// A seed that once showed the bug, if it is too rare to search for. A scripted scenario tests
     /// such a bug.
     pub witness: Option<u64>,
 }
@@ -82,7 +82,7 @@ impl Mutation {
         Some(all.find(|(_, known)| *known == name)?.0)
     }
 
-    /// Makes the cores of this thread as wrong as a run with this mutation, or none, needs them.
+    /// Switches on, for this thread, the bug that the mutation needs in the cores, or none.
     pub fn switch_cores(mutation: Option<Self>) {
         biplane_vsr::mutation::activate(match mutation {
             Some(Self::Core(rule)) => Some(rule),

@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::world::Outcome;
 use crate::{World, report, shrink};
 
-/// Further runs a failure is made smaller with, unless asked otherwise.
+/// The default number of further runs for shrinking a failure.
 pub const SHRINK_RUNS: u64 = 120;
 
 /// Time for making draws fewer and smaller.
@@ -75,11 +75,11 @@ fn lines(lines: &[String]) -> String {
     text
 }
 
-/// Writes a bundle below `folder`; where it is.
+/// Writes a bundle below `folder`, and returns its path.
 ///
 /// # Errors
 ///
-/// What the file system objects to.
+/// An error of the file system.
 pub fn write(outcome: &Outcome, folder: &Path, shrink_runs: u64) -> std::io::Result<PathBuf> {
     let options = &outcome.options;
     let name = format!("{}-{}", options.profile.name(), options.seed);

@@ -158,7 +158,7 @@ impl Arguments {
 
 /// Seeds per profile of the smoke run.
 const SMOKE_RUNS: u64 = 3;
-/// The first of them. Among so few, no run may be vacuous.
+/// The first seed of the smoke run. With so few seeds, no run may be vacuous.
 const SMOKE_SEED: u64 = 4;
 
 fn parse_seed(text: &str) -> Result<u64, String> {
@@ -187,7 +187,8 @@ fn parse_profiles(text: &str) -> Result<Vec<Profile>, String> {
     text.split(',').map(parse).collect()
 }
 
-/// Runs of each thousand begun that one excuse may end.
+/// How many runs of each started thousand one excuse may end. A run counts an excuse, in a counter
+/// whose name begins with `excuse`, when a liveness check is waived.
 const EXCUSED_PER_THOUSAND: u64 = 25;
 
 /// Sums of a sweep.
@@ -327,7 +328,7 @@ pub fn run_seed(arguments: &Arguments, seed: u64, profile: Profile) -> Result<Ou
     Ok(outcome)
 }
 
-/// Where a sweep stands, on one line: seeds done, virtual time, how fast, which marks were reached.
+/// The progress of a sweep on one line: seeds done, virtual time, speed and the marks reached.
 #[must_use]
 pub fn progress(tally: &Tally, profile: Profile, runs: u64) -> String {
     let virtual_seconds = tally.counters.get("virtual seconds");
@@ -350,7 +351,7 @@ pub fn progress(tally: &Tally, profile: Profile, runs: u64) -> String {
     )
 }
 
-/// What a sweep should have met before it means much.
+/// The coverage marks that a meaningful sweep reaches.
 const MARKS: [&str; 17] = [
     "view changes begun",
     "views started with uncommitted ops",

@@ -47,7 +47,7 @@ struct Pending {
     started: Nanos,
 }
 
-/// A client. See the file's head.
+/// A simulated client. It has one request in flight, and retries it until the outcome is known.
 #[derive(Debug)]
 pub struct Client {
     index: u32,
@@ -62,7 +62,7 @@ pub struct Client {
     completed: u64,
     finish: Option<u64>,
     workload: WorkloadKind,
-    /// When the world asks next.
+    /// When the world wakes the client next.
     pub(crate) wake_at: Option<Nanos>,
 }
 
@@ -115,7 +115,7 @@ impl Client {
         self.pending.as_ref()?.call.group()
     }
 
-    /// Whether the pending call leaves twice at once, as some sends do.
+    /// Whether the pending call is sent twice at once, as some sends are.
     pub(crate) fn sends_twice(&mut self) -> bool {
         let is_send = |it: &Pending| {
             matches!(
@@ -146,7 +146,7 @@ impl Client {
         self.think_mean = self.think_mean.min(50 * MILLISECOND);
     }
 
-    /// Why the client is not at rest, once it shall be.
+    /// What the client still has to do after [`Client::finish_after`]; `None` when it is done.
     #[must_use]
     pub fn waiting_for(&self) -> Option<String> {
         match (&self.pending, self.finish) {
@@ -170,7 +170,7 @@ impl Client {
         Some(MILLISECOND / 10 + self.prng.exponential(MILLISECOND / 2))
     }
 
-    /// The client looks at its clock.
+    /// Handles the client's timers, and returns its next action.
     pub fn wake(&mut self, now: Nanos) -> Action {
         if let Some(pending) = &self.pending {
             if now < pending.until {
@@ -264,7 +264,7 @@ impl Client {
         }
     }
 
-    /// The connection to a node broke; whether this client notices.
+    /// Handles a broken connection to a node. Returns whether this client notices.
     pub fn lost_connection(&mut self, node: u8) -> bool {
         let notices = self.prng.chance(500_000);
         match &mut self.pending {

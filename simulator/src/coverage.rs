@@ -37,16 +37,16 @@ impl Counters {
         }
     }
 
-    /// What the profile of a run promises and its counts do not show.
+    /// Names an event that the run's profile requires and that did not happen.
     #[must_use]
     pub fn missing(&self, options: &Options) -> Option<String> {
         let mut needed = vec!["ops committed", "requests completed"];
         if options.replicas > 1 {
             needed.push("frames delivered");
             let promised = promised(options.profile).iter().copied();
-            // Of two replicas, the one that is left has no quorum: it takes part in a view change
-            // and answers no probe, and who comes back is let in by electing. So what such a run
-            // must have met is the crash itself.
+            // If one of two replicas crashes, the other has no quorum: it stays in a view change
+            // and answers no probe, and the crashed one rejoins by an election. So such a run only
+            // needs the crash itself.
             needed.extend(promised.map(|name| match (name, options.replicas) {
                 ("replicas readmitted", 2) => "fault: crash",
                 _ => name,

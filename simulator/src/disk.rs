@@ -1,10 +1,9 @@
 //! A hostile disk: unsynced bytes and names, latency, errors, damage.
 //!
-//! Implements the seam of the journal crate. Requests of one queue are executed in order, each
-//! at a time that is drawn; requests of different queues overtake each other. Until it is
-//! executed a request has no effect, unless a crash comes while it runs: then some of its
-//! system calls had been made. Whoever drives the disk moves its time with
-//! [`VirtualDisk::run_until`].
+//! It implements the journal crate's disk interface. Requests of one queue are executed in order,
+//! each at a random time; requests of different queues overtake each other. A request has no effect
+//! until it is executed, unless a crash interrupts it: then some of its system calls have been
+//! made. The caller advances the disk's time with [`VirtualDisk::run_until`].
 
 mod boot;
 mod broken;
@@ -130,7 +129,7 @@ struct Waiting {
 #[derive(Debug)]
 pub(crate) struct Image(Tree);
 
-/// The disk of one node. See the file's head.
+/// The simulated disk of one node, with random latency, errors and loss of unsynced data.
 #[derive(Debug)]
 pub struct VirtualDisk {
     tree: Tree,
@@ -144,23 +143,23 @@ pub struct VirtualDisk {
     forgets_names: bool,
     /// See [`DiskCounts::damage_met`].
     damage_met: Cell<u64>,
-    /// Reads that met a stray: misplaced, misread, unwritten.
+    /// Reads that returned wrong bytes, by [`Stray`]: misplaced, misread, unwritten.
     strays_met: [Cell<u64>; 3],
     /// Whether the disk has no free space.
     full: bool,
     /// Whether a write has taken the last of the free space since the disk became full.
     is_exhausted: bool,
     pub(crate) reserve: Reserve,
-    /// Whether logs keep what stood under their last writes.
+    /// Whether logs keep the bytes that their last writes replaced, so that a write can be undone.
     remembers: bool,
-    /// Whether writes and syncs do not fail for now.
+    /// Whether random errors of writes and syncs are suspended.
     spared: bool,
     /// Executed requests after which nothing more is executed until the crash.
     power_off_at: Option<u64>,
     breakpoint: Breakpoint,
     slip: Option<FolderSlip>,
     pub(crate) accesses: Accesses,
-    /// Without one, any number of queues run at once.
+    /// The model of the device's speed. Without one, any number of queues run at once.
     device: Option<Device>,
     bytes_read: Cell<u64>,
     bytes_written: u64,
@@ -196,7 +195,7 @@ impl VirtualDisk {
         }
     }
 
-    /// From now on names are as unsynced after a sync as before it.
+    /// Makes syncs of directories ineffective from now on.
     pub fn forget_names(&mut self) {
         self.forgets_names = true;
     }
@@ -207,7 +206,7 @@ impl VirtualDisk {
         self.power_off_at = Some(executed);
     }
 
-    /// Whether the request has been executed after which nothing more is.
+    /// Whether the disk has reached the request given to [`VirtualDisk::power_off_at`].
     #[must_use]
     pub fn is_powered_off(&self) -> bool {
         self.power_off_at
@@ -219,7 +218,7 @@ impl VirtualDisk {
         self.options = options;
     }
 
-    /// Whether writes and syncs do not fail by draw for now.
+    /// Suspends or resumes the random errors of writes and syncs.
     pub fn spare(&mut self, spared: bool) {
         self.spared = spared;
     }
@@ -297,7 +296,7 @@ impl VirtualDisk {
         });
     }
 
-    /// An error by draw, with the effect it has.
+    /// Decides whether `op` fails, and if so applies the effect of the failure.
     fn strike(&mut self, op: &DiskOp) -> Option<DiskErrorKind> {
         let options = self.options;
         let failed = DiskErrorKind::Io(Some(5));

@@ -1,9 +1,9 @@
 //! Which records may be damaged on which node, decided in advance.
 //!
-//! Every record that a policy promises to keep has copies on a replication quorum at least.
-//! Damage must hit fewer of them, so that what it takes can be recovered while all nodes are
-//! reachable. Ops and groups are dealt out to the nodes here; `world/corruption.rs` also looks at what
-//! has been hit so far.
+//! Every record that a policy promises to keep has copies on at least a replication quorum. Damage
+//! must hit fewer of them, so that the record can be recovered while all nodes are reachable. This
+//! module assigns each op and each group to the one node that may lose it; `world/corruption.rs`
+//! also considers what has been damaged so far.
 
 use biplane_wire::{GroupId, Op};
 
@@ -12,7 +12,7 @@ use crate::disk::{SECTOR, is_journal};
 /// Sectors per stripe: longer than most records, so that few records span two stripes.
 const STRIPE: u64 = 16 * SECTOR;
 
-/// Whether a file is a log whose disk remembers what stood under its writes.
+/// Whether a file is a log, for which the disk keeps the bytes that writes replace.
 #[must_use]
 pub fn may_rot(path: &str) -> bool {
     is_journal(path)
@@ -78,7 +78,7 @@ mod tests {
         assert_eq!(format!("{oracles:?}"), before);
         assert!(!oracles.is_exposed(GroupId::METADATA, 0) && oracles.exposed.is_empty());
 
-        // Some sectors may go bad, and none on two nodes.
+        // Some sectors may be corrupted, and none on two nodes.
         let mut allowed = 0;
         for position in (0..1_000_000).step_by(512) {
             let owners = (0..3).filter(|&node| owns(1, 3, node, "metadata/journal.wal", position));

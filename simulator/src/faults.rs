@@ -2,32 +2,32 @@
 
 use crate::time::Nanos;
 
-/// A class of faults with its own rhythm.
+/// A class of faults. Each class has its own mean time between faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultClass {
     /// Power fails.
     Crash,
-    /// A node stands still.
+    /// A node is paused.
     Pause,
-    /// The network falls apart.
+    /// The network is partitioned.
     Partition,
-    /// A link stands still.
+    /// A link stalls.
     Clog,
     /// A connection breaks.
     Reset,
-    /// A sector goes bad.
+    /// A sector of a file is corrupted.
     Rot,
     /// A disk is replaced by an empty one.
     Wipe,
-    /// A node stops in good order.
+    /// A node stops gracefully.
     Stop,
-    /// A record that was acknowledged goes bad, and power fails.
+    /// An acknowledged record is corrupted, and power fails.
     Decay,
     /// One side of a connection is gone and the other does not know.
     HalfOpen,
-    /// Links stand still one after the other, and go on in another order.
+    /// Links stall one after the other, and resume in another order.
     Swizzle,
-    /// The network falls apart and together again, many times.
+    /// A network partition begins and heals many times.
     Flap,
     /// Clients and nodes do not hear each other.
     Cutoff,
@@ -105,7 +105,7 @@ impl FaultClass {
 pub struct Strike {
     /// Its class.
     pub class: FaultClass,
-    /// Its number in the class, which is how a run without it is asked for.
+    /// Its number within the class, by which the setting `skip` leaves it out.
     pub number: u64,
     /// When.
     pub at: Nanos,

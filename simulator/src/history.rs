@@ -87,7 +87,7 @@ enum Kind {
 /// each jump. The third number is the first offset.
 type OffsetSpace = (u64, u64, u64);
 
-/// A history. See the file's head.
+/// The calls and returns of all clients in a run, for the check of linearizability.
 #[derive(Debug, Default)]
 pub struct History {
     operations: Vec<(usize, Operation<Asked, Told>)>,
@@ -95,11 +95,11 @@ pub struct History {
     open: BTreeMap<usize, (usize, u32)>,
     /// The appends by the numbers that clients gave them.
     appends: BTreeMap<(GroupId, ClientId, RequestNumber), usize>,
-    /// By operation: the place in which an append took effect.
+    /// By operation: the offset space in which an append took effect.
     places: BTreeMap<usize, OffsetSpace>,
     /// Appends whose answer says nothing: they were lost, or took effect in several places.
     void: BTreeSet<usize>,
-    /// Groups of which nothing can be said.
+    /// Groups that are exempt from the check.
     unsure: BTreeSet<GroupId>,
     checked: u64,
 }
@@ -141,7 +141,7 @@ fn asked_of(call: &Call) -> Option<Asked> {
 fn told_of(asked: &Asked, answer: &Answer) -> Option<Told> {
     match answer {
         Answer::Refused(code) => Some(Told::Refused(*code)),
-        // Applied before, and what came of it is forgotten.
+        // The request was applied before, and its result is no longer cached.
         Answer::Replied { code: 59, .. } => None,
         Answer::Replied { code, message } if *code == 0 => success(asked, message),
         Answer::Replied { code, .. } => Some(Told::Refused(*code)),
@@ -205,10 +205,10 @@ impl History {
         self.operations.push((process, operation));
     }
 
-    /// An append took effect once more. Which requests were carried out a partition remembers in
-    /// memory: a replica that was restarted has forgotten, and where it leads, a request that
-    /// was sent again may be carried out again (chapter 06 section 9). So the second effect is
-    /// an operation beside the first, of a process of its own that is never answered.
+    /// Records that an append took effect again. A partition deduplicates requests in memory, so a
+    /// restarted replica that leads may execute a resent request again (chapter 06 section 9). The
+    /// second effect is recorded as a further operation, of a process of its own that gets no
+    /// answer.
     pub fn repeated(&mut self, group: GroupId, client: ClientId, request: RequestNumber) {
         let Some(&first) = self.appends.get(&(group, client, request)) else {
             return;
@@ -233,7 +233,7 @@ impl History {
         self.appends.get(&number).copied()
     }
 
-    /// A prepare took effect in a place.
+    /// Records the offset space in which a prepare took effect.
     pub(crate) fn placed(&mut self, prepare: &PrepareHeader, place: OffsetSpace) {
         let Some(index) = self.append_of(prepare) else {
             return;
@@ -284,12 +284,12 @@ impl History {
         operation.returned = told_of(&operation.asked, answer).map(|told| (now, told));
     }
 
-    /// Nothing can be said about the order in a group.
+    /// Exempts a group from the check.
     pub fn exempt(&mut self, group: GroupId) {
         self.unsure.insert(group);
     }
 
-    /// Operations whose place was found.
+    /// The number of operations that the check has put in order.
     #[must_use]
     pub fn checked(&self) -> u64 {
         self.checked
@@ -440,7 +440,7 @@ impl Model for Streams {
         match told {
             None => Some(after),
             Some(told) if *told == result => Some(after),
-            // Turned down for what the caller is, not for what is there.
+            // The refusal concerns the caller, and says nothing about the state.
             Some(Told::Refused(code)) if ![STREAM_EXISTS, STREAM_MISSING].contains(code) => {
                 Some(state.clone())
             }

@@ -11,16 +11,16 @@ use crate::prng::Prng;
 pub enum Knob {
     /// Capacity for a few prepares and a few frames, and no more.
     SmallBuffers,
-    /// Backups lose patience long before a primary is late.
+    /// Backups time out long before a primary is late.
     EarlyTimeouts,
     /// Repair and transfer go in the smallest pieces.
     TinyChunks,
-    /// Hardly anything is kept for peers: who asks is told that it is gone.
+    /// Replicas keep few prepares for repair, so most requests for a range are refused.
     RefusedRanges,
     /// A read of messages brings less than a batch at a time.
     ShortReads,
-    /// Peers are served from blocks read ahead, and what those that are away will ask for is hashed
-    /// before.
+    /// Peers are served from blocks that are read ahead, and what absent peers will ask for is
+    /// hashed in advance.
     ReadsAhead,
 }
 
@@ -44,7 +44,7 @@ impl Knobs {
         (Knob::ReadsAhead, "ahead"),
     ];
 
-    /// Each by draw.
+    /// Draws each knob independently.
     #[must_use]
     pub fn drawn(prng: &mut Prng) -> Self {
         Self {
@@ -56,7 +56,7 @@ impl Knobs {
     ///
     /// # Errors
     ///
-    /// A name that is none.
+    /// An unknown name.
     pub fn from_names(text: &str) -> Result<Self, String> {
         let mut knobs = Self::default();
         for name in text.split('+').filter(|name| *name != "none") {
@@ -73,7 +73,7 @@ impl Knobs {
         index.is_some_and(|index| self.forced[index])
     }
 
-    /// What of the limits of partitions these change.
+    /// Applies the knobs to the limits of partitions.
     pub fn limit(&self, limits: &mut partition::Limits) {
         if self.has(Knob::SmallBuffers) {
             limits.park_frames = limits.park_frames.min(2);
@@ -99,7 +99,7 @@ impl Knobs {
         limits.transfer_block_bytes = reads * limits.transfer_chunk_bytes;
     }
 
-    /// What of the intervals these change.
+    /// Applies the knobs to the timers.
     #[must_use]
     pub fn time(&self, timers: Timers) -> Timers {
         if !self.has(Knob::EarlyTimeouts) {

@@ -1,4 +1,4 @@
-//! Is there an order? A checker of linearizability for recorded histories.
+//! A checker of linearizability for recorded histories.
 //!
 //! A history is a set of operations, each with the time it was called, the time it returned, if
 //! it did, and what it returned. It is linearizable when the operations can be put in an order
@@ -6,7 +6,7 @@
 //! it was called. An operation without a return may have taken effect at any time after its
 //! call, or never.
 //!
-//! The search is that of Wing and Gong with the memory of Lowe: depth first over the operations
+//! The search is that of Wing and Gong with Lowe's memoization: depth first over the operations
 //! that may come next, and never twice from the same set of done operations and the same state.
 
 use std::collections::HashSet;
@@ -86,7 +86,8 @@ pub fn check<M: Model>(
     history: &[Operation<M::Asked, M::Told>],
     budget: u64,
 ) -> Finding {
-    // By call: what may come next is then among the first that are not done.
+    // Sorted by the time of the call, the candidates are among the first operations that are not
+    // done.
     let mut order: Vec<usize> = (0..history.len()).collect();
     order.sort_by_key(|&index| history[index].called);
     let returned = |index: usize| history[index].returned.as_ref().map(|(at, _)| *at);
@@ -101,7 +102,7 @@ pub fn check<M: Model>(
         budget,
         longest: (0, Done::new(history.len())),
     };
-    // Depth is bounded by the history, and a stack of its own spares the thread's.
+    // The search is as deep as the history is long, so it keeps its own stack and does not recurse.
     let found = search.run(owed);
     match found {
         Some(true) => Finding::Linearizable,
@@ -212,7 +213,7 @@ impl<M: Model> Search<'_, M> {
             }
         }
         found.retain(|&index| self.history[index].called <= first_return);
-        // What returned is tried first: most orders need no help from the unknown.
+        // Operations that returned are tried first: most orders need none with an unknown outcome.
         found.sort_by_key(|&index| {
             self.history[index]
                 .returned

@@ -1,4 +1,5 @@
-//! A node as the world sees it: causes in, effects out, and looks for the oracles.
+//! The interface of a simulated node: inputs (causes), outputs (effects), and accessors for the
+//! oracles.
 //!
 //! There are two kinds of machine behind this trait: [`crate::planes`] runs the server's
 //! node core; [`crate::bare`] runs bare consensus groups with the
@@ -98,7 +99,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// One that may read everything.
+    /// The root user, who may read everything.
     pub const ROOT: Self = Self {
         client: ClientId(0),
         user_id: 0,
@@ -211,7 +212,7 @@ pub enum Answer {
     Directory(Directory),
     /// The partitions a member may poll; `None` where it is no member.
     Synced(Option<Vec<u32>>),
-    /// Not now. With `maybe`, it may have happened or may still happen.
+    /// A transient refusal. With `maybe`, the request may have been executed, or may still be.
     Transient {
         /// Whether the outcome is unknown.
         maybe: bool,
@@ -222,7 +223,7 @@ pub enum Answer {
     LoggedOut,
     /// The session is over.
     Evicted(EvictionReason),
-    /// For good: the node says it will never happen.
+    /// A final refusal: the request will never be executed.
     Refused(u32),
 }
 
@@ -257,7 +258,7 @@ pub enum Cause {
         /// What it asks.
         call: Box<Call>,
     },
-    /// The node is about to stop in good order: hand over and flush.
+    /// The node is about to stop gracefully: it hands over its groups and flushes.
     Flush,
 }
 
@@ -341,8 +342,8 @@ pub struct Bound {
     pub is: u64,
     /// How much there may be.
     pub most: u64,
-    /// A replica may have forgotten some of it, as its policy permits, and take that over from
-    /// another at rest.
+    /// Whether the amount may grow in an idle cluster: a replica may have forgotten entries, as its
+    /// policy permits, and get them back from a peer.
     pub may_return: bool,
 }
 
@@ -358,9 +359,9 @@ impl Bound {
     }
 }
 
-/// A node. See the file's head.
+/// A simulated node, which takes a [`Cause`] and returns [`Effect`]s.
 pub trait Machine {
-    /// The only way in.
+    /// Handles one input. No other method feeds the node.
     fn step(&mut self, cause: Cause, disk: &dyn DiskView, out: &mut Vec<Effect>);
 
     /// Takes back work that another thread has finished by now; false when there is none.
@@ -470,7 +471,7 @@ pub trait Machine {
         Vec::new()
     }
 
-    /// For what only one kind of machine has.
+    /// Gives access to the concrete type of the machine.
     #[doc(hidden)]
     fn as_any(&mut self) -> Option<&mut dyn std::any::Any> {
         None
@@ -492,7 +493,7 @@ pub fn core_bounds(group: GroupId, replica: &Replica, out: &mut Vec<Bound>) {
     let mut bound = |what, is, most| out.push(Bound::new(group, what, is, most));
     let queued = status.requests_queued;
     bound("requests queued", queued, u64::from(limits.request_queue));
-    // What was inherited from a primary with a deeper queue is in flight as well.
+    // Prepares that were inherited from a primary with a deeper queue are in flight as well.
     let pipeline = u64::from(limits.prepare_queue).max(127);
     bound("prepares in flight", status.prepares_in_flight, pipeline);
 }

@@ -54,13 +54,14 @@ fn read<T>(file: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<
         .map_err(|error| format!("{file}: {error}"))
 }
 
-/// Says what went wrong; the exit code.
+/// Prints a fault of the simulator itself, and returns the exit code.
 fn own_fault(text: String) -> u8 {
     say(&text);
     EXIT_OWN_FAULT
 }
 
-/// Runs a plan again; the exit code of the run. A misfit is an error.
+/// Replays a plan, and returns the exit code of the run. A replay that differs from the plan is an
+/// error.
 fn replay(file: &str, log: bool) -> Result<u8, String> {
     let (outcome, fit) = read(file, Plan::parse)?.replay(log)?;
     say(&report::verdict_line(&outcome));

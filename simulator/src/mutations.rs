@@ -1,10 +1,11 @@
-//! Deliberate bugs, and who must find them: the proof that a passing run means something.
+//! Deliberate bugs, and the oracles that must find them. They show that a passing run means
+//! something.
 //!
-//! Some break a promise at a seam the simulator owns (a disk that lies, a frame that is forged,
-//! an answer that comes too early), in the way a bug on the other side of that seam would. The
-//! others switch off one rule of the cores ([`biplane_vsr::mutation`]). `tests/mutations.rs`
-//! demands that each is found within its budget of seeds ([`MUTATIONS`], [`BUGS`]) or has a
-//! scripted scenario in its crate ([`MENDED`], [`SURVIVORS`]).
+//! Some break a promise at an interface that the simulator owns (a disk that lies, a frame that is
+//! forged, an answer that comes too early), in the way a bug on the other side of that interface
+//! would. The others switch off one rule of the cores ([`biplane_vsr::mutation`]).
+//! `tests/mutations.rs` demands that each is found within its budget of seeds ([`MUTATIONS`],
+//! [`BUGS`]) or has a scripted scenario in its crate ([`MENDED`], [`SURVIVORS`]).
 
 pub mod measure;
 

@@ -5,8 +5,8 @@
 //! stragglers of the old connection may still arrive among frames of the new one. A *datagram*
 //! is harsher on purpose: each frame may be lost, delayed past others, or come again later.
 //!
-//! The network knows no protocol. It is told what to send and answers with events and their
-//! due times; whoever owns the event queue brings them back.
+//! The network knows no protocol. It is told what to send and answers with events and their due
+//! times; the caller passes each event back when it is due.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,7 @@ pub struct NetworkOptions {
     pub delay_min: Nanos,
     /// Mean of the delay above it.
     pub delay_mean: Nanos,
-    /// Frames from a second, fifty times slower tail.
+    /// Frames whose delay is fifty times as long.
     pub slow_parts: u32,
     /// Frames lost: refused by a queue (stream) or on the way (datagram).
     pub loss_parts: u32,
@@ -92,7 +92,7 @@ pub struct NetworkCounts {
     pub into_half_open: u64,
     /// Delayed by a clog.
     pub clogged: u64,
-    /// Delayed because links stood still one after the other.
+    /// Delayed because links stalled one after the other.
     pub swizzled: u64,
 }
 
@@ -149,9 +149,9 @@ struct Direction {
     last_due: Nanos,
     in_flight: usize,
     clogged_until: Nanos,
-    /// The same, where it is one of several links that stand still one after the other.
+    /// The end of a stall that is part of [`Network::swizzle`].
     swizzled_until: Nanos,
-    /// Stopped at a cut, in order; a connection holds them back instead of losing them.
+    /// Frames that wait at a cut, in order. A connection delays them instead of losing them.
     held: VecDeque<Packet>,
     /// Whether the sender believes in the connection.
     sender_sees: bool,
@@ -163,7 +163,7 @@ struct Direction {
 struct Connection {
     up: bool,
     epoch: u32,
-    /// The side that has not heard of the end.
+    /// The node that does not know yet that the connection has ended.
     blind: Option<u8>,
 }
 
@@ -309,7 +309,7 @@ impl Network {
         due
     }
 
-    /// A packet is due: it comes back if the receiver gets it.
+    /// Handles a packet that is due. Returns it if the receiver gets it.
     pub fn arrive(&mut self, packet: Packet) -> Option<Packet> {
         let index = self.at(packet.from, packet.to);
         let connection = self.connections[self.pair(packet.from, packet.to)];
@@ -404,7 +404,7 @@ impl Network {
         true
     }
 
-    /// Whoever still believes in a connection that is gone finds out now, and dials.
+    /// Each node that still uses a half-open connection notices its end now, and dials.
     pub fn end_half_open(&mut self, now: Nanos, events: &mut Events) {
         for a in 0..self.count {
             for b in a + 1..self.count {
@@ -452,7 +452,8 @@ impl Network {
         true
     }
 
-    /// A node finds out; false when it is about a connection of the past.
+    /// Tells a node that a connection is up or down. Returns false if the notice is about an
+    /// earlier connection.
     pub fn notice(&mut self, node: u8, peer: u8, connected: bool, epoch: u32) -> bool {
         let connection = self.connections[self.pair(node, peer)];
         let index = self.at(node, peer);
@@ -500,7 +501,7 @@ impl Network {
         direction.clogged_until = direction.clogged_until.max(until);
     }
 
-    /// The same for one of several links that stand still one after the other.
+    /// Like [`Network::clog`], for one of several links that stall one after the other.
     pub fn swizzle(&mut self, from: u8, to: u8, until: Nanos) {
         let index = self.at(from, to);
         let direction = &mut self.directions[index];
@@ -526,7 +527,7 @@ impl Network {
         events
     }
 
-    /// Takes clogs back.
+    /// Ends all stalls of links.
     pub fn unclog(&mut self) {
         for direction in &mut self.directions {
             direction.clogged_until = 0;

@@ -40,14 +40,14 @@ pub enum Profile {
     Churn,
     /// Topics are purged, under a bad network and crashes.
     Purge,
-    /// Old messages go, topics are purged, positions come and go, under a bad network and
+    /// Retention, purges, and stores and deletions of consumer offsets, under a bad network and
     /// crashes.
     Upkeep,
     /// Crashes of majorities and long absences, with purges and retention.
     Correlated,
     /// Three replicas of bare groups, loss, reordering, crashes: quick.
     Lite,
-    /// As `lite`, and records that were acknowledged go bad just when they are needed.
+    /// As `lite`, and acknowledged records are corrupted just when they are needed.
     Decay,
     /// Everything.
     All,
@@ -107,25 +107,25 @@ pub enum MachineKind {
 pub struct FaultOptions {
     /// A node loses its memory and unsynced writes and comes back.
     pub crash: Option<Nanos>,
-    /// A node stands still.
+    /// A node is paused.
     pub pause: Option<Nanos>,
-    /// The network falls apart.
+    /// The network is partitioned.
     pub partition: Option<Nanos>,
-    /// A link stands still.
+    /// A link stalls.
     pub clog: Option<Nanos>,
     /// A connection breaks.
     pub reset: Option<Nanos>,
-    /// A sector of a file goes bad.
+    /// A sector of a file is corrupted.
     pub rot: Option<Nanos>,
     /// A node comes back with an empty disk.
     pub wipe: Option<Nanos>,
-    /// A node stops in good order and comes back.
+    /// A node stops gracefully and comes back.
     pub stop: Option<Nanos>,
-    /// A record that was acknowledged and is not known to be committed goes bad, and power fails.
+    /// An acknowledged record that is not known to be committed is corrupted, and power fails.
     pub decay: Option<Nanos>,
     /// A connection is gone on one side only.
     pub half_open: Option<Nanos>,
-    /// Links stand still one by one and go on in another order.
+    /// Links stall one by one, and resume in another order.
     pub swizzle: Option<Nanos>,
     /// Partitions come and go quickly.
     pub flap: Option<Nanos>,
@@ -204,7 +204,7 @@ pub struct Options {
     pub across_logs: bool,
     /// Without effect: several replicas of a partition may lose records in every run.
     pub scattered: bool,
-    /// Bytes at the end of a log that do not go bad; none unless set by hand.
+    /// Bytes at the end of a log that are never corrupted; none unless set by hand.
     pub rot_spares: u64,
     /// How wrong clocks are; zero for honest ones.
     pub clock_severity: u32,
@@ -216,7 +216,8 @@ pub struct Options {
     pub correlated: bool,
     /// Whether topics are purged.
     pub purge: bool,
-    /// Whether old messages go by age, by size and by request, and what that needs of topics.
+    /// Whether old messages are removed by age, by size and by request. Topics then get the options
+    /// for that.
     pub upkeep: bool,
     /// Whether streams and topics come and go.
     pub churn: bool,
@@ -232,7 +233,7 @@ pub struct Options {
     pub skip: BTreeSet<(FaultClass, u64)>,
     /// A deliberate bug.
     pub mutation: Option<Mutation>,
-    /// The number of an oracle whose objections are not heard: who else would object?
+    /// The number of an oracle whose violations are ignored, to see whether another finds the bug.
     pub silent: Option<String>,
     /// What was set by hand, in order.
     pub overrides: Vec<String>,
@@ -401,7 +402,8 @@ impl Options {
                 options.upkeep = seed.is_multiple_of(3);
             }
             Profile::Transfer => {
-                // Small logs are left behind soon, and one may be wiped only if others are many.
+                // With short logs an absent node soon needs a state transfer. A disk may be wiped
+                // only with three replicas or more.
                 options.tiny_limits = true;
                 options.replicas = options.replicas.max(3);
                 options.safety_min = 30 * SECOND;
@@ -488,7 +490,7 @@ fn draw_faults(classes: &Classes, prng: &mut Prng) -> FaultOptions {
         let drawn = prng.between(low, high) * MILLISECOND;
         exists.then_some(drawn)
     };
-    // Who is away for long must not be joined by all others at once.
+    // With long absences crashes are rarer, so that not all nodes are down at once.
     let (soonest, latest) = if classes.absence {
         (6_000, 20_000)
     } else {

@@ -1,8 +1,8 @@
 //! The oracles: claims about the whole cluster, checked while it runs.
 //!
-//! Oracles look, they never ask: at the logs in memory, at the durable bytes of the disks, at
-//! the frames that leave. They draw nothing and change nothing. Each says how many comparisons
-//! it made, so that a silent oracle can be told from a satisfied one.
+//! Oracles send no requests. They inspect the logs in memory, the durable bytes of the disks, and
+//! the frames that leave a node. They draw nothing and change nothing. Each counts its comparisons,
+//! so that an oracle that checked nothing can be told from one that is satisfied.
 
 pub mod acknowledged;
 pub mod bounds;
@@ -244,7 +244,7 @@ pub fn replication_quorum(count: u8) -> usize {
     }
 }
 
-/// Votes a view change needs, likewise.
+/// The `DoViewChange` messages that a view change needs; also the oracle's own copy.
 #[must_use]
 pub fn view_change_quorum(count: u8) -> usize {
     match count {

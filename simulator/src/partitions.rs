@@ -1,4 +1,4 @@
-//! Who is cut off from whom, and the shapes in which cuts come.
+//! Network partitions: which nodes are cut off from which, and the shapes that are drawn.
 
 use crate::prng::Prng;
 
@@ -106,7 +106,7 @@ impl Cuts {
                 return Self::between(count, |a, b| (2..count - 1).contains(&a.abs_diff(b)));
             }
         }
-        // A node without a side stands with both.
+        // A node without a side is connected to both.
         Self::between(count, |from, to| {
             let sides = side[usize::from(from)].zip(side[usize::from(to)]);
             sides.is_some_and(|(from, to)| from != to && one_way.is_none_or(|it| from == it))

@@ -34,7 +34,7 @@ pub struct Expected {
     pub trace: Option<u64>,
 }
 
-/// A plan. See the file's head.
+/// A run in a form that can be written to a file and replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// Seed.

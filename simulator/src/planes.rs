@@ -47,7 +47,7 @@ use crate::options::Variation;
 pub use crate::options::variation::Slip;
 use crate::v12::{Link, Reply};
 
-/// What a node of planes is made from.
+/// The configuration of a [`PlanesNode`].
 #[derive(Clone, Debug)]
 pub struct PlanesConfig {
     /// This replica.
@@ -60,7 +60,7 @@ pub struct PlanesConfig {
     pub tiny_limits: bool,
     /// Paths that are forced.
     pub knobs: Knobs,
-    /// Another one at every boot.
+    /// The seed of the node's random choices. It differs at every boot.
     pub seed: u64,
     /// What the wall clock says.
     pub wall_micros: u64,
@@ -69,7 +69,7 @@ pub struct PlanesConfig {
 /// Name of the user all clients log in as.
 pub const ROOT: &str = "iggy";
 
-/// A node. See the file's head.
+/// A simulated node that runs the server's node core.
 pub struct PlanesNode {
     core: Core,
     threads: Threads,
@@ -82,7 +82,7 @@ pub struct PlanesNode {
     marks: Marks,
     node_faults: NodeFaults,
     variation: Variation,
-    /// Where batches end.
+    /// Decides where batches of inputs end.
     draws: Draws,
     is_in_batch: bool,
     steps: u64,
@@ -495,7 +495,7 @@ impl Machine for PlanesNode {
         let Ok(snapshot) = decode_snapshot(&self.core.metadata().encode_state()) else {
             return 0;
         };
-        // Slots and older replies are not the same where the table came by transfer.
+        // Slots and older replies may differ on a node that got the table by a state transfer.
         let slots = snapshot.table.slots.iter().map(|(_, session)| session);
         let known = slots.chain(&snapshot.table.fences).map(|session| {
             let checksum = session.watermark_checksum;

@@ -77,8 +77,8 @@ impl Play {
         self.world.run_until(self.now);
     }
 
-    /// Lets the cluster run until `done` says so, looked at every millisecond, for so many
-    /// milliseconds at most; whether it said so.
+    /// Runs the cluster until `done` returns true, for at most so many milliseconds, and returns
+    /// whether it did. `done` is called every millisecond.
     pub fn run_while_not(&mut self, milliseconds: u64, done: impl Fn(&Self) -> bool) -> bool {
         for _ in 0..milliseconds {
             if done(self) {
@@ -232,7 +232,7 @@ impl Play {
         self.world.cut(self.cuts.clone());
     }
 
-    /// Power fails at a node; what was not synced meets its fate by `mode`.
+    /// Power fails at a node; `mode` decides what is kept of its unsynced changes.
     pub fn crash(&mut self, node: u8, mode: CrashMode) {
         self.world.crash(node, mode);
     }
@@ -355,12 +355,13 @@ impl Play {
         self.start(node);
     }
 
-    /// Kills all nodes, and starts them with the same slip, or with the last one corrected.
+    /// Kills all nodes, and starts them with the same mistake in their data folders, or with `None`
+    /// corrects the last one.
     pub fn restart_all_with(&mut self, slip: Option<FolderSlip>) {
         self.world.restart_all_with(slip);
     }
 
-    /// Something befalls a node for so many milliseconds.
+    /// Inflicts a fault or an operator's command on a node for so many milliseconds.
     pub fn suffer(&mut self, node: u8, mishap: Mishap, milliseconds: u64) {
         self.world.sdks.health.on_node_fault(mishap);
         self.world.suffer(node, mishap, milliseconds / 10);
@@ -379,7 +380,7 @@ impl Play {
         self.world.slow_down(node, cost, "play/slow");
     }
 
-    /// A node is as quick as ever.
+    /// Ends [`Play::slow_down`].
     pub fn quicken(&mut self, node: u8) {
         self.world.quicken(node);
     }
@@ -395,12 +396,12 @@ impl Play {
         self.world.nodes[usize::from(node)].disk.reserve.exhaust();
     }
 
-    /// A node stands still.
+    /// Pauses a node, as SIGSTOP does.
     pub fn pause(&mut self, node: u8) {
         self.world.pause(node);
     }
 
-    /// It goes on.
+    /// Resumes a paused node.
     pub fn resume(&mut self, node: u8) {
         self.world.resume(node);
     }

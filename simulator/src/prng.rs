@@ -1,4 +1,5 @@
-//! Chance: one small generator, and independent streams of it split off a seed by label.
+//! Randomness: one small generator, and independent streams of it that are split off a seed by
+//! label.
 //!
 //! Every concern (a link, a disk, a client, the scheduler) draws from a stream of its own, so a
 //! new draw in one place leaves all others as they were. Only integers are used: a run is the
@@ -198,8 +199,8 @@ impl Streams {
         Self { seed: 0, tape }
     }
 
-    /// What was drawn in an earlier run or one like it: where this one asks for other draws it gets
-    /// the nearest that fit, and what it got is recorded.
+    /// Replays the draws of a similar run. Where this run asks for other draws, it gets the nearest
+    /// values that fit, and those are recorded.
     #[must_use]
     pub fn bent(recording: &Recording) -> Self {
         let tape = Some(Tape::bent(recording));

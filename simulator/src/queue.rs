@@ -1,8 +1,7 @@
 //! The event queue: what is due next, and in which order what is due at once.
 //!
-//! Events at the same nanosecond are ordered by a draw, so that no order is privileged; where
-//! one must come before another (frames of one connection), whoever schedules them gives them
-//! different times.
+//! Events at the same nanosecond are ordered by a draw, so that no order is privileged; where one
+//! must come before another (frames of one connection), the caller gives them different times.
 
 use std::collections::BTreeMap;
 

@@ -22,8 +22,8 @@ thread_local! {
     static CATCHING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Remembers where a core panics instead of printing it: that is a verdict. Panics of the
-/// simulator itself are printed as ever.
+/// Records where a core panics instead of printing it, because the panic becomes the run's verdict.
+/// Panics of the simulator itself are printed as usual.
 pub fn quiet_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,11 +1,10 @@
 //! Draws written down, so that a run can be repeated without any generator.
 //!
-//! A tape has a reel for every stream: what was drawn from it, in order, as values and not as
-//! random bits. So it says what happened and not how it came to that: this delay of the packet
-//! with this number on this link, these bits of that sector in the fault with that number, this
-//! request of that client. A replay takes value by value from the reels; there is no generator
-//! in it that could be asked. A replay that asks for a stream that is not there, for more values
-//! than were drawn, or for a smaller number than comes next, no longer fits, and says so.
+//! A tape has one list (a reel) for every stream: the values that were drawn from it, in order, and
+//! not the random bits behind them. So it records what happened: the delay of each packet on each
+//! link, the flipped bits of each damaged sector, each request of each client. A replay takes the
+//! values one by one, and has no generator. It reports a misfit if it asks for a stream that is not
+//! there, for more values than were drawn, or for a smaller number than comes next.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -39,7 +38,7 @@ struct Reel {
 pub struct Track {
     reel: Rc<RefCell<Reel>>,
     misfit: Rc<Cell<bool>>,
-    /// Where what is taken is written down, when other values will do.
+    /// Records the values that the run takes, if they may differ from those on the reel.
     taken: Option<Rc<RefCell<Reel>>>,
 }
 
@@ -76,7 +75,7 @@ pub struct Tape {
     opened: Rc<RefCell<BTreeMap<String, u32>>>,
     misfit: Rc<Cell<bool>>,
     is_read: bool,
-    /// Where what is taken is written down: a tape that is bent to what a run asks for.
+    /// Records the values that the run takes, for a tape from [`Tape::bent`].
     taken: Option<Box<Tape>>,
 }
 
@@ -113,9 +112,9 @@ impl Tape {
         }
     }
 
-    /// One that is read, and gives what fits where a run asks for other draws than were recorded:
-    /// the most that is allowed for a value above, zero for one that is missing. What a run took
-    /// is its recording.
+    /// A tape for a replay that may ask for other draws than were recorded. A value that is too
+    /// large becomes the largest allowed one, and a missing one becomes zero. The values that the
+    /// run takes are its new recording.
     #[must_use]
     pub fn bent(recording: &Recording) -> Self {
         let mut tape = Self::of(recording);
@@ -206,7 +205,7 @@ pub fn encode(values: &[u64]) -> String {
 ///
 /// # Errors
 ///
-/// The word that is none.
+/// The word that is not a value.
 pub fn decode(text: &str) -> Result<Vec<u64>, String> {
     /// More zeros in a row than any run draws.
     const ZEROS_MAX: u64 = 1 << 32;

@@ -82,7 +82,7 @@ pub(crate) enum Event {
     },
     /// An answer reaches a client.
     Answer { token: u64, answer: Box<Answer> },
-    /// A client looks at its clock.
+    /// A client's timer is due.
     Wake { client: usize },
     /// Something for clients of protocol 0.12.
     Link(v12::LinkEvent),
@@ -96,17 +96,17 @@ pub(crate) enum Event {
     Copy { node: u8 },
     /// A node is asked to stop.
     Stop { node: u8 },
-    /// A node that stands still goes on.
+    /// A paused node resumes.
     Resume { node: u8 },
-    /// The present partition ends.
+    /// The current network partition heals.
     Rejoin,
-    /// The present partition comes or goes, as it does many times.
+    /// A flapping network partition begins or heals.
     Flap,
-    /// A link begins to stand still, as one of several.
+    /// A link stalls, as one of several.
     StallLink { from: u8, to: u8, until: Nanos },
-    /// A node that is slow has time for what waits.
+    /// A slow node is free for its next input.
     Work { node: u8, boot: u32 },
-    /// A node is as quick as ever.
+    /// A slow node gets its normal speed back.
     EndSlowness { node: u8 },
     /// A disk has free space again.
     FreeSpace { node: u8 },
@@ -125,7 +125,7 @@ pub(crate) enum Phase {
     Liveness,
 }
 
-/// A cluster under test. See the file's head.
+/// A simulated cluster with its clients, faults and oracles, for one run.
 pub struct World {
     pub(crate) options: Options,
     variation: Variation,
@@ -155,7 +155,7 @@ pub struct World {
     core: Vec<bool>,
     pub(crate) completed: u64,
     pub(crate) partitioned: bool,
-    /// The partition that comes and goes.
+    /// The flapping network partition.
     flapping: Option<links::Flapping>,
     /// Clients that do not reach a node, or are not reached by it.
     client_cuts: BTreeMap<(usize, u8), links::ClientCut>,
@@ -534,7 +534,7 @@ impl World {
         }
     }
 
-    /// Whether nobody listens to an oracle.
+    /// Whether the violations of an oracle are ignored.
     fn is_silent(&self, oracle: &'static str) -> bool {
         self.options.silent.as_deref() == oracle.split(' ').next()
     }

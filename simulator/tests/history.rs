@@ -1,5 +1,5 @@
-//! Nodes that hold old data on cold, slow disks: an event costs what it concerns, and writes go
-//! before reads. The figures have no noise; `--nocapture` prints them.
+//! Nodes with old data on cold, slow disks: the cost of an event does not grow with that data, and
+//! writes go before reads. The figures are deterministic; `--nocapture` prints them.
 
 mod archive;
 mod events;

@@ -1,6 +1,6 @@
-//! Rare things happen: over a small sweep of the profiles each mark is reached as often as its
-//! floor says. A mark that is never reached is a rule that nobody tests, or a fault that is wired
-//! to nothing.
+//! Coverage marks count rare events. Over a small sweep of the profiles, each must reach its
+//! minimum count (its floor). A mark that is never reached means an untested rule, or a fault that
+//! has no effect.
 //!
 //! `SIMULATOR_MARKS=n` runs n times as many seeds, with floors n times as high.
 

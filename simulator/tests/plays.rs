@@ -1,6 +1,6 @@
-//! Scripted plays: situations that have gone wrong somewhere, one test each. Roles, not numbers,
-//! say who is meant; oracles watch throughout, and every play ends with the healed cluster
-//! having finished its work and converged.
+//! Scripted plays, one test for each situation that has gone wrong somewhere. A script picks nodes
+//! by their roles. Oracles watch throughout, and every play ends when the healed cluster has
+//! finished its work and converged.
 
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::options::MachineKind;

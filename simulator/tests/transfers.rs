@@ -1,7 +1,7 @@
-//! Transfers and repairs happen under the faults of every profile: long absences and lost disks
-//! are added to what a profile draws, with logs so short that they are left behind. In the first
-//! table the load is messages, in the second the topology comes and goes, until the log of
-//! metadata is left behind, too.
+//! Transfers and repairs happen under the faults of every profile: long absences and lost disks are
+//! added to what a profile draws, with logs so short that an absent node falls behind them. In the
+//! first table the load is messages, in the second the topology comes and goes, until a node falls
+//! behind the metadata log too.
 
 use biplane_simulator::coverage::Counters;
 use biplane_simulator::options::MachineKind;

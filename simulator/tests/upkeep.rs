@@ -1,6 +1,6 @@
-//! What keeps a partition in order happens under the faults of every profile: old messages go by
-//! age, by size and by request, topics are purged, positions are stored and deleted, messages are
-//! asked for by time. Segments are so small that they fill.
+//! The maintenance of partitions under the faults of every profile: retention by age, by size and
+//! by request, purges, stores and deletions of consumer offsets, and polls by time. Segments are
+//! small, so that they fill.
 
 use biplane_simulator::coverage::Counters;
 use biplane_simulator::options::MachineKind;

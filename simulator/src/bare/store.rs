@@ -33,11 +33,11 @@ fn folder_queue(index: u64) -> QueueId {
     QueueId(3 * index + 2)
 }
 
-/// What a completion means.
+/// The result of a disk completion for the group.
 pub(super) struct Completed {
     /// What the superblock holds now.
     pub(super) durable: Option<Input>,
-    /// What the log has to say.
+    /// Events of the prepare log.
     pub(super) events: Vec<WalOutput>,
 }
 
@@ -51,8 +51,8 @@ pub(super) struct Store {
     folder_ready: bool,
     waiting: Vec<DiskRequest>,
     wal: Option<Wal>,
-    /// Whether the disk knows of the group. Until then a crash would bring it back as one that
-    /// never ran, and it would give the numbers of the first view again.
+    /// Whether the group has durable files. Until it does, a crash would bring it back as a group
+    /// that never ran, and it would assign the op numbers of the first view again.
     pub(super) has_trace: bool,
 }
 
@@ -167,7 +167,8 @@ impl Store {
         persist
     }
 
-    /// Appends; what became durable by it at once is among the events. Refused with an error.
+    /// Appends a prepare to the log, or returns the log's error. The events include what became
+    /// durable at once.
     pub(super) fn append(
         &mut self,
         prepare: Message,
@@ -210,7 +211,7 @@ impl Store {
         );
     }
 
-    /// What a completion says: a durable view, events of the log, or the reason to stop.
+    /// Translates a completion into a durable view, events of the log, or a reason to stop.
     pub(super) fn complete(
         &mut self,
         completion: DiskCompletion,

@@ -1,4 +1,4 @@
-//! Bugs that the simulator once found, brought back.
+//! Fixed bugs that the simulator once found, as mutations that revert the fix.
 //!
 //! They take thousands of seeds to find, so each is covered by a scripted scenario in the tests of
 //! its crate. The seed here once showed the bug; any change of the traces may end that.

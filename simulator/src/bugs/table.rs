@@ -1,4 +1,5 @@
-//! The table of deliberate bugs: how each is called, who should find it, where and how soon.
+//! The table of deliberate bugs: the name of each, the oracles that must find it, the profile and
+//! the number of seeds.
 
 use super::{Bug, Core, Expectation, Mutation};
 use crate::options::Profile;
@@ -156,7 +157,7 @@ const METADATA_MOVES: &[&str] = &[
     "wipe=4000",
 ];
 
-/// Oracles, each with a bug that nobody else finds in some run within its budget of seeds.
+/// Oracles, each with a bug that no other oracle finds in some run within its budget of seeds.
 pub const NEEDED: &[(&str, &str)] = &[
     ("O3", "log-view-before-bodies"),
     ("O5", "answer-before-commit"),
@@ -234,7 +235,7 @@ pub const SURVIVORS: &[(Mutation, &str, u64)] = &[
     (Mutation::Core(Core::PurgeAtOnce), "purge-at-once", 60),
     // With `transfer` and chunks of state that were damaged before they were sealed.
     (Mutation::Core(Core::DigestUnchecked), "digest-unchecked", 8),
-    // Fixed bugs whose seeds take another way by now; each tried in the profile that found it.
+    // Fixed bugs that their seeds no longer reproduce. Each was tried in the profile that found it.
     (
         Mutation::Core(Core::AppliedUnnamed),
         "applied-unnamed",

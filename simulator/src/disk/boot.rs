@@ -7,7 +7,7 @@ use biplane_server::core::boot::Folder;
 
 use super::{CrashMode, VirtualDisk, failure};
 
-/// How long the power lasts.
+/// When the power is cut during a boot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Power {
     Steady,

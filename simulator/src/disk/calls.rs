@@ -45,7 +45,8 @@ impl Breakpoint {
         (self.reached).is_some_and(|(stalled, stall)| stall == Stall::Disk || stalled == queue)
     }
 
-    /// Whether the running request of `queue` has made its last call already.
+    /// Whether the breakpoint has stalled the running request of `queue`, which then makes no more
+    /// calls.
     pub(super) fn has_cut(&self, queue: QueueId) -> bool {
         self.reached.is_some_and(|(stalled, _)| stalled == queue)
     }

@@ -1,4 +1,5 @@
-//! One file: the journal's model of its bytes, fates that are drawn, and damage.
+//! The content of one simulated file: its durable and unsynced bytes, what a crash keeps of them,
+//! and damage.
 //!
 //! Damage is an overlay on top of the visible and the durable side, so that healing it is exact
 //! and pristine bytes never get lost.
@@ -24,9 +25,9 @@ pub enum CrashMode {
     LoseAll,
     /// A prefix of the changes had, in the order they were made.
     Prefix,
-    /// Each change meets its own fate.
+    /// Each change is kept or lost independently.
     Subset,
-    /// Each change meets its own fate, and writes may be torn or garbled.
+    /// Each change is kept or lost independently, and writes may be torn or garbled.
     Torn,
 }
 
@@ -43,7 +44,7 @@ pub enum Fate {
     Garble,
 }
 
-/// Draws fates in one mode.
+/// Draws the [`Fate`] of each unsynced change that a crash finds.
 #[derive(Debug)]
 pub struct Fates<'a> {
     mode: CrashMode,
@@ -118,7 +119,7 @@ pub enum Damage {
     Other {
         /// The bytes of the whole sector.
         bytes: Box<[u8; SECTOR as usize]>,
-        /// How it came to that.
+        /// The fault that put these bytes there.
         why: Stray,
     },
 }
@@ -140,7 +141,7 @@ impl Damage {
 pub struct FileContent {
     bytes: FileBytes,
     damage: BTreeMap<u64, Damage>,
-    /// What stood under the last write of each byte, where that is kept.
+    /// The value of each byte before its last write, if the file keeps that.
     before: Option<Vec<u8>>,
     /// Whether a read brought the bytes of another place.
     misread: Cell<bool>,
@@ -226,21 +227,21 @@ impl FileContent {
         self.bytes.unsynced().len() as u64
     }
 
-    /// Whether the bytes under later writes are kept from now on.
+    /// Sets whether later writes keep the bytes that they replace.
     pub fn remember(&mut self, keep: bool) {
         if keep {
             self.before.get_or_insert_default();
         }
     }
 
-    /// What stood at a place before it was written last; zeros where that is not known.
+    /// The bytes of a range before its last write; zeros where they are not known.
     #[must_use]
     pub fn before(&self, place: &Range<u64>) -> Vec<u8> {
         let kept = self.before.as_deref().unwrap_or(&[]);
         padded(kept, place.start, (place.end - place.start) as usize)
     }
 
-    /// Whether what is at a place was synced and nothing has changed it since.
+    /// Whether a range was synced and has not changed since.
     #[must_use]
     pub fn is_settled(&self, place: &Range<u64>) -> bool {
         let range = place.start as usize..place.end as usize;
@@ -248,7 +249,7 @@ impl FileContent {
         durable.is_some() && durable == self.bytes.visible().get(range)
     }
 
-    /// Reads bring other bytes from `offset` on.
+    /// Makes reads return `bytes` from `offset` on, in place of what was written.
     pub fn stray(&mut self, offset: u64, bytes: &[u8], why: Stray) {
         let mut done = 0;
         while done < bytes.len() {
@@ -267,7 +268,7 @@ impl FileContent {
         }
     }
 
-    /// Whether a read of these bytes meets a stray of a kind.
+    /// Whether a read of this range returns wrong bytes for the reason `why`.
     #[must_use]
     pub fn meets(&self, offset: u64, len: usize, why: Stray) -> bool {
         let met = self.damage_at(offset, len).any(|it| it.is_stray(why));
@@ -353,7 +354,7 @@ impl FileContent {
         self.damage.len()
     }
 
-    /// New bytes are good bytes: a sector that is written again works again.
+    /// Clears the damage of the sectors that are written again.
     fn forget_damage(&mut self, offset: u64, len: u64) {
         if self.damage.is_empty() || len == 0 {
             return;

@@ -22,7 +22,7 @@ pub(crate) struct Speed {
     pub(crate) sync_time: Nanos,
     pub(crate) bytes_per_second: u64,
     pub(crate) requests_max: usize,
-    /// The node's threads for syncs. With few, the groups of a run make a crowd.
+    /// The node's threads for syncs. With few of them, the syncs of a run's groups have to queue.
     pub(crate) threads: usize,
     /// Whether its file system has `syncfs`.
     pub(crate) can_share: bool,
@@ -63,7 +63,7 @@ struct Transfer {
 pub(super) struct Device {
     pub(super) speed: Speed,
     pub(super) scheduler: Scheduler,
-    /// When each place of its queue is free.
+    /// When each slot of the device's queue is free.
     places: Vec<Nanos>,
     /// When it has transferred all bytes so far.
     transferred_at: Nanos,
@@ -149,7 +149,7 @@ impl VirtualDisk {
         Some(self.device.as_ref()?.transfers.front()?.due)
     }
 
-    /// Brings the device to the present.
+    /// Advances the device to the disk's current time.
     pub(super) fn run_device(&mut self) {
         if let Some(device) = &mut self.device {
             device.scheduler.tick(self.now / TICK);

@@ -21,7 +21,7 @@ fn mount_points() -> [DiskPath; 2] {
 }
 
 impl VirtualDisk {
-    /// Makes a slip, or corrects the last one.
+    /// Applies a mistake to the data folder, or with `None` corrects the last one.
     pub(crate) fn set_folder_mistake(&mut self, slip: Option<FolderSlip>) {
         let [mounted, unmounted] = mount_points();
         // A node without partitions has neither folder.
@@ -46,7 +46,7 @@ impl VirtualDisk {
         }
     }
 
-    /// For oracles, which may read everything and count as no reader.
+    /// The bytes of a file, for oracles: permissions do not apply, and the read is not counted.
     pub(crate) fn content(&self, path: &DiskPath) -> Option<Vec<u8>> {
         let file = self.tree.file(path).ok()?;
         let mut bytes = vec![0; file.size() as usize];

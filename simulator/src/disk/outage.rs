@@ -57,7 +57,7 @@ impl VirtualDisk {
         }
     }
 
-    /// An empty disk in place of this one.
+    /// Replaces the disk by an empty one.
     pub fn wipe(&mut self) {
         self.forget_requests();
         self.tree = Tree::default();
@@ -68,7 +68,7 @@ impl VirtualDisk {
         Image(self.tree.clone())
     }
 
-    /// A disk made from a snapshot in place of this one; `mode` decides on what was not synced.
+    /// Replaces the disk by a snapshot; `mode` decides what is kept of its unsynced changes.
     pub(crate) fn restore(&mut self, Image(tree): Image, mode: CrashMode) {
         self.wipe();
         self.tree = tree;

@@ -7,7 +7,7 @@ const PAGE: u64 = 4096;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
-    /// Those that only the device has.
+    /// The pages that are not in the cache.
     cold: BTreeSet<u64>,
     /// Written bytes that no sync has begun to transfer.
     dirty_bytes: u64,

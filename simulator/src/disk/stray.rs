@@ -1,4 +1,4 @@
-//! A full disk, and bytes that are not where they should be.
+//! Lost and misdirected writes and reads, and queries for damage.
 
 use std::ops::Range;
 
@@ -80,7 +80,7 @@ impl VirtualDisk {
         self.full
     }
 
-    /// Logs keep what stood under their last writes from now on, for [`VirtualDisk::unwrite`].
+    /// Makes logs keep the bytes that their last writes replaced, for [`VirtualDisk::unwrite`].
     pub fn remember(&mut self) {
         self.remembers = true;
     }
@@ -123,8 +123,8 @@ impl VirtualDisk {
         file.is_settled(place).then(|| bytes.to_vec())
     }
 
-    /// What was written last at a place never was: reads bring what stood there before. False
-    /// when a crash could take it anyway.
+    /// Undoes the last write of a range, as if the disk had lost it: reads return the earlier
+    /// bytes. Returns false, and does nothing, if the range is not durable.
     pub fn unwrite(&mut self, path: &DiskPath, place: &Range<u64>, why: Stray) -> bool {
         let Some(file) = self.settled(path, place) else {
             return false;
@@ -134,8 +134,8 @@ impl VirtualDisk {
         true
     }
 
-    /// Reads of a place bring other bytes, from its beginning on. False when a crash could take
-    /// what is there.
+    /// Makes reads of a range return `bytes`, from its beginning on. Returns false, and does
+    /// nothing, if the range is not durable.
     pub fn misplace(
         &mut self,
         path: &DiskPath,

@@ -6,7 +6,7 @@ use crate::verdict::{Outcome, Verdict};
 /// Distance between the seeds that searches start from.
 const STRIDE: u64 = 10_000;
 
-/// Who objected to a run: the number of an oracle, or `panic`.
+/// What failed a run: the number of an oracle, or `panic`.
 #[must_use]
 pub fn objection(outcome: &Outcome) -> Option<&'static str> {
     match &outcome.verdict {
@@ -17,7 +17,7 @@ pub fn objection(outcome: &Outcome) -> Option<&'static str> {
     }
 }
 
-/// The number of an oracle, of its name.
+/// Extracts the number of an oracle from its name.
 #[must_use]
 pub fn number(oracle: &'static str) -> &'static str {
     oracle.split(' ').next().unwrap_or(oracle)
@@ -28,9 +28,9 @@ pub fn number(oracle: &'static str) -> &'static str {
 pub struct Search {
     /// Seeds until one of the expected oracles objected; `None` if none did within the budget.
     pub seeds: Option<u64>,
-    /// Who it was.
+    /// The oracle that found the bug.
     pub by: &'static str,
-    /// Others who objected before.
+    /// Other oracles that failed earlier seeds.
     pub others: Vec<&'static str>,
 }
 

@@ -1,4 +1,4 @@
-//! What half-open connections and links that stand still do to frames.
+//! What half-open connections and stalled links do to frames.
 
 use biplane_wire::{Command, CommitHeader};
 

@@ -15,7 +15,7 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
     if profile == P::Phantom {
         let mut prng = streams.stream("options/phantom");
         options.faults.lost_write = Some(prng.between(100, 1_000) * MILLISECOND);
-        // With short logs most of what goes is not read again.
+        // With short logs, most damaged records would never be read again.
         options.tiny_limits = false;
         options.replicas = options.replicas.max(3);
         options.clients = options.clients.max(3);
@@ -40,8 +40,8 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
     faults.misdirect = mean(disk, 200, 4_000);
     if profile == P::Decay {
         let mut prng = streams.stream("options/later/decay");
-        // A record is exposed for as long as its group is busy: with less, one run in four never
-        // has one at a moment at which its node may go down.
+        // An acknowledged record is uncommitted only while its group is busy. With less load, one
+        // run in four never finds such a record at a moment at which its node may go down.
         options.faults.decay = Some(prng.between(200, 500) * MILLISECOND);
         options.clients = prng.between(10, 16) as u32;
         options.think_mean = prng.between(1, 5) * MILLISECOND;

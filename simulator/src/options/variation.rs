@@ -58,18 +58,18 @@ pub(crate) struct Variation {
     /// start.
     pub(crate) hold_ticks: Option<u64>,
     pub(crate) has_cipher: bool,
-    /// Most starts of the last node hold the feature level at 1, so it rises late or never.
+    /// Most starts of the last node pin the feature level at 1, so it rises late or never.
     pub(crate) pins_level: bool,
     /// A batch of the core may span several inputs.
     pub(crate) has_batches: bool,
-    /// Otherwise polls and transfers meet the damage first.
+    /// Whether nodes scrub their files. Otherwise polls and transfers find the damage first.
     pub(crate) has_scrub: bool,
     pub(crate) has_operator: bool,
     /// Backups, evictions and logins as over HTTP.
     pub(crate) has_tools: bool,
     /// Orders of `biplane recover`, damaged redo files, and power cuts during a boot.
     pub(crate) has_recovery: bool,
-    /// Clocks that jump, disks that hang, drains, and stray root passwords, one node at a time.
+    /// Clocks that jump, disks that hang, drains, and wrong root passwords, one node at a time.
     pub(crate) has_node_faults: bool,
     /// Clients of protocol 0.12, beside those of 0.11.
     pub(crate) v12_clients: usize,
@@ -87,9 +87,9 @@ pub(crate) struct Variation {
     pub(crate) disk_speed: Option<Speed>,
     /// Nodes start a few seconds before their ticks pass 2^32, as after 497 days.
     pub(crate) is_aged: bool,
-    /// Once, when the cluster is at rest.
+    /// The wrong folders on which the operator starts nodes once, when the cluster is idle.
     pub(crate) mixup: Option<Mixup>,
-    /// An operator's mistake with the data folder, at one start of one node.
+    /// A setting that one start of one node has wrong.
     pub(crate) slip: Option<Slip>,
 }
 
@@ -99,7 +99,7 @@ impl Default for Variation {
             sharding: Sharding::Fixed(1),
             queue_depth: None,
             budget: None,
-            // Few, so that a run has to renew them.
+            // The lease is short, so that a run has to renew it.
             lease: Some(64),
             jump: None,
             hold_ticks: None,

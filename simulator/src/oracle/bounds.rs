@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::Violation;
 use crate::machine::Bound;
 
-/// Counts what was checked, and remembers what there was when the cluster came to rest.
+/// Counts what was checked, and remembers the sizes at the moment when the cluster became idle.
 #[derive(Debug, Default)]
 pub struct Bounds {
     at_rest: BTreeMap<(u8, u64, &'static str), u64>,
@@ -32,7 +32,7 @@ impl Bounds {
         Err(Violation::new("O15 bounds", bound.group, text))
     }
 
-    /// The cluster has come to rest.
+    /// Records a node's sizes when the cluster has become idle.
     pub fn rest(&mut self, node: u8, bounds: &[Bound]) {
         for bound in bounds {
             let place = (node, bound.group.0, bound.what);
@@ -40,7 +40,8 @@ impl Bounds {
         }
     }
 
-    /// It rested for a while. Of what may return, that which another replica had is no growth.
+    /// Compares a node's sizes after the idle time with those before. For a bound with
+    /// [`Bound::may_return`], entries that another replica had do not count as growth.
     ///
     /// # Errors
     ///

@@ -47,7 +47,7 @@ pub fn diverged(looks: &[Look<'_>], oracles: &Oracles) -> Option<Violation> {
 /// Why a group has not converged.
 struct Wait {
     text: String,
-    /// Its replicas are done and differ.
+    /// Whether its replicas are idle and differ.
     differs: bool,
 }
 

@@ -15,7 +15,7 @@ use crate::machine::{Answer, Call, PollCall, PollFrom};
 /// A partition, whether the consumer is a group, and its number.
 type Cursor = (GroupId, bool, u32);
 
-/// Where consumers may stand.
+/// The offsets at which each consumer may be.
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
     reached: BTreeSet<(Cursor, u64)>,

@@ -82,7 +82,7 @@ impl DurableReader {
             let Some((bytes, _)) = disk.durable(log) else {
                 return false;
             };
-            // The file has what the redo files hold only later.
+            // Writes that are durable in the redo files reach the log file only later.
             let bytes = redo::replayed(disk, log.as_str(), bytes);
             let found = scan(&bytes, overhead);
             return found
@@ -183,7 +183,8 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u64_at(bytes, at) as u32
 }
 
-/// Prepares back to back: their ops and identities. A later record of an op stands.
+/// Returns the ops and identities of consecutive prepares. A later record of an op replaces an
+/// earlier one.
 fn scan(bytes: &[u8], overhead: usize) -> LogEntries {
     let mut newest = BTreeMap::new();
     let mut at = 0;

@@ -55,7 +55,7 @@ impl Faithful {
         self.installed.iter().copied().collect()
     }
 
-    /// A node that installed state stands at the same op as another.
+    /// Compares a node that has installed state with another node at the same op.
     ///
     /// # Errors
     ///

@@ -50,7 +50,8 @@ impl Fencing {
             return Ok(());
         }
         if header.operation() == Operation::Logout {
-            // It ends whatever session there is, and no request of a session goes by its number.
+            // A logout ends whichever session exists, and its number is not that of a session's
+            // request.
             return Ok(());
         }
         let (Some(epoch), Some(sessions)) = (

@@ -1,5 +1,5 @@
-//! O16: the files say so. After each crash an independent reader finds every record that was
-//! promised, in what the crash left on the disk.
+//! O16: promises are on the disk. After each crash an independent reader finds every record that
+//! was promised, in what the crash left on the disk.
 
 use biplane_journal::DiskPath;
 use biplane_wire::{Checksum, Op, View};
@@ -15,7 +15,7 @@ pub struct Promise {
     pub key: GroupKey,
     /// Folder of its superblock.
     pub superblock: DiskPath,
-    /// The highest view it spoke for.
+    /// The highest view in which it has sent a view message or an acknowledgement.
     pub view: View,
     /// Its prepare log, and the bytes a record has beyond its frame.
     pub log: Option<(DiskPath, usize)>,

@@ -24,14 +24,14 @@ const SYNCED_AFTER: Nanos = 7 * SECOND;
 const WRITE_BOUND_TICKS: u64 = 25;
 const SYNC_BOUND_TICKS: u64 = 525;
 
-/// What a node's disk is held to.
+/// Which bound the oracle puts on a node's unwritten and unsynced ops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskHealth {
-    /// To the time.
+    /// Ops are written after [`WRITTEN_AFTER`], and synced after a fixed time too.
     KeepsUp,
-    /// To the acknowledgements of its node.
+    /// Only the documented bounds apply, whenever the node acknowledges something.
     Slow,
-    /// To nothing: it loses what it was given, it is full, or its node does not run.
+    /// No bound applies: the disk loses writes or is full, or its node is paused or slow.
     Unbound,
 }
 
@@ -46,7 +46,7 @@ pub(crate) enum Forgetting {
     Everything,
 }
 
-/// What one replica is held to.
+/// The ops that one replica must still have.
 #[derive(Debug, Default)]
 struct Memory {
     /// It keeps the canonical log up to here.
@@ -54,7 +54,7 @@ struct Memory {
     /// The same after a kill, and after a power cut.
     written: Op,
     synced: Op,
-    /// `applied` at earlier times, since which its disk has been held to something.
+    /// `applied` at earlier times, since which its disk has never been [`DiskHealth::Unbound`].
     earlier: VecDeque<(Nanos, Op)>,
     acknowledged: BTreeSet<Checksum>,
     has_caught_up: bool,
@@ -63,7 +63,8 @@ struct Memory {
 }
 
 impl Memory {
-    /// What it had applied so long before `now` is written, and synced.
+    /// Counts the ops that were applied `written_after` before `now` as written, and likewise for
+    /// syncs.
     fn keep_older(&mut self, now: Nanos, written_after: Nanos, synced_after: Nanos) {
         let applied_before = |age| {
             let count = self.earlier.partition_point(|(at, _)| at + age <= now);
@@ -144,7 +145,7 @@ impl Losses {
         self.memory(node, key).applied
     }
 
-    /// Time passes on a replica that works in a view with links to `peers`.
+    /// Records that a replica works in a view at `now`, with links to `peers`.
     pub(crate) fn works(&mut self, node: u8, key: GroupKey, now: Nanos, peers: &BTreeSet<u8>) {
         let together = &mut self.memory(node, key).together;
         together.extend(peers.iter().map(|peer| (*peer, now)));
@@ -183,7 +184,8 @@ impl Losses {
         groups.filter_map(move |group| group.replicas.get_mut(&node))
     }
 
-    /// A node whose ticks take `tick` acknowledges something from memory.
+    /// A node acknowledges something from memory, so its older ops must be on its disk. `tick` is
+    /// the length of its ticks.
     pub(crate) fn on_memory_ack(&mut self, node: u8, now: Nanos, tick: Nanos) {
         for memory in self.memories(node) {
             memory.keep_older(now, WRITE_BOUND_TICKS * tick, SYNC_BOUND_TICKS * tick);
@@ -197,7 +199,7 @@ impl Losses {
         }
     }
 
-    /// A node goes down; it forgets nothing if it has stopped in good order.
+    /// A node goes down; it forgets nothing if it has stopped gracefully.
     pub(crate) fn down(&mut self, node: u8, how: Option<Forgetting>) {
         self.crashed.extend(how.map(|_| node));
         for key in self.groups.keys().copied().collect::<Vec<_>>() {
@@ -208,7 +210,7 @@ impl Losses {
         }
     }
 
-    /// A replica keeps its ops, and cannot know that it does.
+    /// Records that a replica keeps its ops, but must assume that it has lost some.
     pub(crate) fn doubt(&mut self, node: u8, key: GroupKey) {
         self.crashed.insert(node);
         self.memory(node, key).has_caught_up = false;
@@ -303,7 +305,7 @@ impl Losses {
         }
     }
 
-    /// Whether a prepare that is not canonical is of a view that a later one has left behind.
+    /// Whether a prepare that is not canonical belongs to a view that a later one has superseded.
     pub(crate) fn is_left_behind(&self, key: GroupKey, header: &PrepareHeader) -> bool {
         self.groups.get(&key).is_some_and(|Group { start, .. }| {
             header.frame.view() < start.view && !start.inherited.contains(&header.frame.checksum())

@@ -117,7 +117,7 @@ impl Partition {
         (self.generation(), self.next_offset())
     }
 
-    /// Offsets below this one must be served.
+    /// Returns the offset below which all messages must be served.
     #[must_use]
     pub fn owed(&self) -> u64 {
         if self.awaits_purge() {
@@ -144,7 +144,8 @@ impl Partition {
         epoch.ids.get(&id).copied()
     }
 
-    /// Where a replica may have a message. One that is astray has those of lost ops too.
+    /// The offsets at which a replica may have a message. With `has_lost_ops` they include those of
+    /// ops that the group has lost.
     pub(crate) fn places_of(&self, generation: u64, id: u128, has_lost_ops: bool) -> Vec<u64> {
         let end = if has_lost_ops {
             u64::MAX

@@ -63,7 +63,7 @@ impl Positions {
         self.forgetful.contains(&key)
     }
 
-    /// A replica stands at a prepare.
+    /// Compares a replica's state at a prepare with the first state that was seen there.
     pub(crate) fn stands(
         &mut self,
         node: u8,

@@ -32,14 +32,14 @@ pub struct Promises {
     reader: DurableReader,
     /// Durable acknowledgements by node and group.
     given: BTreeMap<(u8, GroupKey), BTreeMap<Op, Checksum>>,
-    /// Who acknowledged what is gone since, by group, op and identity: from memory, which a crash
-    /// takes, or on a disk where it went bad.
+    /// The nodes that acknowledged a prepare and no longer have it, by group, op and identity: a
+    /// crash took it from memory, or its record was corrupted.
     from_memory: BTreeMap<(GroupKey, Op, Checksum), BTreeSet<u8>>,
-    /// What went bad on a disk, by node, group, op and identity.
+    /// The corrupted records, by node, group, op and identity.
     went_bad: BTreeSet<(u8, GroupKey, Op, Checksum)>,
     /// The identity a primary prepared, by group, view and op.
     prepared: BTreeMap<(GroupKey, View, Op), (u8, Checksum)>,
-    /// The highest view a node spoke for, by node and group.
+    /// The highest view in a node's view messages and acknowledgements, by node and group.
     said: BTreeMap<(u8, GroupKey), View>,
     /// Views seen by node and group: view, then log view.
     views: BTreeMap<(u8, GroupKey), (View, View)>,
@@ -196,7 +196,7 @@ impl Promises {
         Ok(())
     }
 
-    /// Whether a node holds a prepare: in memory or in durable pages, by looking.
+    /// Whether a node has a prepare in memory or in durable bytes, by inspection.
     pub fn holds(
         &mut self,
         look: Look<'_>,
@@ -287,7 +287,8 @@ impl Promises {
         let is_adopted = now.1 > known.1;
         *known = now;
         if is_adopted {
-            // The log of the new view was proven by a quorum: what it dropped is no promise.
+            // A quorum chose the log of the new view, so the promises of the ops that it dropped
+            // are void.
             self.keep_held(place, replica);
         }
         self.log_view(look, group)
@@ -353,33 +354,34 @@ impl Promises {
         promises.collect()
     }
 
-    /// A node is about to lose its memory: what it had taken back by then is no promise.
+    /// A node is about to crash. Acknowledgements of ops that it has rightly dropped no longer bind
+    /// it.
     ///
     /// # Errors
     ///
-    /// A log view on the disk that the next life could not stand for.
+    /// A log view on the disk whose log the node would lack after a restart.
     pub fn crash(&mut self, look: Look<'_>) -> Result<(), Violation> {
         let mut judged = Ok(());
         for (key, replica, facts) in look.open_groups() {
             let place = (look.node, key);
             self.keep_held(place, replica);
             judged = judged.and_then(|()| self.log_view(look, key.group));
-            // Only what is durable binds the next life.
+            // Only what is durable binds the node after a restart.
             let durable = self.reader.views(look.node, look.disk, &facts.superblock);
             self.views.insert(place, (durable.view, durable.log_view));
         }
         judged
     }
 
-    /// A node set the files of a group aside: the group starts over there as after a crash, and
-    /// without a log of its own.
+    /// A node has quarantined the files of a group: the group starts over there as after a crash,
+    /// and without a log of its own.
     pub fn set_aside(&mut self, look: Look<'_>, group: GroupId) {
         let Some(facts) = look.facts(group) else {
             return;
         };
         let durable = self.reader.views(look.node, look.disk, &facts.superblock);
         let place = (look.node, GroupKey::of(group, &facts));
-        // A node whose view state went bad was released from it, and is amnesic.
+        // A node whose superblock was corrupted is no longer bound by its views, and is amnesic.
         if let Some(views) = self.views.get_mut(&place) {
             *views = (durable.view, View(0));
         }
@@ -397,13 +399,13 @@ impl Promises {
         let Some(given) = self.given.get(&(look.node, GroupKey::of(group, &facts))) else {
             return Ok(());
         };
-        // A hole at or below the known commit point is known to be one: it is never denied in a
-        // vote, and repaired.
+        // The replica knows that an op at or below its commit point is missing: it never nacks that
+        // op, and repairs it.
         let above = replica.commit_max().next();
         for (&op, &identity) in given.range(above..) {
             self.restarts_checked += 1;
             let held = identity_at(replica, op);
-            // What it cannot confirm yet it does not deny either.
+            // The replica does not nack an op that it cannot confirm yet.
             if held != Some(identity) && !replica.log().is_unsure(op) {
                 let text = format!(
                     "n{} acknowledged op {op} as {:016x} and came back with {held:?}",

@@ -21,7 +21,7 @@ struct Committed {
     first: u64,
     next: u64,
     bytes: u64,
-    /// In true time.
+    /// When the batch was stamped, in world time.
     stamped: Nanos,
 }
 
@@ -134,7 +134,7 @@ impl Removals {
             .last()
             .is_some_and(|last| last.next > stored.first)
         {
-            // What the lost batches had made due stays so.
+            // Messages that became due for removal because of the lost batches stay due.
             if let Some(spec) = self.topology.get(&place.0.group) {
                 generation.age(spec, self.scale, now);
             }
@@ -155,7 +155,7 @@ impl Removals {
         self.checksums.contains(&(key, checksum))
     }
 
-    /// A node gives up these bytes of a segment.
+    /// Checks that a node may remove these bytes of a segment.
     pub(crate) fn judge(
         &mut self,
         group: GroupId,

@@ -1,8 +1,8 @@
 //! O11: nothing is dropped without proof.
 //!
-//! What a view drops was denied by a quorum, so denials must be true: a vote denies an op only
-//! if its sender never acknowledged it, or acknowledged it under a policy that a restart may
-//! forget. And what is known to be committed never goes: the log a primary announces names the
+//! A view drops only ops that a quorum has nacked, so nacks must be true: a `DoViewChange` nacks an
+//! op only if its sender never acknowledged it, or acknowledged it under a policy that a restart
+//! may forget. And a committed op is never dropped: the log that a primary announces names the
 //! canonical prepares up to the last op that was committed anywhere.
 
 use biplane_wire::{Checksum, DoViewChangeHeader, Op, StartViewHeader, Suffix, Typed};
@@ -19,8 +19,8 @@ pub struct Truncation {
 }
 
 impl Truncation {
-    /// A vote leaves a node; `given` says what the node acknowledged durably and holds itself
-    /// to.
+    /// A `DoViewChange` leaves a node; `given` returns the durable acknowledgements that still bind
+    /// the node.
     ///
     /// # Errors
     ///
@@ -74,7 +74,8 @@ impl Truncation {
         };
         let header = frame.header();
         let view = header.frame.view();
-        // A primary that was deposed and does not know it yet speaks of what was before.
+        // A deposed primary may not know it yet, and need not have the ops that later views
+        // committed.
         let is_owed = |op: Op| canon.view(op).is_some_and(|committed| committed <= view);
         let mut last = canon.last();
         while last > header.op() && !is_owed(last) {

@@ -1,5 +1,5 @@
-//! O34: what a living member of a consumer group has in work goes to no other, and its store
-//! succeeds.
+//! O34: messages that a live member of a consumer group is processing go to no other member, and
+//! its store of their offset succeeds.
 //!
 //! A node answers for what it has served since it started. A move comes after the poll that brought
 //! the work, so the work is protected for at least the limit of a hold, counted from that poll.

@@ -230,7 +230,8 @@ impl Connections {
         if let (Kind::Login(client, _), Answer::Registered { session, watermark }) =
             (kind, &mut answer)
         {
-            // No reply carries it; twins need it to number their requests.
+            // No reply carries the watermark. Clients that share an id need it to number their
+            // requests.
             *watermark = metadata.session(client).map_or(0, |it| it.watermark.0);
             if let Some((_, older)) = self.logins.insert(client, (*session, id)) {
                 self.close(older, out);

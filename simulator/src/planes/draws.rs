@@ -1,5 +1,5 @@
-//! Chance that follows from a node's seed, as the core's own does. A recorded plan has that seed,
-//! and a node that held one of the run's streams would not be `Send`.
+//! Random choices that follow from a node's seed, as the core's own do. A recorded plan has that
+//! seed, and a node that held one of the run's streams would not be `Send`.
 
 use biplane_wire::xxh3;
 

@@ -1,4 +1,5 @@
-//! What befalls one node alone: a clock that jumps, a disk that hangs, and an operator's orders.
+//! Faults of a single running node: a clock that jumps, a disk that hangs, and an operator's
+//! commands.
 
 use biplane_journal::{DiskOp, DiskRequest};
 use biplane_server::core::{Input, Steering};
@@ -64,7 +65,7 @@ impl NodeFaults {
         self.present.iter().any(|(mishap, _)| *mishap == wanted)
     }
 
-    /// The request, unless it hangs.
+    /// Returns the request if the disk may execute it now, and otherwise queues it.
     pub(super) fn pass(&mut self, request: DiskRequest) -> Option<DiskRequest> {
         let syncs = !matches!(
             request.op,

@@ -21,7 +21,7 @@ pub(super) struct Threads {
     jobs: Vec<ShardJob>,
     /// Chance that a job is back before the node's next input.
     prompt_parts: u32,
-    /// That chance now; a tick gives jobs time.
+    /// The current value of that chance. A tick gives jobs time to finish.
     parts: u32,
 }
 
@@ -34,7 +34,7 @@ impl Threads {
         };
         let mut prompt_parts = 0;
         if setup.shards > 1 {
-            // Every input leaves, or only those that have piled up.
+            // Either every input goes to a shard's thread, or only those that have piled up.
             setup.shard_job_bytes_min = [1, 1, 1, 3 << 10, 5 << 10][prng.index(5)];
             prompt_parts = prng.between(200_000, 900_000) as u32;
         }

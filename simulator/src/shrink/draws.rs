@@ -172,7 +172,7 @@ impl Search<'_> {
                     continue;
                 }
                 let size = len.div_ceil(parts);
-                // The end first: what comes after the failure's cause is the most of it.
+                // Start at the end: most draws come after the cause of the failure, and can go.
                 for part in (0..parts).rev() {
                     if self.is_over() {
                         return;

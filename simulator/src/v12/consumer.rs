@@ -248,7 +248,7 @@ impl Reader {
 }
 
 pub(super) async fn read_alone(sdk: Sdk) {
-    // 0.11 clients use the first three too.
+    // Clients of protocol 0.11 use the consumer numbers up to 3 too.
     let mut reader = Reader::new(&sdk, sdk.pick(&[3, 4]), false);
     while sdk.think("reads").await {
         if let Some((session, key)) = sdk.session().zip(sdk.with(State::draw_partition)) {

@@ -92,7 +92,7 @@ impl Request {
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
     pub(crate) frame: Message,
-    /// That of the header, or of the result section.
+    /// The status in the header, or the code in the result section.
     pub(crate) status: u32,
     pub(crate) payload: Vec<u8>,
 }

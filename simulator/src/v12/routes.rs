@@ -46,7 +46,8 @@ impl Sdk {
         self.with(|it| it.leader)
     }
 
-    /// The error is a status. That of the metadata group has only a primary.
+    /// Returns the route of a group, or a status as the error. The route of the metadata group has
+    /// only a primary.
     pub(super) async fn route(
         &self,
         session: Session,

@@ -12,7 +12,7 @@ pub(super) struct Write {
     pub(super) operation: Operation,
     pub(super) body: Vec<u8>,
     pub(super) first_id: Option<u128>,
-    /// That of an earlier read; otherwise the route's.
+    /// The context of an earlier read; `None` uses that of the route.
     pub(super) context: Option<Context>,
     /// Whether the application frees the lane if the write ends as uncertain.
     pub(super) abandons: bool,
@@ -61,7 +61,7 @@ impl Sdk {
         }
     }
 
-    /// Under one number. The error is why the write was not sent.
+    /// Sends a write under one request number. The error is why the write was not sent.
     async fn write_once(&self, write: &Write, deadline: Nanos) -> Result<Outcome, u32> {
         let session = self.session().ok_or(status::NOT_ACCEPTED)?;
         let route = self.route(session, write.group, deadline).await?;

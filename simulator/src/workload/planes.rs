@@ -76,7 +76,7 @@ impl PlanesWorkload {
     /// The workload of the client with this number.
     #[must_use]
     pub fn new(index: u32, options: &Options) -> Self {
-        // The second of a pair of twins goes by the id of the first.
+        // Twins are two clients that share an id: the second uses that of the first.
         let twin = options.twins && index % 2 == 1;
         Self {
             index,
@@ -293,7 +293,7 @@ impl PlanesWorkload {
         self.metadata(Operation::UpdateTopic, body)
     }
 
-    /// What only runs with upkeep ask for.
+    /// Draws a request that only runs with the option `upkeep` make.
     fn tend(&mut self, key: PartitionKey, prng: &mut Prng) -> Call {
         match prng.below(5) {
             0 => self.delete_segments(key, prng),
@@ -469,8 +469,8 @@ impl Workload for PlanesWorkload {
                 self.become_another();
                 Step::Done
             }
-            // Where the metadata group is led, the partition may be followed and have nothing
-            // sealed: that node will not do it however often it is asked.
+            // The metadata primary may be a backup of the partition and have no sealed segment.
+            // That node refuses the request however often it is asked.
             Answer::Transient { maybe: false, .. } if is_delete_segments(call) => Step::Done,
             Answer::Transient { .. } => {
                 self.directory_at = None;

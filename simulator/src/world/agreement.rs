@@ -1,5 +1,5 @@
-//! Mishaps of single nodes, and the oracles of agreement: O24, one node leads all groups and then
-//! no view changes; O25, one wrong clock does not reach the log.
+//! Faults of single nodes, and the oracles of agreement: O24, one node leads all groups and then no
+//! view changes; O25, one wrong clock does not reach the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,8 @@ const HOUR: i64 = 3_600_000_000;
 pub(super) struct Agreement {
     prng: Prng,
     next_fault_at: Nanos,
-    /// Nodes whose clocks have jumped ahead. A peer that was cut off then still goes by that.
+    /// Nodes whose clocks have jumped ahead. A peer that was cut off meanwhile still uses the wrong
+    /// reading.
     were_ahead: BTreeSet<u8>,
     /// Nodes that knew too few clocks to outvote one at the last check.
     undecided: BTreeSet<u8>,
@@ -54,7 +55,7 @@ impl World {
         }
     }
 
-    /// One at a time.
+    /// Starts a fault of a single node when one is due, and no other is active.
     pub(super) fn draw_node_fault(&mut self) {
         let (now, count) = (self.queue.now(), self.options.replicas);
         let is_due = self.variation.has_node_faults && now >= self.agreement.next_fault_at;

@@ -23,7 +23,7 @@ impl Healed {
 impl World {
     pub(super) fn note_healed_nodes(&mut self) {
         let faults = self.options.faults;
-        // Such disks harm their files at any time.
+        // These faults damage files at any time, so no node counts as healed.
         if faults
             .decay
             .or(faults.misdirect)
@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    /// It tells its operator that it is ready, knows all partitions, and has no damaged file.
+    /// Whether a node reports that it is ready, knows all partitions, and has no damaged file.
     fn has_healed(&self, node: u8) -> bool {
         let last = self.oracles.committed.last(GroupKey::METADATA);
         self.machine(node).is_some_and(|machine| {

@@ -14,7 +14,7 @@ const AUDITOR: u32 = 1 << 20;
 /// Messages asked for at once.
 const CHUNK: u32 = 500;
 
-/// Where the reading stands.
+/// The progress of the final read.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
     started: bool,

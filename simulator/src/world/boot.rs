@@ -146,7 +146,7 @@ impl World {
         if mode != CrashMode::KeepAll {
             this.disk.settle(mode);
             this.power_cuts += 1;
-            // A process that was killed has left it, and the boot had not synced it yet.
+            // A killed process has left unsynced data, and the boot had not synced it yet.
             if has_unsynced {
                 self.lose_power(node);
             }

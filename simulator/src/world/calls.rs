@@ -152,7 +152,8 @@ impl World {
         self.give(node, Cause::Call { token, call });
     }
 
-    /// A node answers: the oracles hear it first, then the client, if the way is free.
+    /// A node answers. The oracles check the answer, and then it goes to the client unless that is
+    /// cut off.
     pub(crate) fn answer(&mut self, node: u8, token: u64, answer: Answer) {
         let answer = match self.options.mutation {
             Some(mutation) => mutation.answer(answer),

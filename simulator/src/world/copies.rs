@@ -26,7 +26,7 @@ pub(super) enum Restoring {
         at: Nanos,
         survivor: u8,
     },
-    /// The nodes stand still until all are connected: one that is not counts as starting late.
+    /// The nodes are paused until all are connected: one that is not counts as starting late.
     Linking,
 }
 

@@ -1,4 +1,4 @@
-//! Sectors that go bad in the files of a node.
+//! Corruption of sectors in the files of a node.
 //!
 //! Any byte of any [kind of file](FileKind) may be hit, on any node, as long as the node can
 //! rebuild it or another node keeps a good copy. The oracles can then demand that nothing is lost.
@@ -122,7 +122,7 @@ impl World {
         self.release_promises(node);
     }
 
-    /// A node goes down, and a byte goes bad at the start of a file that its partitions share.
+    /// Takes a node down, and corrupts a byte at the start of a file that its partitions share.
     pub(crate) fn corrupt_shared_file(&mut self, node: u8, path: &DiskPath) -> bool {
         self.crash(node, CrashMode::KeepAll);
         self.release_promises(node);
@@ -132,7 +132,7 @@ impl World {
             .damage(path, 0, Damage::rot(0, &mut self.fault_prng))
     }
 
-    /// A byte of a segment goes bad, if the cluster can do without it; says whether.
+    /// Corrupts a byte of a segment, if the cluster can do without it. Returns whether it did.
     pub(crate) fn corrupt_segment(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
         if !self.claim(Role::Segment, node, path, &(position..position + 1)) {
             return false;
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// As [`World::claim`] for a log; if so, the oracles are told which records go bad.
+    /// As [`World::claim`] for a log; if so, the oracles are told which records are corrupted.
     fn claim_records(&mut self, node: u8, path: &DiskPath, bytes: &Range<u64>) -> bool {
         let this = &self.nodes[usize::from(node)];
         let len = this.disk.durable(path).map_or(0, |it| it.0.len() as u64);
@@ -200,7 +200,7 @@ impl World {
         is_allowed
     }
 
-    /// Whether a record is the only one of its op that goes bad, and the only thing on its node
+    /// Whether a record is the only one of its op that is corrupted, and the only thing on its node
     /// that names it.
     pub(super) fn may_lose(&self, node: u8, record: &OpenRecord) -> bool {
         let has_applied = |other: &Node| {

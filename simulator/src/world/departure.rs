@@ -78,7 +78,8 @@ impl World {
         is_over.then_some(Verdict::Passed)
     }
 
-    /// A connection stays until its bytes are released, because its end would hide their leak.
+    /// Closes the connections whose request bytes are all released. Closing another would hide a
+    /// leak.
     fn hang_up(&mut self, node: u8) {
         let planes = self.nodes[usize::from(node)].planes();
         for id in planes

@@ -9,7 +9,7 @@ use crate::report::{describe_call, describe_frame};
 
 impl World {
     pub(super) fn log_cause(&mut self, node: u8, cause: &Cause) {
-        // A tick is told by what comes of it.
+        // Ticks are not logged: only their effects are.
         if matches!(cause, Cause::Tick { .. }) {
             return;
         }

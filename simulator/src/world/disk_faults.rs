@@ -1,7 +1,7 @@
 //! Disk faults: no free space, writes and reads that go to another place, writes that were
 //! confirmed and never happened.
 //!
-//! The cluster keeps all copies of each record but one (`corruption.rs`).
+//! At most one copy of each record is damaged, by the rules of `corruption.rs`.
 
 use biplane_wire::{Command, Message, StateChunkHeader};
 
@@ -42,7 +42,7 @@ impl World {
         self.queue.after(time, Event::FreeSpace { node });
     }
 
-    /// Tells a node what its disk has synced and whether it lives on its reserve, and tells the
+    /// Tells a node what its disk has synced and whether its reserve is released, and tells the
     /// disk whether messages may use all of that.
     pub(super) fn watch_reserve(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
@@ -65,7 +65,7 @@ impl World {
         self.nodes[usize::from(node)].disk.fill(false);
     }
 
-    /// Records of a node that may be hit there.
+    /// The records that a fault may damage on this node.
     fn records_to_hit(&mut self, node: u8) -> Vec<OpenRecord> {
         let look = self.nodes[usize::from(node)].look();
         let mut records = self.oracles.promises.inner_records(look, |_, _| true);
@@ -91,7 +91,7 @@ impl World {
         self.oracles.promises.damaged(node, &record);
         let (path, op) = (record.path.as_str(), record.op);
         self.log(|| format!("n{node} {path} op {op} was never written"));
-        // It is not missed before the log is read, which is after the power was off.
+        // The node notices the loss only when it reads the log, which takes a restart.
         if self.fault_prng.chance(300_000) {
             self.crash_for_a_while(node);
         }
@@ -109,7 +109,7 @@ impl World {
         };
         let is_read = self.fault_prng.chance(500_000);
         let across = self.options.across_logs;
-        // What is written elsewhere must not reach into the record behind.
+        // A misdirected write must not reach into the following record.
         let fits = |other: &&OpenRecord| {
             let is_other = (&other.path, other.op) != (&meant.path, meant.op);
             let is_near = across || other.path == meant.path;
@@ -153,8 +153,8 @@ impl World {
         struck
     }
 
-    /// A frame as it leaves: a chunk of state may be what a disk gave back damaged, which its
-    /// sender does not know and seals.
+    /// May flip a bit in a state chunk, as if the sender had read it from a damaged disk. The
+    /// sender does not know, so the frame gets a valid checksum.
     pub(super) fn maybe_corrupt_chunk(&mut self, message: Message) -> Message {
         let is_chunk = message.command() == Command::StateChunk && !message.body().is_empty();
         let parts = self.options.chunk_parts;

@@ -13,7 +13,7 @@ impl World {
         match class {
             // A datagram needs no connection.
             FaultClass::HalfOpen if self.options.network.datagram => None,
-            // Of fewer replicas none may lose a record.
+            // With fewer than three replicas, none may lose a record.
             FaultClass::Misdirect | FaultClass::LostWrite if self.options.replicas < 3 => None,
             _ => *faults.of(class),
         }
@@ -153,7 +153,7 @@ impl World {
         true
     }
 
-    /// What is cut when the network falls apart, unless it has, or cannot.
+    /// Draws the cuts of a network partition; `None` if there is one already, or none is possible.
     pub(super) fn drawn_cuts(&mut self) -> Option<(Cuts, Shape, bool)> {
         if self.partitioned || self.options.replicas < 2 {
             return None;
@@ -179,7 +179,7 @@ impl World {
         true
     }
 
-    /// Ends the present partition. Connections that stood still for long may break.
+    /// Heals the current network partition. Connections that were stalled for long may break.
     pub(crate) fn rejoin(&mut self) {
         let now = self.queue.now();
         self.log(|| "partition ends".to_owned());
@@ -234,9 +234,9 @@ impl World {
         true
     }
 
-    /// A record that a node acknowledged, and that nothing on its disk says to be committed,
-    /// goes bad while the power fails: there, and sometimes at the primary or everywhere too, so
-    /// that the next view depends on what is said of it.
+    /// Corrupts a record that a node has acknowledged and that its disk does not show as committed,
+    /// and cuts the power there. Sometimes the primary or all nodes lose power too, so that the
+    /// next view depends on what the node reports about that record.
     fn fault_decay(&mut self) -> bool {
         let (seed, count) = (self.options.seed, self.options.replicas);
         let mut open = Vec::new();

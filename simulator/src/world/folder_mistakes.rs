@@ -1,10 +1,11 @@
-//! The same slip on every node of a cluster at rest: all start with it, and later without it.
+//! An operator makes the same mistake with the data folder of every node of an idle cluster. All
+//! nodes start with it, and later without it.
 
 use super::World;
 use crate::disk::{CrashMode, FolderSlip};
 use crate::time::{Nanos, SECOND};
 
-/// What all nodes restart with next, and when.
+/// The next restart of all nodes: with which mistake, if any, and when.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FolderRestart {
     slip: Option<FolderSlip>,
@@ -21,7 +22,7 @@ impl World {
         });
     }
 
-    /// Goes on with such a slip; whether one is under way.
+    /// Restarts all nodes if that is due. Returns whether a further restart is pending.
     pub(super) fn advance_folder_mistake(&mut self) -> bool {
         let now = self.queue.now();
         if let Some(FolderRestart { slip, .. }) =
@@ -38,11 +39,11 @@ impl World {
         let nodes = 0..self.options.replicas;
         for node in nodes.clone() {
             self.healed.harm(node);
-            // The oracles of a crash look at the whole disk.
+            // The oracles that check a crash must see the whole disk.
             self.nodes[usize::from(node)].disk.set_folder_mistake(None);
             self.crash(node, CrashMode::KeepAll);
             let disk = &mut self.nodes[usize::from(node)].disk;
-            // As an unmount does.
+            // An unmount syncs everything.
             disk.settle(CrashMode::KeepAll);
             disk.set_folder_mistake(slip);
         }

@@ -1,11 +1,11 @@
-//! Link faults: connections that are gone on one side, links that stand still one after
-//! the other, partitions that come and go, clients that are cut off.
+//! Link faults: half-open connections, links that stall one after the other, flapping network
+//! partitions, and clients that are cut off.
 
 use super::{Event, World};
 use crate::partitions::Cuts;
 use crate::time::{MILLISECOND, Nanos, SECOND, TICK};
 
-/// A partition that comes and goes.
+/// A network partition that begins and heals repeatedly.
 #[derive(Clone, Debug)]
 pub(crate) struct Flapping {
     cuts: Cuts,
@@ -51,8 +51,8 @@ impl World {
         struck
     }
 
-    /// Some nodes' links, or some links, stand still one after the other, and go on in another
-    /// order.
+    /// Stalls some links, or all links of some nodes, one after the other, and resumes them in
+    /// another order.
     pub(super) fn fault_swizzle(&mut self) -> bool {
         let count = self.options.replicas;
         if count < 2 {
@@ -75,7 +75,7 @@ impl World {
         let most = members.len() as u64;
         let size = self.fault_prng.between(most.min(2), most) as usize;
         members.truncate(size);
-        // All stand still at last, and are released one by one.
+        // In the end all of them are stalled, and then they are released one by one.
         let step = self.fault_prng.between(10, 300) * MILLISECOND;
         let mut releases: Vec<usize> = (0..size).collect();
         self.fault_prng.shuffle(&mut releases);
@@ -98,13 +98,13 @@ impl World {
         true
     }
 
-    /// The network falls apart and together again, many times.
+    /// Starts a flapping network partition.
     pub(super) fn fault_flap(&mut self) -> bool {
         let Some((cuts, shape, one_way)) = self.drawn_cuts() else {
             return false;
         };
         let heartbeat = u64::from(self.options.timers.heartbeat) * TICK;
-        // From quicker than a frame is repeated to about an election.
+        // The period ranges from less than a retransmission to about an election.
         let mean = heartbeat / self.fault_prng.between(1, 40);
         let left = self.fault_prng.between(4, 30);
         self.log(|| format!("partition {shape:?} one way {one_way} comes and goes {left} times"));
@@ -120,7 +120,7 @@ impl World {
         true
     }
 
-    /// The partition that comes and goes does so.
+    /// Begins or heals the flapping partition.
     pub(super) fn flap(&mut self) {
         let Some(flapping) = &mut self.flapping else {
             return;
@@ -142,7 +142,7 @@ impl World {
         self.queue.after(wait, Event::Flap);
     }
 
-    /// The partition that comes and goes does so no more.
+    /// Ends the flapping.
     pub(super) fn end_flapping(&mut self) {
         if let Some(flapping) = self.flapping.take() {
             let cut = self.network.counts().cut - flapping.before;

@@ -1,9 +1,10 @@
-//! The liveness phase: a core is healed and must finish; then everyone is.
+//! The liveness phase: first a subset of the nodes, the *core*, is healed and must finish; then all
+//! nodes are.
 //!
-//! In the first round a drawn core, large enough for a view change, is healed and connected.
-//! Nodes outside stay as they are, for ever: down, standing still, or cut off so that nobody
-//! hears them. The core must elect, repair, answer, and converge without them. In the second
-//! round all nodes are healed and the same is demanded of everyone, and all messages are read.
+//! In the first round a drawn core, large enough for a view change, is healed and connected. Nodes
+//! outside stay as they are, for ever: down, paused, or cut off so that nobody hears them. The core
+//! must elect, repair, answer, and converge without them. In the second round all nodes are healed
+//! and the same is demanded of everyone, and all messages are read.
 
 use biplane_vsr::TransferStage;
 
@@ -41,12 +42,12 @@ impl World {
         self.heal_core();
     }
 
-    /// Half of the time everyone, otherwise any set that is large enough.
+    /// Draws the core: all nodes half of the time, and otherwise any set that is large enough.
     fn draw_core(&mut self) {
         let count = self.nodes.len();
         let least = view_change_quorum(count as u8);
         let smaller = self.fault_prng.chance(500_000);
-        // Where a copy went bad the one that is left must be among those that go on.
+        // After a record was corrupted, the core must include the node with the good copy.
         if !smaller || least == count || self.is_decayed() {
             return;
         }
@@ -59,7 +60,7 @@ impl World {
         self.counters.add("cores smaller than the cluster", 1);
     }
 
-    /// Whether a copy of something that was acknowledged may have gone bad.
+    /// Whether a copy of something that was acknowledged may be corrupted.
     pub(super) fn is_decayed(&self) -> bool {
         let mut counted = self.counters.iter();
         self.oracles.promises.has_bad_records() || counted.any(|it| it.0.starts_with("damaged: "))
@@ -78,7 +79,7 @@ impl World {
         let mut cuts = Cuts::none(count);
         let core = self.core.clone();
         for outside in (0..count).filter(|&node| !core[usize::from(node)]) {
-            // Who can send and not hear would pull the others into ever higher views.
+            // A node that can send and not receive would pull the others into ever higher views.
             let hears = self.fault_prng.chance(300_000);
             for peer in (0..count).filter(|&peer| peer != outside) {
                 cuts.cut(outside, peer);
@@ -245,8 +246,8 @@ impl World {
         let judged = judged.and_then(|()| self.judge_provenance());
         let judged = judged.and_then(|()| self.losses.check());
         let judged = judged.and_then(|()| grants::check(&self.oracles.committed));
-        // Requests that two clients number alike have no one order, and a lone replica takes back
-        // what it has not answered.
+        // Requests of two clients that share an id have no single order, and a lone replica may
+        // lose what it has not answered.
         if self.options.twins || self.options.replicas == 1 {
             for group in self.oracles.committed.groups().map(|(key, _)| key.group) {
                 self.history.exempt(group);

@@ -12,7 +12,7 @@ use biplane_wire::{
 use super::World;
 use crate::machine::{Answer, Call};
 
-/// What the votes of a view have said.
+/// What the `DoViewChange` messages of each view have reported.
 #[derive(Debug, Default)]
 pub(crate) struct Votes {
     /// Highest log view of a vote, and the last op of the logs of that view; by group and view.
@@ -20,7 +20,7 @@ pub(crate) struct Votes {
 }
 
 impl Votes {
-    /// Takes a vote in.
+    /// Records a `DoViewChange`.
     fn vote(&mut self, header: &DoViewChangeHeader) {
         let key = (header.group(), header.frame.view());
         let log = (header.log_view(), header.op());
@@ -28,8 +28,8 @@ impl Votes {
         *best = (*best).max(log);
     }
 
-    /// Whether an announcement ends below what a vote of the log view it follows had: the rest
-    /// was dropped on a quorum of denials. Said once for each view.
+    /// Whether a `StartView` ends below the head in a `DoViewChange` of the chosen log view, which
+    /// means that a nack quorum dropped the rest. It is true at most once for each view.
     fn is_cut(&mut self, header: &StartViewHeader) -> bool {
         let key = (header.group(), header.frame.view());
         let best = self.best.remove(&key);

@@ -69,7 +69,8 @@ impl World {
         op == Op::ZERO || known.is_some() && identity.is_none_or(|it| Some(it) == known)
     }
 
-    /// Whether a replica has applied ops that its group has lost.
+    /// Whether a replica has applied ops that its group has lost, or is detached from the group's
+    /// log.
     pub(super) fn has_lost_ops(&self, node: u8, group: GroupId) -> bool {
         let found = self.memory_only(node, group).zip(self.replica(node, group));
         found.is_some_and(|(key, it)| {
@@ -125,7 +126,7 @@ impl World {
                 self.losses.age(node, key, now, disk);
                 if status.status == biplane_vsr::Status::Normal {
                     self.losses.works(node, key, now, &this.links);
-                    // Whoever reaches its primary can have a part in commits.
+                    // A replica that reaches its primary can take part in commits.
                     if this.links.contains(&status.primary.0) {
                         let primary = &self.nodes[usize::from(status.primary.0)];
                         self.losses.works(node, key, now, &primary.links);
@@ -168,7 +169,7 @@ impl World {
         }
     }
 
-    /// A node sets the files of a group aside.
+    /// A node quarantines the files of a group.
     pub(super) fn set_aside(&mut self, node: u8, group: GroupId) {
         let look = self.nodes[usize::from(node)].look();
         self.oracles.promises.set_aside(look, group);
@@ -303,7 +304,8 @@ impl World {
             None => BTreeSet::new(),
         };
         let identity = |it: &Message| it.header::<PrepareHeader>().frame.checksum();
-        // What a replica says of itself can only end the excuse that a fault has given it.
+        // Only a fault makes a replica count as catching up. Its own state can end that, but not
+        // cause it.
         let is_catching_up = |peer: &u8| {
             self.losses.may_have_forgotten(*peer, key)
                 && self.replica(*peer, group).is_some_and(|replica| {

@@ -30,9 +30,9 @@ const FOREIGN_MILLISECONDS: u64 = 1_500;
 #[derive(Default)]
 pub(super) struct Mixups {
     other: Option<Box<World>>,
-    /// The last gets its own folder back first.
+    /// The guests. The last one gets its own folder back first.
     guests: Vec<u8>,
-    /// When it does; `None` until the guests are a cluster.
+    /// When the next guest gets its folder back; `None` until the guests are a cluster.
     due: Option<Nanos>,
     /// The batches of the other cluster that were put on a disk of this one.
     planted: BTreeSet<u64>,

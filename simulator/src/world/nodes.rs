@@ -1,4 +1,4 @@
-//! Nodes: their lives, their inputs, and what becomes of their outputs.
+//! Nodes: their crashes and pauses, their inputs, and what becomes of their outputs.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -34,9 +34,9 @@ pub(crate) struct Node {
     pub(crate) disk: VirtualDisk,
     pub(super) clock: Clock,
     pub(super) phase: Nanos,
-    /// Standing still.
+    /// Whether the process is paused.
     pub(crate) paused: bool,
-    /// What arrived while it stood still or had no time.
+    /// The inputs that arrived while it was paused or busy.
     pub(super) inbox: VecDeque<Arrival>,
     /// How slow it is, while it is.
     pub(super) slow: Option<super::slow::Slow>,
@@ -44,7 +44,7 @@ pub(crate) struct Node {
     disk_wake: Option<Nanos>,
     /// A start is scheduled.
     pub(crate) starting: bool,
-    /// Stopping in good order: to be taken down once flushed.
+    /// Whether it is stopping gracefully. It is taken down once it has flushed.
     pub(crate) stopping: bool,
     /// It was refilling when it went down, or has an empty disk.
     pub(super) has_forgotten: bool,
@@ -53,9 +53,9 @@ pub(crate) struct Node {
     pub(super) power_cuts: u64,
     /// What its next start has wrong.
     pub(crate) slip: Option<Slip>,
-    /// The folders in which a segment has gone bad.
+    /// The folders in which a segment is corrupted.
     pub(super) damaged_partitions: BTreeSet<DiskPath>,
-    /// The files that have gone bad while it was down.
+    /// The files that were corrupted while it was down.
     pub(super) damaged_state: BTreeSet<DiskPath>,
     /// An earlier state of its disk.
     pub(super) copy: Option<super::copies::Copy>,
@@ -191,7 +191,7 @@ impl World {
             _ => this.disk.crash(mode),
         }
         this.power_cuts += u64::from(mode != CrashMode::KeepAll);
-        // What rots is not the doing of the crash.
+        // Files that a fault has corrupted are not the crash's doing.
         let rotten = this.disk.inventory().into_iter().filter(|file| file.2 > 0);
         let rotten: Vec<String> = rotten.map(|(path, ..)| path).collect();
         for promise in &mut promises {
@@ -306,12 +306,12 @@ impl World {
         }
     }
 
-    /// A node stands still: no ticks, no completions, nothing that arrives.
+    /// Pauses a node: it handles no ticks, completions or frames.
     pub(crate) fn pause(&mut self, node: u8) {
         self.nodes[usize::from(node)].paused = true;
     }
 
-    /// A node that stood still goes on with everything that came meanwhile.
+    /// Resumes a paused node, which handles everything that arrived meanwhile.
     pub(crate) fn resume(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
         if !this.paused {
@@ -414,7 +414,7 @@ impl World {
         }
     }
 
-    /// What a deliberate bug makes of a frame besides.
+    /// The extra input that a deliberate bug makes of a frame, if any.
     fn strayed(&self, node: u8, cause: &Cause) -> Option<Cause> {
         let mutation = self.options.mutation?;
         let Cause::Frame { from, frame } = cause else {
@@ -475,7 +475,7 @@ impl World {
         let now = self.queue.now();
         let index = usize::from(node);
         let mut halted = None;
-        // The disk looks at the clock of the world before it takes requests.
+        // The disk advances to the world's time before it takes requests.
         self.nodes[index].disk.run_until(now);
         self.watch_reserve(node);
         for (place, effect) in effects.into_iter().enumerate() {
@@ -506,7 +506,7 @@ impl World {
                     self.nodes[index].disk.submit(request);
                 }
                 Effect::Answer { token, answer } => self.answer(node, token, answer),
-                // The client finds out by waiting.
+                // The client notices by its timeout.
                 Effect::Forget { token } => _ = self.calls.remove(&token),
                 Effect::Fenced { group, reason } => {
                     self.counters.add("partitions fenced", 1);

@@ -111,7 +111,7 @@ impl World {
             Procedure::StopAndRestoreCopy => {
                 self.counters.add("operator: rejoin", 1);
                 self.restore_disk(node);
-                // The command refuses an empty folder, which needs none.
+                // The command refuses an empty folder, which needs no rejoin.
                 let _ = boot::rejoin(&mut self.disk_for_command(node));
                 self.must_refill(node);
             }
@@ -161,7 +161,7 @@ impl World {
         Order::give(&mut self.disk_for_command(node), kind, &[]).expect("a disk with room");
     }
 
-    /// The operator frees space on it first.
+    /// The disk of a stopped node, for a command. The operator frees space on it first.
     fn disk_for_command(&mut self, node: u8) -> BootDisk<'_> {
         let disk = &mut self.nodes[usize::from(node)].disk;
         disk.fill(false);

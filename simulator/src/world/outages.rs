@@ -17,7 +17,7 @@ pub(super) enum Moment {
     Duplicate,
 }
 
-/// What happens to the next node that comes to a moment.
+/// A crash or a stop for the next node that reaches `moment`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PlannedOutage {
     moment: Moment,
@@ -89,7 +89,7 @@ impl World {
         true
     }
 
-    /// SIGTERM.
+    /// Asks a node to stop, as SIGTERM does.
     pub(crate) fn ask_to_stop(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
         if this.machine.is_none() || std::mem::replace(&mut this.stopping, true) {
@@ -117,7 +117,7 @@ impl World {
         });
     }
 
-    /// A node comes to a moment at which an ambush may wait.
+    /// A node reaches a moment. Starts the planned outage if it waits for that moment.
     pub(super) fn on_moment(&mut self, node: u8, moment: Moment) {
         let may_strike = self.trap.is_none() && self.phase == Phase::Safety;
         let Some(outage) = self
@@ -144,8 +144,8 @@ impl World {
         self.queue.schedule(now, Event::Disk { node });
     }
 
-    /// Strikes once at a cluster that is done, so that it has to recover without load; whether it
-    /// did.
+    /// Causes one outage of a cluster that is done, so that it has to recover without load. Returns
+    /// whether it did.
     pub(super) fn strikes_at_rest(&mut self) -> bool {
         let is_due =
             self.options.machine == MachineKind::Planes && self.options.faults.crash.is_some();

@@ -18,7 +18,7 @@ pub(crate) struct Slow {
     busy_until: Nanos,
     /// Whether it will be woken.
     woken: bool,
-    /// A tick that came while there was no time: the newest counts for all.
+    /// A tick that came while the node was busy. The newest one replaces earlier ones.
     tick: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl World {
         if self.nodes[usize::from(node)].slow.is_some() {
             return false;
         }
-        // From barely felt to hopeless.
+        // The slowdown ranges from barely noticeable to too slow for any progress.
         let factor = 1 << self.fault_prng.below(8);
         let cost_mean = factor * 50 * MICROSECOND;
         let time = 100 * MILLISECOND + self.fault_prng.exponential(2 * SECOND);
@@ -62,7 +62,7 @@ impl World {
         });
     }
 
-    /// A node that was slow is as quick as ever, and does what waits.
+    /// Gives a slow node its normal speed back, and handles its waiting inputs.
     pub(crate) fn quicken(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
         let Some(slow) = this.slow.take() else {
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// A tick of a node that does not stand still.
+    /// Handles a tick of a node that is not paused.
     pub(super) fn tick(&mut self, node: u8, wall_micros: u64) {
         if let Some(planes) = self.nodes[usize::from(node)].planes() {
             planes.observe_since_boot(self.queue.now() / crate::time::MICROSECOND);
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// Something for a slow node: done now if there is time, later if not.
+    /// Handles an input of a slow node now, or queues it if the node is busy.
     pub(super) fn step_slowly(&mut self, node: u8, cause: Arrival) {
         let now = self.queue.now();
         let this = &mut self.nodes[usize::from(node)];

@@ -100,7 +100,7 @@ impl World {
         self.judge(judged);
     }
 
-    /// Votes and announcements: nothing is dropped without proof.
+    /// Checks by O11 that a `DoViewChange` or a `StartView` drops no op without proof.
     fn judge_log(&mut self, node: u8, message: &Message) -> Result<(), Violation> {
         let group = match message.command() {
             Command::DoViewChange => message.header::<DoViewChangeHeader>().group(),
@@ -111,7 +111,7 @@ impl World {
             return Ok(());
         };
         let key = self.log_key(node, group, &facts);
-        // O21 has judged what a view lacks of a later one.
+        // This `StartView` is of a superseded view. O21 has checked what that view lacks.
         let is_late = message.generic().frame.view() < self.losses.view(key);
         if is_late && message.command() == Command::StartView {
             return Ok(());

@@ -55,7 +55,7 @@ impl World {
         let others = || self.nodes.iter().filter(|other| other.id != node);
         let forgets = |other: &&Node| other.is_refilling() || self.operator.takes_disk_of(other.id);
         let forgotten = others().filter(forgets).count();
-        // Where records go bad, one of the copies that count may be gone already.
+        // If records are corrupted in this run, one of the counted copies may be gone already.
         let is_level = |other: &Node| self.nodes.iter().all(|it| self.has_all_of(other, it.id));
         self.options.machine == MachineKind::Planes
             && self.options.replicas >= 3

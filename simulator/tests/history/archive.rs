@@ -1,4 +1,4 @@
-//! Three nodes with a history, and the cost of what happens to them.
+//! Three nodes with old messages on their disks, and the measured cost of each event.
 
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};

@@ -34,7 +34,7 @@ pub(super) fn replayed(disk: &VirtualDisk, name: &str, bytes: &[u8]) -> Vec<u8> 
         let mut at = BLOCK;
         while let Some(rest) = bytes.get(at..).filter(|rest| rest.len() >= HEAD) {
             let length = u32_at(rest, 32) as usize;
-            // A copy says the same again, which changes nothing.
+            // A copy of a batch repeats its writes, which changes nothing.
             let is_batch = rest.starts_with(b"biplbat1") || rest.starts_with(b"biplbat2");
             let whole = is_batch && HEAD + length <= rest.len() && {
                 let mut hasher = Xxh3::with_seed(salt);

@@ -1,5 +1,5 @@
-//! What stands on a disk is what its node stands for: recorded log views, and records of which a
-//! node gave its word.
+//! Checks that a node's disk has the log of its recorded log view, and finds the acknowledged
+//! records that faults may corrupt.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use biplane_wire::{
 use super::Promises;
 use crate::oracle::{GroupKey, Look, Violation};
 
-/// A record that was acknowledged and may be the only proof of it, and where it stands.
+/// An acknowledged record, which may be the only proof of its op, and its place in the log file.
 #[derive(Clone, Debug)]
 pub struct OpenRecord {
     /// Its group.
@@ -57,8 +57,8 @@ impl Promises {
     }
 
     /// The lowest op of an announced log at which a later view, below `elected`, started with
-    /// another. From there on nothing of that log was committed, and the elect of `elected` may cut
-    /// it to free capacity for what it fetches, whether or not its view starts.
+    /// another. From there on nothing of that log was committed, and the primary-elect of `elected`
+    /// may cut it to free capacity for what it fetches, whether or not its view starts.
     fn first_replaced(&self, place: (GroupKey, View), elected: View) -> Option<Op> {
         let own = self.announced.get(&place)?;
         let later = self.announced.range(place..(place.0, elected));
@@ -69,8 +69,8 @@ impl Promises {
             .min()
     }
 
-    /// A log view on the disk says: this replica worked in that view, and what is not committed
-    /// of the log it started with is here. A restart takes it at its word.
+    /// Checks a recorded log view. It states that the replica worked in that view, and that it has
+    /// the uncommitted ops with which the view started. A restart relies on that.
     ///
     /// # Errors
     ///
@@ -87,14 +87,16 @@ impl Promises {
             let text = format!("n{node} has not started view {view}; its disk has {durable:?}");
             return Err(Violation::new(ORACLE, group, text));
         }
-        // Who led it goes on writing while it announces; the first view starts with nothing.
+        // The primary of a view is still writing while it announces the view, and the first view
+        // starts with an empty log.
         let count = replica.config().replica_count;
         let has_led = durable.log_view.primary(count).0 == node;
         if has_led || durable.log_view <= facts.first_view {
             return Ok(());
         }
         if replica.status().log_view != durable.log_view {
-            // Another log is being taken on already, and what this one had may be gone.
+            // The replica is already adopting a later log, and may have dropped the ops of this
+            // one.
             return Ok(());
         }
         let place = (GroupKey::of(group, &facts), durable.log_view);
@@ -103,8 +105,8 @@ impl Promises {
         let elected = since.rfind(|view| view.primary(count).0 == node);
         let replaced = elected.and_then(|view| self.first_replaced(place, view));
         for (op, identity, operation) in open {
-            // What went bad later is known to be missing, and never denied: the disk says so until
-            // what was fetched in its place is written.
+            // The replica knows that a corrupted record is missing, and never nacks it. The disk
+            // shows the damage until the repaired record is written.
             let bad = (node, place.0, op, identity);
             let is_bad = replica.log().is_damaged(op)
                 || self.went_bad.contains(&bad) && !replica.log().is_durable(op);
@@ -127,8 +129,8 @@ impl Promises {
         Ok(())
     }
 
-    /// What a node acknowledged durably and nobody may have told it to be committed. Only ops
-    /// for which `owns` holds.
+    /// The records that a node has acknowledged durably and may not know to be committed, of the
+    /// ops for which `owns` holds.
     #[must_use]
     pub fn open_records(
         &mut self,
@@ -162,7 +164,7 @@ impl Promises {
         found
     }
 
-    /// What stands in the logs of a node. Only ops for which `owns` holds.
+    /// All records in the logs of a node, of the ops for which `owns` holds.
     pub fn inner_records(
         &mut self,
         look: Look<'_>,
@@ -186,19 +188,20 @@ impl Promises {
         found
     }
 
-    /// Whether any record has gone bad.
+    /// Whether any record is corrupted.
     pub(crate) fn has_bad_records(&self) -> bool {
         !self.went_bad.is_empty()
     }
 
-    /// Whether a record of the same op has gone bad on another node.
+    /// Whether a record of the same op is corrupted on another node.
     pub(crate) fn went_bad_elsewhere(&self, node: u8, record: &OpenRecord) -> bool {
         let is_same = |key, op| (key, op) == (record.key, record.op);
         let mut bad = self.went_bad.iter();
         bad.any(|(other, key, op, _)| *other != node && is_same(*key, *op))
     }
 
-    /// A record goes bad. It was stored when it was acknowledged, and counts if it commits by that.
+    /// Notes that a record is corrupted. It was stored when it was acknowledged, so that
+    /// acknowledgement still counts for a commit.
     pub fn damaged(&mut self, node: u8, record: &OpenRecord) {
         let place = (record.key, record.op, record.identity);
         self.from_memory.entry(place).or_default().insert(node);
