@@ -11,10 +11,11 @@ mod calls;
 mod content;
 mod device;
 mod folder_mistakes;
+mod misdirected;
 mod outage;
 mod pages;
 mod reserve;
-mod stray;
+mod space;
 #[cfg(test)]
 pub(crate) mod tests;
 mod unreadable;
