@@ -148,8 +148,11 @@ impl Plan {
     /// The line that does not fit.
     pub fn parse(text: &str) -> Result<Self, String> {
         let (mut seed, mut profile, mut expected) = (None, None, None);
-        let (mut settings, mut faults, mut trace) = (Vec::new(), Vec::new(), None);
-        let (mut version, mut draws) = (None, Recording::default());
+        let mut settings = Vec::new();
+        let mut faults = Vec::new();
+        let mut trace = None;
+        let mut version = None;
+        let mut draws = Recording::default();
         for line in text.lines() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
@@ -206,7 +209,8 @@ impl Plan {
             Some(draws) => Streams::replayed(draws),
             None => Streams::new(self.seed),
         };
-        let (seed, profile) = (self.seed, self.profile);
+        let seed = self.seed;
+        let profile = self.profile;
         let generated = GENERATED.get();
         let outcome = crate::run_from(streams, seed, profile, &self.settings, keep_log)?;
         debug_assert!(

@@ -52,7 +52,8 @@ impl Breakpoint {
     }
 
     pub(super) fn clear(&mut self) {
-        (self.planned, self.reached) = (None, None);
+        self.planned = None;
+        self.reached = None;
     }
 }
 
@@ -82,7 +83,8 @@ impl VirtualDisk {
             return false;
         }
         self.make_first_calls(&calls, allowed);
-        (self.breakpoint.planned, self.breakpoint.reached) = (None, Some((request.queue, stall)));
+        self.breakpoint.planned = None;
+        self.breakpoint.reached = Some((request.queue, stall));
         true
     }
 

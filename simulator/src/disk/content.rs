@@ -127,7 +127,8 @@ pub enum Damage {
 impl Damage {
     /// Flips a drawn bit of the byte at this position of a file.
     pub(crate) fn rot(position: u64, prng: &mut Prng) -> Self {
-        let (at, mask) = ((position % SECTOR) as u16, 1 << prng.below(8));
+        let at = (position % SECTOR) as u16;
+        let mask = 1 << prng.below(8);
         Self::Rot { at, mask }
     }
 

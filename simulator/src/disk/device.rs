@@ -104,7 +104,8 @@ impl Device {
 
     /// Counts a sync of so many files, as the driver does.
     fn note_sync(&mut self, files: usize, from: Nanos, until: Nanos) {
-        let (totals, micros) = (&mut self.syncs, (until - from) / 1_000);
+        let totals = &mut self.syncs;
+        let micros = (until - from) / 1_000;
         if files > 1 {
             totals.shared_files += files as u64;
             totals.shared_micros += micros;
@@ -125,7 +126,8 @@ impl VirtualDisk {
     /// A disk without a speed syncs any number of files at once.
     pub(crate) fn sync_totals(&self) -> SyncTotals {
         let mut unlimited = SyncTotals::default();
-        (unlimited.can_share, unlimited.shared_files) = (true, 1);
+        unlimited.can_share = true;
+        unlimited.shared_files = 1;
         self.device
             .as_ref()
             .map_or(unlimited, |device| device.syncs)

@@ -56,7 +56,8 @@ fn drive(network: &mut Network, mut events: Events, until: Nanos) -> Nanos {
 #[test]
 fn a_side_that_does_not_know_sends_into_nothing_until_it_finds_out() {
     let (mut network, now) = connected();
-    let (mut events, until) = (Events::new(), now + 5 * SECOND);
+    let mut events = Events::new();
+    let until = now + 5 * SECOND;
     assert!(network.half_open(now, (0, 1), until, false, &mut events));
     let mut later = events.split_off(1);
     drive(&mut network, events, now);
@@ -76,7 +77,8 @@ fn a_side_that_does_not_know_sends_into_nothing_until_it_finds_out() {
 #[test]
 fn a_new_connection_takes_the_place_of_one_that_is_gone_on_the_other_side() {
     let (mut network, now) = connected();
-    let (mut events, until) = (Events::new(), now + 60 * SECOND);
+    let mut events = Events::new();
+    let until = now + 60 * SECOND;
     assert!(network.half_open(now, (0, 1), until, true, &mut events));
     let now = drive(&mut network, events, now + 10 * SECOND);
     assert_eq!(network.send(now, 0, 1, frame()).len(), 1);

@@ -27,7 +27,8 @@ pub(super) fn draw(options: &mut Options, streams: &Streams) {
     let slow = net || profile == P::Disk;
     let disk = matches!(profile, P::Disk | P::All);
     let mut mean = |may: bool, low: u64, high: u64| -> Option<Nanos> {
-        let (exists, time) = (prng.chance(OFTEN), prng.between(low, high));
+        let exists = prng.chance(OFTEN);
+        let time = prng.between(low, high);
         (may && exists).then_some(time * MILLISECOND)
     };
     let faults = &mut options.faults;

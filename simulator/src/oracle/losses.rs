@@ -261,7 +261,8 @@ impl Losses {
         self.checked += 1;
         let group = self.groups.entry(key).or_default();
         group.reported_after = Some(group.start.view);
-        (group.unreported, group.is_start_reported) = (None, true);
+        group.unreported = None;
+        group.is_start_reported = true;
         let has_caught_up = |node| group.replicas.get(node).is_some_and(|it| it.has_caught_up);
         if self.crashed.iter().all(has_caught_up) {
             let text = format!("n{node} reports a possible loss, and no replica has forgotten");

@@ -365,7 +365,8 @@ impl Messages {
         if key.group.is_metadata() || key.incarnation == 0 {
             return Ok(false);
         }
-        let (op, partition) = (header.op(), self.partitions.entry(key).or_default());
+        let op = header.op();
+        let partition = self.partitions.entry(key).or_default();
         let generation = header.request().0;
         if is_marker(prepare, RETENTION_MARKER)
             && header.request().0 != ROLL
@@ -555,7 +556,8 @@ impl Messages {
     ) -> Result<(), Violation> {
         let partition = self.partitions.entry(key).or_default();
         let may_lose = std::mem::take(&mut partition.has_lost_power) && !is_synced;
-        let (told, next) = (partition.told, end.1);
+        let told = partition.told;
+        let next = end.1;
         let from = partition
             .reported
             .take()

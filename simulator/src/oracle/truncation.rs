@@ -92,7 +92,8 @@ impl Truncation {
         }
         for named in suffix.iter().filter_map(|entry| entry.header) {
             self.checked += 1;
-            let (op, identity) = (named.op(), named.frame.checksum());
+            let op = named.op();
+            let identity = named.frame.checksum();
             let canonical = canon.identity(op).filter(|known| *known != identity);
             if let Some(canonical) = canonical.filter(|_| is_owed(op)) {
                 let text = format!(

@@ -111,7 +111,8 @@ impl Connections {
                 reader: Reader { client, .. },
                 query,
             } => {
-                let (id, mut code) = (self.of(client, None), ClientCode::PollMessages);
+                let id = self.of(client, None);
+                let mut code = ClientCode::PollMessages;
                 if let Some(&(session, _)) = self.logins.get(&client).filter(|_| query.primary_only)
                 {
                     let attach = AttachConsumerSession {

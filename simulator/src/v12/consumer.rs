@@ -118,7 +118,8 @@ impl Reader {
         mut read: Read,
         partitions: &[PartitionKey],
     ) -> Result<(), u32> {
-        let (sdk, mut primary) = (&self.sdk, None);
+        let sdk = &self.sdk;
+        let mut primary = None;
         for key in partitions
             .iter()
             .take(if read.code == code::FETCH { 4 } else { 1 })
@@ -240,7 +241,8 @@ impl Reader {
                 ack: AckLevel::Quorum,
             };
             let mut write = Write::new(group, Operation::StoreConsumerOffset, store.encode());
-            (write.context, write.abandons) = (Some(context), self.sdk.chance(300_000));
+            write.context = Some(context);
+            write.abandons = self.sdk.chance(300_000);
             self.sdk.write(&write).await;
         }
         Ok(())
@@ -263,7 +265,8 @@ pub(super) async fn read_alone(sdk: Sdk) {
             wait: 0,
             ..reader.draw()
         };
-        (read.query.from, read.query.auto_commit) = (PollFrom::Next, false);
+        read.query.from = PollFrom::Next;
+        read.query.auto_commit = false;
         let Some(session) = sdk.session() else {
             return false;
         };
@@ -305,7 +308,8 @@ async fn read_as_member(
     (stream, topic, id): GroupAddress,
     body: &[u8],
 ) -> Option<()> {
-    let (session, mut reader) = (sdk.session()?, Reader::new(sdk, id, true));
+    let session = sdk.session()?;
+    let mut reader = Reader::new(sdk, id, true);
     while !sdk.chance(200_000) {
         let leader = sdk.leader(session, sdk.deadline()).await?;
         let reply = sdk

@@ -111,7 +111,8 @@ impl PlanesWorkload {
 
     fn request(&mut self, group: GroupId, operation: Operation, body: Vec<u8>) -> Call {
         self.request += 1;
-        let (client, request) = (self.client, self.request);
+        let client = self.client;
+        let request = self.request;
         let session = self.session.unwrap_or(0);
         Call::Request {
             group,
@@ -330,7 +331,8 @@ impl PlanesWorkload {
     }
 
     fn poll_call(&self, group: GroupId, query: PollCall) -> Call {
-        let (client, user_id) = (self.client, self.user_id);
+        let client = self.client;
+        let user_id = self.user_id;
         let reader = Reader { client, user_id };
         Call::Poll {
             group,
@@ -402,7 +404,8 @@ impl Workload for PlanesWorkload {
             return self.administer(prng);
         };
         if let Some((group, mut query)) = self.refused_poll.take() {
-            (query.from, query.auto_commit) = (PollFrom::Next, false);
+            query.from = PollFrom::Next;
+            query.auto_commit = false;
             return self.poll_call(group, query);
         }
         if prng.chance(2_000) {
@@ -512,7 +515,8 @@ impl PlanesWorkload {
         match call {
             // The user is gone.
             Call::Register { .. } => {
-                (self.interrupted, self.next_user) = (None, ROOT_ID);
+                self.interrupted = None;
+                self.next_user = ROOT_ID;
                 self.change_id();
                 return Step::Done;
             }

@@ -57,7 +57,8 @@ impl World {
 
     /// Starts a fault of a single node when one is due, and no other is active.
     pub(super) fn draw_node_fault(&mut self) {
-        let (now, count) = (self.queue.now(), self.options.replicas);
+        let now = self.queue.now();
+        let count = self.options.replicas;
         let is_due = self.variation.has_node_faults && now >= self.agreement.next_fault_at;
         if !is_due || count < 3 || self.has_node_fault() {
             return;

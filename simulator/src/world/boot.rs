@@ -34,11 +34,13 @@ struct PowerCut {
 impl World {
     /// Starts a node that is down: recovery is the shipped code.
     pub(crate) fn start(&mut self, node: u8) {
-        let (now, this) = (self.queue.now(), &mut self.nodes[usize::from(node)]);
+        let now = self.queue.now();
+        let this = &mut self.nodes[usize::from(node)];
         if this.machine.is_some() || self.mixups.is_guest(node) {
             return;
         }
-        (this.starting, this.stopping) = (false, false);
+        this.starting = false;
+        this.stopping = false;
         this.boot += 1;
         this.disk.run_until(now);
         let cut = self.strike_boot(node);
@@ -61,7 +63,8 @@ impl World {
         cut: Option<PowerCut>,
         out: &mut Vec<Effect>,
     ) -> Result<Box<dyn Machine>, Failure> {
-        let (options, this) = (&self.options, &mut self.nodes[usize::from(node)]);
+        let options = &self.options;
+        let this = &mut self.nodes[usize::from(node)];
         let seed = self
             .streams
             .number(&format!("replica/{node}/{}", this.boot));
@@ -115,8 +118,11 @@ impl World {
     }
 
     fn started(&mut self, node: u8, machine: Box<dyn Machine>, effects: Vec<Effect>) {
-        let (now, this) = (self.queue.now(), &mut self.nodes[usize::from(node)]);
-        let (boot, has_forgotten, first_tick) = (this.boot, this.has_forgotten, now + this.phase);
+        let now = self.queue.now();
+        let this = &mut self.nodes[usize::from(node)];
+        let boot = this.boot;
+        let has_forgotten = this.has_forgotten;
+        let first_tick = now + this.phase;
         let hides_loss = std::mem::take(&mut this.must_refill) && !machine.is_refilling();
         this.machine = Some(machine);
         self.counters.add("node starts", 1);
@@ -205,7 +211,8 @@ impl World {
     /// The disk of a node that is down may lack what the node has acknowledged.
     pub(super) fn must_refill(&mut self, node: u8) {
         let this = &mut self.nodes[usize::from(node)];
-        (this.has_forgotten, this.must_refill) = (true, true);
+        this.has_forgotten = true;
+        this.must_refill = true;
         self.release_promises(node);
     }
 

@@ -56,7 +56,8 @@ impl World {
                     let call = Box::new(call);
                     if self.phase == Phase::Safety && self.clients[client].sends_twice() {
                         self.counters.add("sends that came twice", 1);
-                        let (token, call) = (self.note_call(None, &call), call.clone());
+                        let token = self.note_call(None, &call);
+                        let call = call.clone();
                         self.queue.after(late, Event::Call { node, token, call });
                     }
                     self.queue.after(late, Event::Call { node, token, call });
@@ -96,7 +97,9 @@ impl World {
                 self.oracles.fencing.sends(client, number, session);
             }
         }
-        let (token, call, facts) = (self.next_token, call.clone(), None);
+        let token = self.next_token;
+        let call = call.clone();
+        let facts = None;
         self.next_token += 1;
         self.calls.insert(
             token,
@@ -274,7 +277,8 @@ impl World {
                     return;
                 }
                 let key = self.log_key(node, group, &facts);
-                let (oracles, op) = (&mut self.oracles, header.op());
+                let oracles = &mut self.oracles;
+                let op = header.op();
                 (oracles
                     .acknowledged
                     .answer(node, key, op, what, &oracles.committed))

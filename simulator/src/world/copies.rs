@@ -56,7 +56,8 @@ impl World {
         let this = &mut self.nodes[usize::from(node)];
         if let Some(copy) = this.copy.take() {
             this.disk.restore(copy.image, CrashMode::Subset);
-            (this.has_forgotten, this.must_refill) = (copy.has_forgotten, copy.must_refill);
+            this.has_forgotten = copy.has_forgotten;
+            this.must_refill = copy.must_refill;
             this.power_cuts += 1;
             self.log(|| format!("n{node} gets an earlier copy of its disk"));
             self.counters.add("disks restored from copies", 1);

@@ -402,7 +402,8 @@ impl World {
         replica: &Replica,
         applied: &[Message],
     ) -> ((Op, Option<Checksum>), Vec<Message>) {
-        let (mut op, mut above) = (replica.op_head(), Vec::new());
+        let mut op = replica.op_head();
+        let mut above = Vec::new();
         let mut identity = match replica.log().header(op) {
             Some(head) => Some(head.frame.checksum()),
             None => replica
@@ -505,7 +506,8 @@ impl World {
             self.losses.forget(node, key, Forgetting::Everything);
         }
         if is_memory_only(machine, group) {
-            let (kept, head) = (self.losses.kept(node, key), replica.op_head());
+            let kept = self.losses.kept(node, key);
+            let head = replica.op_head();
             if before.is_none() && head < kept {
                 // Damage behind the recorded end of a segment looks like a torn write.
                 let damaged = &self.nodes[usize::from(node)].damaged_partitions;

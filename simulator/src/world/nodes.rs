@@ -406,7 +406,8 @@ impl World {
 
     fn judge_readiness(&mut self, node: u8) {
         let grace = READY_GRACE_TIMEOUTS * u64::from(self.options.timers.heartbeat);
-        let (look, oracles) = (self.nodes[usize::from(node)].look(), &self.oracles);
+        let look = self.nodes[usize::from(node)].look();
+        let oracles = &self.oracles;
         // A lone replica has all there is, and numbers its ops anew at each start.
         if self.nodes.len() > 1 {
             let judged = self.readiness.tick(look, grace, &oracles.committed);

@@ -73,7 +73,8 @@ impl Operator {
 impl World {
     /// Takes the next step if `biplane status` would exit with 0.
     pub(super) fn operate(&mut self) {
-        let (now, operator) = (self.queue.now(), &mut self.operator);
+        let now = self.queue.now();
+        let operator = &mut self.operator;
         let is_ready = |node: &super::Node| {
             !node.paused && !node.stopping && node.machine.as_ref().is_some_and(|it| it.is_ready())
         };

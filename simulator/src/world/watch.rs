@@ -270,7 +270,8 @@ impl World {
             self.judge(judged);
         }
         for mut found in found {
-            let (group, before) = (found.key.group, found.before);
+            let group = found.key.group;
+            let before = found.before;
             let judged = match before {
                 None => self.judge_lone_start(group, &found.messages),
                 Some(_) => Ok(()),

@@ -49,7 +49,8 @@ impl Messages {
         let written = epochs.iter().map(|epoch| epoch.next).chain(lost_end).max();
         // Zero stands for a partition without messages as well.
         if answer.current_offset > written.unwrap_or(0).saturating_sub(1) {
-            let (said, written) = (answer.current_offset, written.unwrap_or(0));
+            let said = answer.current_offset;
+            let written = written.unwrap_or(0);
             return wrong(format!(
                 "offset {said} is said to be there, {written} are committed"
             ));

@@ -105,7 +105,9 @@ impl World {
     }
 
     fn judge_request(&mut self, link: Link, request: Request) -> Option<()> {
-        let (node, number, header) = (link.node, request.number(), *request.header());
+        let node = link.node;
+        let number = request.number();
+        let header = *request.header();
         self.log(|| {
             format!(
                 "n{node} link {:x} < {number} {:?} {} {:x?}",
@@ -122,7 +124,9 @@ impl World {
         }
         let login = judge.sessions.login(header.session());
         let (client, user_id) = login.map_or((ClientId(0), 0), |it| (it.client(), it.user_id()));
-        let (mut tokens, mut waiting, mut may_bind) = (Vec::new(), None, false);
+        let mut tokens = Vec::new();
+        let mut waiting = None;
+        let mut may_bind = false;
         match &request.intent {
             Intent::Cancel => {
                 let open = accepted
@@ -249,7 +253,8 @@ impl World {
         open: &Open,
         reply: &Reply,
     ) -> Option<Result<(), Violation>> {
-        let (node, intent) = (link.node, &open.request.intent);
+        let node = link.node;
+        let intent = &open.request.intent;
         if let Intent::Read(read) = intent {
             for (token, (entry, records)) in open
                 .tokens
@@ -282,7 +287,8 @@ impl World {
         match *intent {
             Intent::Login => {
                 accepted.key = key();
-                let (client, told) = (accepted.key.unwrap_or(ClientId(0)), told()?);
+                let client = accepted.key.unwrap_or(ClientId(0));
+                let told = told()?;
                 let token = self.stand_in(
                     node,
                     &Call::Register {
@@ -300,7 +306,8 @@ impl World {
                 );
             }
             Intent::Bind { epoch, .. } => {
-                (accepted.key, accepted.bind_number) = (key(), open.request.number());
+                accepted.key = key();
+                accepted.bind_number = open.request.number();
                 let metadata = self.nodes[usize::from(node)].planes()?.metadata_plane();
                 return Some(sessions.bind_answered(metadata, epoch, open.may_bind, reply));
             }
