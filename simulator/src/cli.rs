@@ -187,8 +187,8 @@ fn parse_profiles(text: &str) -> Result<Vec<Profile>, String> {
     text.split(',').map(parse).collect()
 }
 
-/// How many runs of each started thousand one excuse may end. A run counts an excuse, in a counter
-/// whose name begins with `excuse`, when a liveness check is waived.
+/// The cap on each excuse, for every started thousand of runs. An excuse is a counter whose name
+/// begins with `excuse`, for a check that a run has waived. No run has one at present.
 const EXCUSED_PER_THOUSAND: u64 = 25;
 
 /// Sums of a sweep.
