@@ -64,7 +64,7 @@ const FIRST_CONNECTION: ConnectionId = 1 << 62;
 pub(crate) use jwt::Tokens;
 pub(crate) use listener::{HEAD_MAX, HttpListener};
 pub(crate) use nodes::{ClientPort, NodeEntry, NodeList};
-pub(crate) use peer::{Handed, Handover, Opening, Peers};
+pub(crate) use peer::{Opening, PeerOutcome, PeerRequest, Peers};
 
 /// What every request of the listener shares.
 pub(crate) struct Web {

@@ -23,7 +23,7 @@ use super::terminal::Format;
 use super::words;
 use crate::config::{Config, Identity, KeyVariables, RosterNode, Variables, link_security};
 use crate::core::boot::formats::CURRENT_CONFIG;
-use crate::driver::http::{Handed, Handover, Peers};
+use crate::driver::http::{PeerOutcome, PeerRequest, Peers};
 use crate::driver::net::hosts::Host;
 use crate::driver::net::tls::{self, Findings, TlsError};
 use crate::driver::node::BootError;
@@ -227,7 +227,7 @@ impl Dialer {
 
     /// A certificate may be renewed during a long wait, so each round reads it.
     fn open(&self) -> Result<(&[RosterNode], Peers), TlsError> {
-        Ok((&self.nodes, Peers::believing(self.trusted.as_deref())?))
+        Ok((&self.nodes, Peers::trusting(self.trusted.as_deref())?))
     }
 }
 
@@ -445,11 +445,11 @@ async fn readiness_at(
     route: &'static str,
     peers: &Peers,
 ) -> Option<Result<(), String>> {
-    let request = Handed::get(route);
+    let request = PeerRequest::get(route);
     for ip in addresses {
-        match peers.hand(SocketAddr::new(ip, port), &request).await {
-            Handover::Answered(answer) if answer.status == 200 => return Some(Ok(())),
-            Handover::Answered(answer) => {
+        match peers.send(SocketAddr::new(ip, port), &request).await {
+            PeerOutcome::Answered(answer) if answer.status == 200 => return Some(Ok(())),
+            PeerOutcome::Answered(answer) => {
                 let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
                 let reasons = body["reasons"].as_array().into_iter().flatten();
                 let messages = reasons.filter_map(|reason| reason["message"].as_str());
@@ -457,7 +457,7 @@ async fn readiness_at(
                 trouble.extend(messages.map(|message| format!("; {message}")));
                 return Some(Err(trouble));
             }
-            Handover::Untrusted(reason) => return Some(Err(format!("not trusted: {reason}"))),
+            PeerOutcome::Untrusted(reason) => return Some(Err(format!("not trusted: {reason}"))),
             _ => {}
         }
     }

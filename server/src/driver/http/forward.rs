@@ -13,7 +13,7 @@ use trillium_http::Method;
 
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
-use super::peer::{Handed, Handover};
+use super::peer::{PeerOutcome, PeerRequest};
 use super::route::{Endpoint, Route, ServedBy};
 use super::{Tokens, Web, audit};
 use crate::config::Member;
@@ -59,9 +59,9 @@ fn is_retryable(answer: &Answer) -> bool {
 /// Gives a forwarded request up when its node has lost the lead and stays silent. The request may
 /// have committed, so it is not repeated. `leads` yields `None` while the primary is not known.
 async fn unless_deposed<F: Future<Output = Option<bool>>>(
-    handover: impl Future<Output = Handover>,
+    outcome: impl Future<Output = PeerOutcome>,
     leads: impl Fn() -> F,
-) -> Handover {
+) -> PeerOutcome {
     let deposed = async {
         let mut deposed_at: Option<Instant> = None;
         while deposed_at.is_none_or(|since| since.elapsed() < DEPOSED_LIMIT) {
@@ -74,8 +74,8 @@ async fn unless_deposed<F: Future<Output = Option<bool>>>(
         }
     };
     futures::select_biased! {
-        handover = handover.fuse() => handover,
-        () = deposed.fuse() => Handover::Late,
+        outcome = outcome.fuse() => outcome,
+        () = deposed.fuse() => PeerOutcome::Late,
     }
 }
 
@@ -180,18 +180,22 @@ impl Web {
     }
 
     /// Forwards a request to another node, at the first address of its host that connects.
-    pub(super) async fn hand(&self, to: ReplicaId, request: &Handed<'_>) -> Handover {
+    pub(super) async fn send_to_peer(
+        &self,
+        to: ReplicaId,
+        request: &PeerRequest<'_>,
+    ) -> PeerOutcome {
         let port = self.member(to.0).map_or(0, |member| member.ports.http);
         let Some(peer) = self.roster.iter().find(|it| it.replica == to && port != 0) else {
-            return Handover::NotConnected;
+            return PeerOutcome::NotConnected;
         };
         for ip in peer.host.resolve_for_request().await.unwrap_or_default() {
-            match self.peers.hand(SocketAddr::new(ip, port), request).await {
-                Handover::NotConnected | Handover::Rejected => {}
-                handover => return handover,
+            match self.peers.send(SocketAddr::new(ip, port), request).await {
+                PeerOutcome::NotConnected | PeerOutcome::Rejected => {}
+                outcome => return outcome,
             }
         }
-        Handover::NotConnected
+        PeerOutcome::NotConnected
     }
 
     /// Forwards a request to the metadata primary, and follows a change of primary.
@@ -205,7 +209,7 @@ impl Web {
             return Answer::transport(503, "forward_busy", reason);
         };
         let target = target_of(&call.head);
-        let request = handed(&self.tokens, call, &target);
+        let request = peer_request(&self.tokens, call, &target);
         let started = Instant::now();
         while started.elapsed() < BUDGET {
             match self.status.primary() {
@@ -216,8 +220,9 @@ impl Web {
                 Some(id) if id == self.identity.replica.0 => {}
                 Some(id) => {
                     let leads = || async move { Some(self.status.primary()? == id) };
-                    let handover = unless_deposed(self.hand(ReplicaId(id), &request), leads).await;
-                    if let Some(answer) = settled(handover) {
+                    let outcome =
+                        unless_deposed(self.send_to_peer(ReplicaId(id), &request), leads).await;
+                    if let Some(answer) = settled(outcome) {
                         return answer;
                     }
                 }
@@ -243,7 +248,7 @@ impl Web {
             return own;
         };
         let target = target_of(&call.head);
-        let request = handed(&self.tokens, call, &target);
+        let request = peer_request(&self.tokens, call, &target);
         let started = Instant::now();
         let primary = self.status.primary();
         let mut members = Vec::from_iter(&self.identity.roster);
@@ -262,9 +267,9 @@ impl Web {
                 continue;
             }
             let leads = || async { Some(self.primaries(call).await?.contains(&member.replica)) };
-            let handover = unless_deposed(self.hand(member.replica, &request), leads).await;
-            let is_untrusted = matches!(handover, Handover::Untrusted(_));
-            match settled(handover) {
+            let outcome = unless_deposed(self.send_to_peer(member.replica, &request), leads).await;
+            let is_untrusted = matches!(outcome, PeerOutcome::Untrusted(_));
+            match settled(outcome) {
                 // The primary may be a later node.
                 Some(answer) if is_untrusted => own = answer,
                 Some(answer) => return answer,
@@ -276,22 +281,22 @@ impl Web {
 }
 
 /// The answer to give, unless another node may be asked.
-fn settled(handover: Handover) -> Option<Answer> {
-    match handover {
-        Handover::Answered(answer) if is_retryable(&answer) => None,
-        Handover::Answered(answer) => Some(answer),
-        Handover::NotConnected | Handover::Rejected => None,
-        Handover::Untrusted(why) => {
+fn settled(outcome: PeerOutcome) -> Option<Answer> {
+    match outcome {
+        PeerOutcome::Answered(answer) if is_retryable(&answer) => None,
+        PeerOutcome::Answered(answer) => Some(answer),
+        PeerOutcome::NotConnected | PeerOutcome::Rejected => None,
+        PeerOutcome::Untrusted(why) => {
             let reason =
                 format!("Another node's certificate is refused ({why}); see http.tls.ca_file");
             Some(Answer::transport(502, "untrusted_node", &reason))
         }
-        Handover::Broken => Some(Answer::transport(
+        PeerOutcome::Broken => Some(Answer::transport(
             502,
             "forward_failed",
             "The connection to the other node broke; the outcome is not known",
         )),
-        Handover::Late => Some(Answer::transport(
+        PeerOutcome::Late => Some(Answer::transport(
             504,
             "forward_timeout",
             "The other node did not answer in time; the outcome is not known",
@@ -307,8 +312,12 @@ fn target_of(head: &Head) -> String {
     }
 }
 
-pub(super) fn handed<'a>(tokens: &Tokens, call: &'a Call, target: &'a str) -> Handed<'a> {
-    Handed {
+pub(super) fn peer_request<'a>(
+    tokens: &Tokens,
+    call: &'a Call,
+    target: &'a str,
+) -> PeerRequest<'a> {
+    PeerRequest {
         method: call.head.method.as_str(),
         target,
         authorization: call.head.authorization.as_deref(),

@@ -15,9 +15,9 @@ use trillium_http::Method;
 use super::Web;
 use super::answer::Answer;
 use super::call::{Call, Caller, Head};
-use super::forward::handed;
+use super::forward::peer_request;
 use super::handlers::Served;
-use super::peer::Handover;
+use super::peer::PeerOutcome;
 use super::places::Taken;
 use super::route::Endpoint;
 use crate::config::{Config, Member};
@@ -209,10 +209,10 @@ impl Web {
         let place = self.forwards_in_flight.take(Endpoint::Relay, caller);
         let _place = place.ok_or_else(busy)?;
         match self
-            .hand(member.replica, &handed(&self.tokens, call, &target))
+            .send_to_peer(member.replica, &peer_request(&self.tokens, call, &target))
             .await
         {
-            Handover::Answered(answer) => Ok(answer),
+            PeerOutcome::Answered(answer) => Ok(answer),
             _ => Err(unreachable_node()),
         }
     }

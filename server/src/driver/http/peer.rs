@@ -38,7 +38,7 @@ const RELAYED: [&str; 3] = ["retry-after", "iggy-view", "iggy-durability"];
 pub(super) const SIGNED_CLIENT: &str = "biplane-client";
 
 /// A request to forward.
-pub(crate) struct Handed<'a> {
+pub(crate) struct PeerRequest<'a> {
     /// Method.
     pub(crate) method: &'static str,
     /// Path with its query.
@@ -59,7 +59,7 @@ pub(crate) struct Handed<'a> {
     pub(crate) signed_client: Option<String>,
 }
 
-impl<'a> Handed<'a> {
+impl<'a> PeerRequest<'a> {
     /// A GET of a tool, without headers.
     pub(crate) fn get(target: &'a str) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl<'a> Handed<'a> {
 
 /// The outcome of a request to another node.
 #[derive(Debug)]
-pub(crate) enum Handover {
+pub(crate) enum PeerOutcome {
     /// The other node's answer, with the headers that are forwarded.
     Answered(Answer),
     /// Nothing was sent.
@@ -123,7 +123,7 @@ impl Peers {
     ///
     /// # Errors
     /// [`TlsError`] when the file cannot be used.
-    pub(crate) fn believing(certificate: Option<&Path>) -> Result<Self, TlsError> {
+    pub(crate) fn trusting(certificate: Option<&Path>) -> Result<Self, TlsError> {
         let tls = certificate.map(tls::pinned_to).transpose()?;
         Ok(Self::over(tls.map(Arc::new)))
     }
@@ -153,33 +153,33 @@ impl Peers {
     }
 
     /// Sends a request to the listener at `address`.
-    pub(crate) async fn hand(&self, address: SocketAddr, request: &Handed<'_>) -> Handover {
-        self.hand_by_name(address, None, Opening::Request, request)
+    pub(crate) async fn send(&self, address: SocketAddr, request: &PeerRequest<'_>) -> PeerOutcome {
+        self.send_by_name(address, None, Opening::Request, request)
             .await
     }
 
     /// The same with the name by which a proxy chooses its certificate and its backend.
-    pub(crate) async fn hand_by_name(
+    pub(crate) async fn send_by_name(
         &self,
         address: SocketAddr,
         name: Option<&str>,
         mut opening: Opening,
-        request: &Handed<'_>,
-    ) -> Handover {
+        request: &PeerRequest<'_>,
+    ) -> PeerOutcome {
         let (host, server_name) = self.names(address, name);
         loop {
             let mut stream = match self.connect(address, server_name.clone()).await {
                 Ok(stream) => stream,
-                Err(ConnectError::Silent) => return Handover::NotConnected,
-                Err(ConnectError::Handshake) => return Handover::Rejected,
-                Err(ConnectError::Untrusted(reason)) => return Handover::Untrusted(reason),
+                Err(ConnectError::Silent) => return PeerOutcome::NotConnected,
+                Err(ConnectError::Handshake) => return PeerOutcome::Rejected,
+                Err(ConnectError::Untrusted(reason)) => return PeerOutcome::Untrusted(reason),
             };
             if let Opening::Ping(limit) = std::mem::replace(&mut opening, Opening::Request) {
                 match runtime::timeout(limit, ping(&mut stream, &host)).await {
                     Some(Some(Pinged::Open)) => {}
                     Some(Some(Pinged::Spent)) => continue,
-                    Some(None) => return Handover::Rejected,
-                    None => return Handover::NotConnected,
+                    Some(None) => return PeerOutcome::Rejected,
+                    None => return PeerOutcome::NotConnected,
                 }
             }
             return exchange(stream, &host, request, self.answer_max).await;
@@ -255,7 +255,12 @@ async fn ping(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), host: &str) ->
     }
 }
 
-async fn exchange<T>(mut stream: T, host: &str, request: &Handed<'_>, max: usize) -> Handover
+async fn exchange<T>(
+    mut stream: T,
+    host: &str,
+    request: &PeerRequest<'_>,
+    max: usize,
+) -> PeerOutcome
 where
     T: AsyncRead + AsyncWrite + Unpin,
 {
@@ -267,13 +272,13 @@ where
         read_answer(&mut stream, max).await
     };
     match runtime::timeout(ATTEMPT_LIMIT, spoken).await {
-        Some(Some(answer)) => Handover::Answered(answer),
-        Some(None) => Handover::Broken,
-        None => Handover::Late,
+        Some(Some(answer)) => PeerOutcome::Answered(answer),
+        Some(None) => PeerOutcome::Broken,
+        None => PeerOutcome::Late,
     }
 }
 
-fn head(host: &str, request: &Handed<'_>) -> String {
+fn head(host: &str, request: &PeerRequest<'_>) -> String {
     let mut head = format!(
         "{} {} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n",
         request.method, request.target
@@ -437,9 +442,9 @@ mod tests {
 
     #[test]
     fn a_value_cannot_begin_another_header() {
-        let request = Handed {
+        let request = PeerRequest {
             authorization: Some("Bearer a\r\nother: b"),
-            ..Handed::get("/")
+            ..PeerRequest::get("/")
         };
         let head = head("node", &request);
         assert!(head.contains("\nauthorization: Bearer a??other: b\r\n"));
@@ -511,7 +516,7 @@ mod tests {
 
     #[test]
     fn a_request_is_written_with_what_it_came_with() {
-        let request = Handed {
+        let request = PeerRequest {
             method: "POST",
             target: "/streams?x=1",
             authorization: Some("Bearer t"),

@@ -16,7 +16,7 @@ use super::address::Given;
 use super::balancers::{Balancers, RetryBudget};
 use super::error::Silence;
 use super::{Credential, Error, Outcome, Settings, frozen, parsed, random};
-use crate::driver::http::{Handed, Handover, Opening, Peers};
+use crate::driver::http::{Opening, PeerOutcome, PeerRequest, Peers};
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime;
 
@@ -161,22 +161,29 @@ impl HttpClient {
         self.peers.names(address, self.name_of(address).as_deref())
     }
 
-    async fn hand(&self, address: SocketAddr, opening: Opening, request: &Handed<'_>) -> Handover {
+    async fn send_to(
+        &self,
+        address: SocketAddr,
+        opening: Opening,
+        request: &PeerRequest<'_>,
+    ) -> PeerOutcome {
         let name = self.name_of(address);
         let by_name = self
             .peers
-            .hand_by_name(address, name.as_deref(), opening, request)
+            .send_by_name(address, name.as_deref(), opening, request)
             .await;
-        if name.is_none() || !matches!(by_name, Handover::Untrusted(_)) {
+        if name.is_none() || !matches!(by_name, PeerOutcome::Untrusted(_)) {
             return by_name;
         }
         // A node's certificate may name only its IP address.
         match self
             .peers
-            .hand_by_name(address, None, opening, request)
+            .send_by_name(address, None, opening, request)
             .await
         {
-            Handover::Untrusted(_) | Handover::NotConnected | Handover::Rejected => by_name,
+            PeerOutcome::Untrusted(_) | PeerOutcome::NotConnected | PeerOutcome::Rejected => {
+                by_name
+            }
             by_address => {
                 self.names.lock().insert(address, None);
                 by_address
@@ -422,7 +429,7 @@ impl HttpClient {
         token: Option<&str>,
     ) -> Outcome<(u16, Vec<u8>)> {
         let authorization = token.map(|token| format!("Bearer {token}"));
-        let handed = Handed {
+        let peer_request = PeerRequest {
             method: request.method,
             authorization: authorization.as_deref(),
             content_type: (!request.body.is_empty()).then_some("application/json"),
@@ -432,20 +439,20 @@ impl HttpClient {
                 .filter(|_| !request.is_probe())
                 .map(String::as_str),
             body: request.body,
-            ..Handed::get(request.target)
+            ..PeerRequest::get(request.target)
         };
         let limit = request.limit.min(self.limit_max);
-        match runtime::timeout(limit, self.hand(address, opening, &handed)).await {
-            Some(Handover::Answered(answer)) => Ok((answer.status, answer.body)),
-            Some(Handover::Untrusted(reason)) => {
+        match runtime::timeout(limit, self.send_to(address, opening, &peer_request)).await {
+            Some(PeerOutcome::Answered(answer)) => Ok((answer.status, answer.body)),
+            Some(PeerOutcome::Untrusted(reason)) => {
                 let key = "--cert-file";
                 let source = reason.into();
                 Err(TlsError::Refused { key, source }.into())
             }
-            Some(Handover::Broken | Handover::Late) | None if !request.is_repeatable => {
+            Some(PeerOutcome::Broken | PeerOutcome::Late) | None if !request.is_repeatable => {
                 Err(Error::Uncertain(address))
             }
-            Some(Handover::Rejected | Handover::Broken) => {
+            Some(PeerOutcome::Rejected | PeerOutcome::Broken) => {
                 Err(Error::NoAnswer(Silence::rejected_at(address)))
             }
             _ => Err(Error::NoAnswer(Silence::at([address]))),
