@@ -27,7 +27,7 @@ use crate::scan::{Finding, Found, ScanError, Scanner};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TailRule {
     /// Some of them were durable, and it is unknown which.
-    CutNothing,
+    KeepAll,
     /// None of them was acknowledged. Sectors reach the disk in any order, so intact records after
     /// the first invalid one are cut too.
     CutFromFirstInvalid,
@@ -44,7 +44,7 @@ pub(super) fn cut_torn_tail(
 ) -> Result<u64, ScanError> {
     let is_intact = |each: &&Found| matches!(each.finding, Finding::Intact(_));
     let kept = match rule {
-        TailRule::CutNothing => found.len(),
+        TailRule::KeepAll => found.len(),
         TailRule::CutFromFirstInvalid => found.iter().take_while(is_intact).count(),
         TailRule::CutWithEvidence => {
             let mut kept = found.len();

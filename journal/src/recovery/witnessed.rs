@@ -227,7 +227,7 @@ impl WitnessedRecords {
         file_len: u64,
     ) -> Result<u64, ScanError> {
         let rule = match (self.rows_lost, is_strict) {
-            (1.., _) => TailRule::CutNothing,
+            (1.., _) => TailRule::KeepAll,
             (0, true) => TailRule::CutFromFirstInvalid,
             (0, false) => TailRule::CutWithEvidence,
         };
