@@ -469,6 +469,8 @@ mod tests {
                     address: "127.0.0.1:3000".to_owned(),
                     report: Some(report),
                     disk: Some(("78794196 KiB".to_owned(), "2 TiB".to_owned())),
+                    disk_free_bytes: Some(78_794_196 << 10),
+                    disk_total_bytes: Some(2 << 40),
                     reasons: vec![serde_json::json!({
                         "scope": "partitions", "code": "quorum_lost", "count": 3,
                         "groups": ["0/0/1", "0/0/2"], "message": "stuck", "advice": "recover",
