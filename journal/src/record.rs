@@ -122,7 +122,7 @@ fn marker(scope: LogScope, op: Op) -> Message {
 }
 
 /// Whether a header with this identity is the damage marker of `op`.
-pub(crate) fn is_marker(scope: LogScope, op: Op, identity: Checksum) -> bool {
+pub(crate) fn is_damage_marker(scope: LogScope, op: Op, identity: Checksum) -> bool {
     marker(scope, op).generic().frame.checksum() == identity
 }
 

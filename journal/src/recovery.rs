@@ -30,10 +30,10 @@ use self::classifier::{classify, highest_possible_op};
 use self::decision::{TailRule, cut_torn_tail};
 use crate::disk::{DiskError, DiskView};
 use crate::path::DiskPath;
-use crate::scan::{Found, ScanError, Scanner};
+use crate::scan::{ScanError, ScannedRange, Scanner};
 use crate::wal_config::WalConfig;
 
-pub(crate) use self::witnessed::Opening;
+pub(crate) use self::witnessed::WitnessUpdate;
 pub use self::witnessed::recover_witnessed;
 
 /// The most bytes that count as a torn tail. One write is never longer, so a longer invalid tail is
@@ -147,7 +147,7 @@ pub(crate) struct Layout {
     /// replaces them with damage markers when it opens.
     pub(crate) garbage: Vec<Garbage>,
     /// Set if the log has a witness.
-    pub(crate) opening: Option<Opening>,
+    pub(crate) witness_update: Option<WitnessUpdate>,
 }
 
 /// A range of bytes in the file.
@@ -281,7 +281,7 @@ fn failure(path: &DiskPath, error: ScanError) -> OpenError {
 /// Builds the result for a file of `length` bytes. `found` covers its first `kept_len` bytes.
 fn conclude(
     path: &DiskPath,
-    found: Vec<Found>,
+    found: Vec<ScannedRange>,
     floor: Op,
     length: Option<u64>,
     kept_len: u64,

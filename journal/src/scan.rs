@@ -53,7 +53,7 @@ pub(crate) enum Finding {
 
 /// A range of the file, with its content.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
+pub(crate) struct ScannedRange {
     pub(crate) offset: u64,
     pub(crate) len: u64,
     pub(crate) finding: Finding,
@@ -62,7 +62,7 @@ pub(crate) struct Found {
     pub(crate) is_found_by_search: bool,
 }
 
-impl Found {
+impl ScannedRange {
     pub(crate) fn end(&self) -> u64 {
         self.offset + self.len
     }
@@ -120,12 +120,12 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Returns the findings of the whole file. Set `is_own` if a witness has shown that the disk
+    /// Returns the findings of the whole file. Set `is_own_file` if a witness has shown that the disk
     /// works, and that the file belongs to this log.
-    pub(crate) fn walk(&mut self, is_own: bool) -> Result<Vec<Found>, ScanError> {
+    pub(crate) fn walk(&mut self, is_own_file: bool) -> Result<Vec<ScannedRange>, ScanError> {
         let mut found = Vec::new();
         let mut is_found_by_search = false;
-        let mut has_own = is_own;
+        let mut has_own = is_own_file;
         let mut offset = 0;
         while offset < self.reader.file_len() {
             let (len, finding) = self.examine(offset, is_found_by_search || has_own)?;
@@ -134,7 +134,7 @@ impl<'a> Scanner<'a> {
                 Finding::Garbage { .. } | Finding::Misdirected { .. }
             );
             has_own |= matches!(finding, Finding::Intact(_) | Finding::BodyDamaged { .. });
-            found.push(Found {
+            found.push(ScannedRange {
                 offset,
                 len,
                 is_found_by_search,
@@ -148,7 +148,7 @@ impl<'a> Scanner<'a> {
             .iter()
             .any(|each| matches!(each.finding, Finding::Intact(_)));
         match self.reader.medium_error() {
-            Some(error) if !any_intact && !is_own => Err(error.into()),
+            Some(error) if !any_intact && !is_own_file => Err(error.into()),
             _ => Ok(found),
         }
     }
@@ -313,7 +313,7 @@ impl<'a> Scanner<'a> {
     /// an interrupted write left.
     pub(crate) fn was_interrupted(
         &mut self,
-        found: &[Found],
+        found: &[ScannedRange],
         index: usize,
     ) -> Result<bool, ScanError> {
         let Some(last) = found.get(index) else {

@@ -133,9 +133,9 @@ impl Wal {
     /// brings the witness up to date.
     #[must_use]
     pub fn open(config: WalConfig, recovered: &Recovered, out: &mut Vec<WalOutput>) -> Self {
-        let opening = recovered.layout.opening.as_ref();
+        let update = recovered.layout.witness_update.as_ref();
         let mut wal = Self {
-            witness: opening.map(|opening| Witness::open(&config, opening)),
+            witness: update.map(|update| Witness::open(&config, update)),
             step: Step::Main,
             pair_error: None,
             is_open: false,

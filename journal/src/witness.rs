@@ -27,7 +27,7 @@ const FIELD_BYTES: usize = 40;
 
 /// The `end` of every row while the log file is being replaced, so that the rows are valid for both
 /// the old and the new file.
-pub(crate) const ANYWHERE: u64 = u64::MAX;
+pub(crate) const OFFSET_UNKNOWN: u64 = u64::MAX;
 
 /// The view in the row of a damaged record. If the record later reads as intact, no checksum covers
 /// its view, so it gets this one. A replica neither offers nor nacks such a prepare.
@@ -88,11 +88,11 @@ impl Row {
     pub(crate) fn of_either(op: u64) -> Self {
         Self {
             view: View(0),
-            ..Self::new(op, None, ANYWHERE)
+            ..Self::new(op, None, OFFSET_UNKNOWN)
         }
     }
 
-    pub(crate) fn is_of_damage(&self) -> bool {
+    pub(crate) fn marks_damage(&self) -> bool {
         self.identity.is_zero() && self.view == VIEW_UNKNOWN
     }
 }

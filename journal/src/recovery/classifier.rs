@@ -9,7 +9,7 @@ use biplane_wire::{Checksum, Message, Op, PrepareHeader};
 
 use super::decision::hidden_records;
 use super::{Damage, Dead, Entry, FileRange, Garbage, Layout, Recovered};
-use crate::scan::{Finding, Found};
+use crate::scan::{Finding, ScannedRange};
 
 /// The largest distance between two ops of one log. More records would not fit in a file.
 const OP_SPAN_MAX: u64 = 1 << 21;
@@ -41,7 +41,7 @@ struct Classifier {
 }
 
 /// Fails with the highest op if the ops are too far apart to belong to one log.
-pub(super) fn classify(found: Vec<Found>, floor: Op) -> Result<Recovered, Op> {
+pub(super) fn classify(found: Vec<ScannedRange>, floor: Op) -> Result<Recovered, Op> {
     let mut classifier = Classifier::default();
     for each in found {
         classifier.take(each);
@@ -58,7 +58,7 @@ pub(super) fn classify(found: Vec<Found>, floor: Op) -> Result<Recovered, Op> {
 }
 
 impl Classifier {
-    fn take(&mut self, found: Found) {
+    fn take(&mut self, found: ScannedRange) {
         let place = FileRange {
             offset: found.offset,
             len: found.len,

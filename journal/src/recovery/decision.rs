@@ -21,7 +21,7 @@
 use biplane_wire::HEADER_SIZE;
 
 use super::TORN_TAIL_BYTES_MAX;
-use crate::scan::{Finding, Found, ScanError, Scanner};
+use crate::scan::{Finding, ScanError, ScannedRange, Scanner};
 
 /// How to treat the findings that are not known to have been durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +39,10 @@ pub(super) enum TailRule {
 pub(super) fn cut_torn_tail(
     rule: TailRule,
     scanner: &mut Scanner<'_>,
-    found: &mut Vec<Found>,
+    found: &mut Vec<ScannedRange>,
     file_len: u64,
 ) -> Result<u64, ScanError> {
-    let is_intact = |each: &&Found| matches!(each.finding, Finding::Intact(_));
+    let is_intact = |each: &&ScannedRange| matches!(each.finding, Finding::Intact(_));
     let kept = match rule {
         TailRule::KeepAll => found.len(),
         TailRule::CutFromFirstInvalid => found.iter().take_while(is_intact).count(),
@@ -62,7 +62,7 @@ pub(super) fn cut_torn_tail(
 /// The first four rows of the table, for a finding after which only torn ones follow.
 fn is_torn(
     scanner: &mut Scanner<'_>,
-    found: &[Found],
+    found: &[ScannedRange],
     index: usize,
     file_len: u64,
 ) -> Result<bool, ScanError> {
@@ -78,7 +78,7 @@ fn is_torn(
 
 /// The other rows, for a finding that is kept. Returns `None` unless it damages unknown ops, and
 /// otherwise how many of those may lie above the highest readable op.
-pub(super) fn hidden_records(found: &Found) -> Option<u64> {
+pub(super) fn hidden_records(found: &ScannedRange) -> Option<u64> {
     match found.finding {
         Finding::Intact(_) => None,
         Finding::BodyDamaged { covers, .. } => covers.map(|_| 0),

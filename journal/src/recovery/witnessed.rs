@@ -22,14 +22,14 @@ use super::decision::{TailRule, cut_torn_tail};
 use super::{OpenError, Recovered, conclude, failure};
 use crate::disk::{Chunk, DiskError, DiskView};
 use crate::path::DiskPath;
-use crate::record::{RecordForm, is_marker};
-use crate::scan::{Finding, Found, ScanError, Scanner, read_around_damage};
+use crate::record::{RecordForm, is_damage_marker};
+use crate::scan::{Finding, ScanError, ScannedRange, Scanner, read_around_damage};
 use crate::wal_config::WalConfig;
-use crate::witness::{self, ANYWHERE, Row, Witnessing};
+use crate::witness::{self, OFFSET_UNKNOWN, Row, Witnessing};
 
 /// What [`Wal::open`](crate::Wal::open) needs to bring the witness up to date.
 #[derive(Clone, Debug)]
-pub(crate) struct Opening {
+pub(crate) struct WitnessUpdate {
     pub(crate) witnessing: Witnessing,
     /// The intact records of the file.
     pub(crate) rows: Vec<Row>,
@@ -40,20 +40,27 @@ pub(crate) struct Opening {
     /// Whether the log file has damage in front of its torn tail.
     pub(crate) is_damaged: bool,
     /// The bytes that the opening removes from the log, each with the path of its quarantine file.
-    pub(crate) fenced: Vec<(DiskPath, Chunk)>,
+    pub(crate) quarantined: Vec<(DiskPath, Chunk)>,
 }
 
 impl Recovered {
     /// Whether the log has a witness file. Only [`recover_witnessed`] looks for one.
     #[must_use]
     pub fn has_witness(&self) -> bool {
-        self.layout.opening.as_ref().is_some_and(|it| it.exists)
+        self.layout
+            .witness_update
+            .as_ref()
+            .is_some_and(|it| it.exists)
     }
 
     /// The files in which [`crate::Wal::open`] keeps the bytes that it takes out of the log.
     pub fn fenced(&self) -> impl Iterator<Item = &DiskPath> {
-        let fenced = self.layout.opening.iter().flat_map(|it| &it.fenced);
-        fenced.map(|(path, _)| path)
+        let quarantined = self
+            .layout
+            .witness_update
+            .iter()
+            .flat_map(|it| &it.quarantined);
+        quarantined.map(|(path, _)| path)
     }
 }
 
@@ -75,10 +82,10 @@ pub fn recover_witnessed(
     let stored = read_around_damage(view, &witness::path_of(path))?;
     let stored = stored.map(|bytes| witness::decode(config.scope, &bytes));
     let rows = stored.as_deref().unwrap_or_default();
-    let is_own = stored.is_some() && (rows.is_empty() || rows.iter().any(Option::is_some));
+    let is_own_file = stored.is_some() && (rows.is_empty() || rows.iter().any(Option::is_some));
     let failed = |error| failure(path, error);
     let mut scanner = Scanner::new(view, path, config.scope, config.form, file_len);
-    let found = scanner.walk(is_own).map_err(failed)?;
+    let found = scanner.walk(is_own_file).map_err(failed)?;
 
     let witnessed = stored
         .as_deref()
@@ -90,7 +97,7 @@ pub fn recover_witnessed(
     witnessed.reject_misdirected(&mut found);
     let kept_len = witnessed.cut_tail(is_strict, &mut scanner, &mut found, file_len);
     let kept_len = kept_len.map_err(failed)?;
-    let fenced = quarantine_copies(config, &mut scanner, &found, kept_len..file_len)?;
+    let quarantined = quarantine_copies(config, &mut scanner, &found, kept_len..file_len)?;
     let mut is_damaged = found.iter().any(|each| intact(each).is_none());
     found.retain(|each| intact(each).is_some() || !witnessed.covers(each.offset..each.end()));
     is_damaged |= witnessed.restamp(&mut found, config.form);
@@ -98,19 +105,20 @@ pub fn recover_witnessed(
     let missing = missing.map_err(failed)?;
     is_damaged |= !missing.is_empty();
 
-    let row = |each: &Found| intact(each).map(|it| Row::new(op_of(it), Some(it), each.end()));
+    let row =
+        |each: &ScannedRange| intact(each).map(|it| Row::new(op_of(it), Some(it), each.end()));
     let scanned: Vec<Row> = found.iter().filter_map(row).collect();
-    let opening = Opening {
+    let witness_update = WitnessUpdate {
         witnessing,
         exists: stored.is_some(),
         is_current: rows.iter().copied().eq(scanned.iter().copied().map(Some)),
         rows: scanned,
         is_damaged,
-        fenced,
+        quarantined,
     };
     found.extend(missing);
     let mut recovered = conclude(path, found, floor, length, kept_len)?;
-    recovered.layout.opening = Some(opening);
+    recovered.layout.witness_update = Some(witness_update);
     Ok(recovered)
 }
 
@@ -118,7 +126,7 @@ pub fn recover_witnessed(
 #[derive(Default)]
 struct WitnessedRecords {
     /// Each op's last row, and the start of that record if the previous row is readable.
-    named: BTreeMap<u64, (Row, Option<u64>)>,
+    rows_by_op: BTreeMap<u64, (Row, Option<u64>)>,
     /// The ranges of the log in which the witness names every record, ascending and disjoint.
     covered: Vec<Range<u64>>,
     /// The log was durable up to here.
@@ -128,7 +136,7 @@ struct WitnessedRecords {
 }
 
 impl WitnessedRecords {
-    fn of(rows: &[Option<Row>], found: &[Found]) -> Self {
+    fn of(rows: &[Option<Row>], found: &[ScannedRange]) -> Self {
         let mut this = Self::default();
         let mut start = Some(0);
         for row in rows {
@@ -137,7 +145,7 @@ impl WitnessedRecords {
                 start = None;
                 continue;
             };
-            this.named.insert(row.op, (row, start));
+            this.rows_by_op.insert(row.op, (row, start));
             match (start, this.covered.last_mut()) {
                 (Some(start), Some(last)) if last.end == start => last.end = row.end,
                 (Some(start), _) => this.covered.push(start..row.end),
@@ -147,7 +155,7 @@ impl WitnessedRecords {
             this.rows_lost = 0;
             start = Some(row.end);
         }
-        if this.durable_len == ANYWHERE && rows.contains(&None) {
+        if this.durable_len == OFFSET_UNKNOWN && rows.contains(&None) {
             this.covered.clear();
         }
         for each in found {
@@ -169,19 +177,19 @@ impl WitnessedRecords {
     /// The row that names this very prepare.
     fn row_of(&self, prepare: &Message) -> Option<&Row> {
         let identity = prepare.header::<PrepareHeader>().frame.checksum();
-        let (row, _) = self.named.get(&op_of(prepare))?;
+        let (row, _) = self.rows_by_op.get(&op_of(prepare))?;
         (row.identity == identity).then_some(row)
     }
 
     /// Whether this is an intact record at a position for which the witness names another.
-    fn contradicts(&self, found: &Found) -> bool {
-        self.durable_len != ANYWHERE
+    fn contradicts(&self, found: &ScannedRange) -> bool {
+        self.durable_len != OFFSET_UNKNOWN
             && self.covers(found.offset..found.offset + 1)
             && intact(found).is_some_and(|prepare| self.row_of(prepare).is_none())
     }
 
-    fn is_outdated(&self, found: &[Found]) -> bool {
-        let is_last_named = |each: &Found| {
+    fn is_outdated(&self, found: &[ScannedRange]) -> bool {
+        let is_last_named = |each: &ScannedRange| {
             let row = intact(each).and_then(|prepare| self.row_of(prepare));
             row.is_some_and(|row| row.end == each.end() && row.end == self.durable_len)
         };
@@ -190,7 +198,7 @@ impl WitnessedRecords {
 
     /// Turns the records that contradict the witness into damage. Such a record is a misdirected
     /// copy of one that was later truncated.
-    fn reject_misdirected(&self, found: &mut [Found]) {
+    fn reject_misdirected(&self, found: &mut [ScannedRange]) {
         for record in found.iter_mut().filter(|each| self.contradicts(each)) {
             record.finding = Finding::Garbage { records: 1 };
             record.is_found_by_search = false;
@@ -199,14 +207,15 @@ impl WitnessedRecords {
 
     /// Splits an invalid range that crosses the durable length: the first part is damage, and the
     /// second may be a torn write.
-    fn split(&self, mut found: Vec<Found>, form: RecordForm) -> Vec<Found> {
+    fn split(&self, mut found: Vec<ScannedRange>, form: RecordForm) -> Vec<ScannedRange> {
         let border = self.durable_len;
-        let crosses = |it: &Found| it.offset < border && border < it.end() && intact(it).is_none();
+        let crosses =
+            |it: &ScannedRange| it.offset < border && border < it.end() && intact(it).is_none();
         if let Some(at) = found.iter().position(crosses) {
             let parts = [found[at].offset..border, border..found[at].end()].map(|bytes| {
                 let len = bytes.end - bytes.start;
                 let records = (len / form.record_len(HEADER_SIZE)).max(1);
-                Found {
+                ScannedRange {
                     offset: bytes.start,
                     len,
                     finding: Finding::Garbage { records },
@@ -223,7 +232,7 @@ impl WitnessedRecords {
         &self,
         is_strict: bool,
         scanner: &mut Scanner<'_>,
-        found: &mut Vec<Found>,
+        found: &mut Vec<ScannedRange>,
         file_len: u64,
     ) -> Result<u64, ScanError> {
         let rule = match (self.rows_lost, is_strict) {
@@ -239,19 +248,19 @@ impl WitnessedRecords {
 
     /// Gives each record the view that the witness has for it, since no checksum of a bare record
     /// covers its view. Returns whether any view differed.
-    fn restamp(&self, found: &mut [Found], form: RecordForm) -> bool {
+    fn restamp(&self, found: &mut [ScannedRange], form: RecordForm) -> bool {
         let mut differed = false;
         for each in found {
             let Finding::Intact(prepare) = &mut each.finding else {
                 continue;
             };
-            let Some((row, _)) = self.named.get(&op_of(prepare)) else {
+            let Some((row, _)) = self.rows_by_op.get(&op_of(prepare)) else {
                 continue;
             };
             let is_named = self.row_of(prepare).is_some();
             each.is_found_by_search &= !is_named;
             // The sector was damaged at an earlier start, and may now be wrong only in the view.
-            let is_unproven = row.is_of_damage() && form == RecordForm::Bare;
+            let is_unproven = row.marks_damage() && form == RecordForm::Bare;
             if (is_named || is_unproven) && prepare.generic().frame.view() != row.view {
                 *prepare = prepare.prepare_in_view(row.view);
                 differed = true;
@@ -266,13 +275,13 @@ impl WitnessedRecords {
     fn missing(
         &self,
         scanner: &mut Scanner<'_>,
-        found: &[Found],
+        found: &[ScannedRange],
         file_len: u64,
-    ) -> Result<Vec<Found>, ScanError> {
+    ) -> Result<Vec<ScannedRange>, ScanError> {
         let intact_ops: BTreeSet<u64> = found.iter().filter_map(intact).map(op_of).collect();
         let mut missing = Vec::new();
         for (row, start) in self
-            .named
+            .rows_by_op
             .values()
             .filter(|it| !intact_ops.contains(&it.0.op))
         {
@@ -289,7 +298,7 @@ impl WitnessedRecords {
                     covers: None,
                 },
             };
-            missing.push(Found {
+            missing.push(ScannedRange {
                 offset,
                 len: end - offset,
                 finding,
@@ -304,28 +313,28 @@ impl WitnessedRecords {
 fn quarantine_copies(
     config: &WalConfig,
     scanner: &mut Scanner<'_>,
-    found: &[Found],
+    found: &[ScannedRange],
     torn: Range<u64>,
 ) -> Result<Vec<(DiskPath, Chunk)>, DiskError> {
     let bad = found.iter().filter(|each| match each.finding {
         Finding::Intact(_) => false,
-        Finding::BodyDamaged { op, checksum, .. } => !is_marker(config.scope, op, checksum),
+        Finding::BodyDamaged { op, checksum, .. } => !is_damage_marker(config.scope, op, checksum),
         _ => true,
     });
-    let mut fenced = Vec::new();
+    let mut quarantined = Vec::new();
     for range in bad.map(|each| each.offset..each.end()).chain([torn]) {
         let bytes = scanner.bytes(range.clone())?;
         let suffix = format!(".{}-{:016x}.fenced", range.start, xxh3(&bytes));
         if bytes.iter().any(|byte| *byte != 0)
             && let Ok(path) = config.path.with_suffix(&suffix)
         {
-            fenced.push((path, Chunk::from(bytes)));
+            quarantined.push((path, Chunk::from(bytes)));
         }
     }
-    Ok(fenced)
+    Ok(quarantined)
 }
 
-fn intact(found: &Found) -> Option<&Message> {
+fn intact(found: &ScannedRange) -> Option<&Message> {
     match &found.finding {
         Finding::Intact(prepare) => Some(prepare),
         _ => None,

@@ -9,9 +9,9 @@ use super::in_flight::{AfterRewrite, InFlight};
 use crate::disk::DiskOp;
 use crate::path::DiskPath;
 use crate::record::LogScope;
-use crate::recovery::Opening;
+use crate::recovery::WitnessUpdate;
 use crate::wal_config::WalConfig;
-use crate::witness::{ANYWHERE, ROW_BYTES, Row, Witnessing, encode, path_of};
+use crate::witness::{OFFSET_UNKNOWN, ROW_BYTES, Row, Witnessing, encode, path_of};
 
 /// Ticks for which a trailing witness collects rows before it writes them.
 const TRAIL_TICKS: u32 = 10;
@@ -34,24 +34,24 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    pub(super) fn open(config: &WalConfig, opening: &Opening) -> Self {
-        let is_kept = match opening.witnessing {
+    pub(super) fn open(config: &WalConfig, update: &WitnessUpdate) -> Self {
+        let is_kept = match update.witnessing {
             // The last process may have ended at a failed sync, which a second one does not undo.
             Witnessing::Strict => false,
             #[allow(deprecated, reason = "released programs may still use it")]
             Witnessing::Trailing => true,
             // Its rows are in the redo files too, and a node starts thousands of such logs.
-            Witnessing::Paired => opening.exists,
+            Witnessing::Paired => update.exists,
         };
         Self {
-            is_strict: opening.witnessing.is_strict(),
-            is_paired: opening.witnessing == Witnessing::Paired,
+            is_strict: update.witnessing.is_strict(),
+            is_paired: update.witnessing == Witnessing::Paired,
             path: path_of(&config.path),
             scope: config.scope,
-            rows: opening.rows.clone(),
-            written: (opening.is_current && is_kept).then_some(opening.rows.len()),
-            exists: opening.exists,
-            is_unsynced: opening.witnessing.is_strict(),
+            rows: update.rows.clone(),
+            written: (update.is_current && is_kept).then_some(update.rows.len()),
+            exists: update.exists,
+            is_unsynced: update.witnessing.is_strict(),
             waited: 0,
         }
     }
@@ -86,7 +86,7 @@ impl Witness {
                     if is_replaced {
                         Row::of_either(*op)
                     } else {
-                        Row::new(*op, stored.content.message(), ANYWHERE)
+                        Row::new(*op, stored.content.message(), OFFSET_UNKNOWN)
                     }
                 });
                 Some(self.replace(rows))

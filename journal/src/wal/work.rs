@@ -57,14 +57,14 @@ impl Job {
         let layout = &recovered.layout;
         let mut jobs = VecDeque::new();
         let mut is_rewritten = !layout.garbage.is_empty();
-        if let Some(opening) = &layout.opening {
-            let fenced = opening.fenced.iter().cloned();
-            jobs.extend(fenced.map(|(path, bytes)| Self::Quarantine { path, bytes }));
-            let is_unwitnessed = recovered.existed && !opening.is_current;
+        if let Some(witness_update) = &layout.witness_update {
+            let quarantined = witness_update.quarantined.iter().cloned();
+            jobs.extend(quarantined.map(|(path, bytes)| Self::Quarantine { path, bytes }));
+            let is_unwitnessed = recovered.existed && !witness_update.is_current;
             jobs.extend(is_unwitnessed.then_some(Self::Sync));
             // The last process may have ended at a failed sync, which a second one does not undo.
-            let is_unproven = is_unwitnessed && opening.witnessing == Witnessing::Strict;
-            is_rewritten |= opening.is_damaged || is_unproven || !recovered.existed;
+            let is_unproven = is_unwitnessed && witness_update.witnessing == Witnessing::Strict;
+            is_rewritten |= witness_update.is_damaged || is_unproven || !recovered.existed;
         }
         jobs.extend((!recovered.existed).then_some(Self::CreateDirs));
         jobs.push_back(match (is_rewritten, recovered.torn) {
@@ -74,7 +74,7 @@ impl Job {
             (_, None) => Self::Witness,
         });
         let is_strict = layout
-            .opening
+            .witness_update
             .as_ref()
             .is_some_and(|it| it.witnessing.is_strict());
         jobs.extend(is_strict.then_some(Self::Witness));

@@ -51,7 +51,7 @@ pub fn example() -> String {
 fn comment(text: &mut String, key: &Key) {
     let suffix = match key.effect {
         Effect::Honoured => "",
-        Effect::Internal => " (without effect here)",
+        Effect::Ignored => " (without effect here)",
     };
     let words = format!("{}{suffix}", key.about);
     let mut line = String::from("#");

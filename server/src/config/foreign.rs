@@ -135,7 +135,7 @@ impl SettingClassifier {
         let refuse = |more: &str| {
             SettingEffect::Demand(format!("no key of the configuration has this name{more}"))
         };
-        let is_named = |key: &str| letters(key) == letters(name);
+        let is_named = |key: &str| letters_only(key) == letters_only(name);
         if let Some((_, harmless, reason)) = KEYS.iter().find(|(key, ..)| is_named(key)) {
             return self.value(*harmless, reason, &value);
         }
@@ -198,7 +198,7 @@ pub(super) fn is_below(name: &str, path: &str) -> bool {
 }
 
 /// Reduces a name to its letters, so that a key and its variable compare equal.
-pub(super) fn letters(name: &str) -> String {
+pub(super) fn letters_only(name: &str) -> String {
     let letters = name.chars().filter(|letter| letter.is_alphabetic());
     letters.flat_map(char::to_uppercase).collect()
 }
@@ -209,9 +209,9 @@ fn near_miss(name: &str) -> Option<&'static str> {
         let own = schema::keys().map(|key| key.path).chain(OWN_VARIABLES);
         own.chain(KEYS.map(|(key, ..)| key))
     };
-    let written = letters(name);
+    let written = letters_only(name);
     let slips_max = if written.len() < LONG_NAME { 1 } else { 2 };
-    let slips = keys().map(|key| (strsim::osa_distance(&written, &letters(key)), key));
+    let slips = keys().map(|key| (strsim::osa_distance(&written, &letters_only(key)), key));
     let nearest = slips.min().filter(|(slips, _)| *slips <= slips_max);
     nearest.map(|(_, key)| key).or_else(|| {
         // A single word such as ADDRESS could belong to any program, and so could the field of an

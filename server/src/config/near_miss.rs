@@ -12,7 +12,7 @@
 use strsim::osa_distance;
 use toml::Value;
 
-use super::foreign::letters;
+use super::foreign::letters_only;
 use super::schema;
 
 /// Most edits between a whole name and the key that it misspells.
@@ -71,10 +71,10 @@ pub(super) fn intended_key(name: &str, value: &Value) -> Option<&'static str> {
 
 /// Returns the security key that `name` misspells, unless another key is nearer.
 pub(super) fn misspelled(name: &str) -> Option<&'static str> {
-    let written = letters(name);
+    let written = letters_only(name);
     let (typos, is_other, path) = schema::keys()
         .map(|key| {
-            let typos = osa_distance(&written, &letters(key.path));
+            let typos = osa_distance(&written, &letters_only(key.path));
             (typos, !is_security_key(key), key.path)
         })
         .min()?;
@@ -108,10 +108,10 @@ fn reworded(words: &[&str], value: &Value) -> Option<&'static str> {
 /// Matches a name that ends like a security key, whatever stands in front.
 fn misplaced(words: &[&str]) -> Option<&'static str> {
     let endings: Vec<String> = (0..words.len())
-        .map(|from| letters(&words[from..].concat()))
+        .map(|from| letters_only(&words[from..].concat()))
         .collect();
     let is_ending = |key: &&str| {
-        let tail = letters(&distinctive_tail(key));
+        let tail = letters_only(&distinctive_tail(key));
         endings.iter().any(|it| osa_distance(it, &tail) <= 1)
     };
     nearest(words, security_keys().filter(is_ending))
@@ -131,10 +131,10 @@ fn distinctive_tail(key: &str) -> String {
 
 /// Prefers the keys of the section in which the setting stands.
 fn nearest(words: &[&str], keys: impl Iterator<Item = &'static str>) -> Option<&'static str> {
-    let written = letters(&words.concat());
+    let written = letters_only(&words.concat());
     keys.min_by_key(|key| {
         let is_elsewhere = key.split('.').next() != words.first().copied();
-        (is_elsewhere, osa_distance(&written, &letters(key)))
+        (is_elsewhere, osa_distance(&written, &letters_only(key)))
     })
 }
 

@@ -46,7 +46,7 @@ pub(super) enum Effect {
     /// The key has the effect that its description gives.
     Honoured,
     /// The key is validated and has no effect: it tunes a part that only the original server has.
-    Internal,
+    Ignored,
 }
 
 /// One key.
@@ -78,8 +78,8 @@ const fn key(path: &'static str, kind: Kind, default: &'static str, about: &'sta
 }
 
 impl Key {
-    const fn internal(mut self) -> Self {
-        self.effect = Effect::Internal;
+    const fn ignored(mut self) -> Self {
+        self.effect = Effect::Ignored;
         self
     }
 
@@ -258,14 +258,14 @@ const CORE: &[Key] = &[
         "true",
         "thread placement",
     )
-    .internal(),
+    .ignored(),
     key(
         "cluster.coordinator.skip_shard_zero_for_clients",
         Flag,
         "false",
         "thread placement",
     )
-    .internal(),
+    .ignored(),
     key(
         "cluster.nodes[].name",
         Text,

@@ -50,7 +50,7 @@ pub(super) fn validate(config: &Config, problems: &mut Problems) {
 pub(super) fn without_effect(effective: &Table) -> Vec<String> {
     let defaults = layers::defaults();
     let mut warnings = Vec::new();
-    for key in schema::keys().filter(|key| key.effect == Effect::Internal) {
+    for key in schema::keys().filter(|key| key.effect == Effect::Ignored) {
         if layers::get(effective, key.path) != layers::get(&defaults, key.path) {
             warnings.push(format!(
                 "{} has no effect: it tunes a part that this server does not have",

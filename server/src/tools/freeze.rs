@@ -54,10 +54,10 @@ pub fn command() -> clap::Command {
 /// Runs the command to its end.
 pub fn run(matches: &ArgMatches) -> ExitCode {
     let args = FreezeArgs::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    words::exit_code(order(&args))
+    words::exit_code(freeze_or_unfreeze(&args))
 }
 
-fn order(args: &FreezeArgs) -> Outcome<()> {
+fn freeze_or_unfreeze(args: &FreezeArgs) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     if args.undo {
         // Only an order that is refused for good needs no warning.

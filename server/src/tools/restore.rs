@@ -238,7 +238,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         _ => target::read_record(&node.data)?,
     };
     match record.whole.filter(|_| record.is_followed) {
-        Some(whole) => local_finish::finish(&node, &location, whole, args),
+        Some(complete) => local_finish::finish(&node, &location, complete, args),
         None => from_source(&node, &location, args),
     }
 }
@@ -294,7 +294,7 @@ fn attempt(
     let work = |source: Source<'_>| {
         check_order(node, record, &source, args)?;
         let target = Target::lock(node, location.folder(), Some(args.choice.timeout))?;
-        complete(
+        copy_and_finish(
             Standby::open(target, budget(node))?,
             node,
             &source,
@@ -326,7 +326,7 @@ fn check_order(
     }
     check_generation(node, State::of(node)?, &record, source, args)?;
     if record.is_followed {
-        record.return_to_whole_if_wanted(source.manifest());
+        record.roll_back_to_complete_if_wanted(source.manifest());
         history::check_metadata(&record, source, Direction::Either)?;
     }
     Ok(())
@@ -355,7 +355,7 @@ fn check_generation(
 }
 
 /// Runs the last round and the finish.
-fn complete(
+fn copy_and_finish(
     mut standby: Standby,
     node: &Node,
     source: &Source<'_>,
@@ -367,7 +367,9 @@ fn complete(
     // An interrupted plain restore leaves no generation that has to be preserved.
     let is_kept = standby.record.is_followed;
     if is_kept {
-        standby.record.return_to_whole_if_wanted(source.manifest())
+        standby
+            .record
+            .roll_back_to_complete_if_wanted(source.manifest())
     } else {
         standby.record.whole = None
     }
@@ -396,7 +398,11 @@ fn complete(
             Ok((outcome.copied_bytes, forecast))
         });
     if let (Err(RestoreError::Removed(_)), None) = (&finished, &args.choice.generation) {
-        let held = standby.record.all_pieces().map(|piece| piece.size).sum();
+        let held = standby
+            .record
+            .all_segments()
+            .map(|segment| segment.size)
+            .sum();
         let wanted = source.manifest().map_or(0, Manifest::bytes);
         if retry_limit.allows_retry(wanted.saturating_sub(held)) {
             return Ok(Attempt::GenerationRemoved);

@@ -133,8 +133,8 @@ impl NodeStatus {
     }
 
     fn is_well(&self) -> bool {
-        let differs = self.warnings().any(|it| it["is_serious"] == true);
-        self.is_ready() && self.has_all_links() && !differs
+        let has_serious_warning = self.warnings().any(|it| it["is_serious"] == true);
+        self.is_ready() && self.has_all_links() && !has_serious_warning
     }
 
     fn is_unasked(&self) -> bool {

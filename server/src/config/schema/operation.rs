@@ -72,14 +72,14 @@ pub(super) const KEYS: &[Key] = &[
         "1024",
         "queue between shards, 1..=1048576",
     )
-    .internal(),
+    .ignored(),
     key(
         "sharding.reply_inbox_capacity",
         U64,
         "1024",
         "queue between shards, 1..=1048576",
     )
-    .internal(),
+    .ignored(),
     key(
         "sharding.shutdown_drain_timeout",
         Duration,
@@ -93,7 +93,7 @@ pub(super) const KEYS: &[Key] = &[
         "\"50 ms\"",
         "step of that wait, at most 5 s and shutdown_drain_timeout",
     )
-    .internal(),
+    .ignored(),
     key(
         "sharding.shutdown_join_timeout",
         Duration,
@@ -206,19 +206,19 @@ pub(super) const KEYS: &[Key] = &[
         "",
         "fingerprints of keys that were used, and that the node may start without",
     ),
-    key("memory_pool.enabled", Flag, "true", "buffer pool").internal(),
+    key("memory_pool.enabled", Flag, "true", "buffer pool").ignored(),
     key(
         "memory_pool.size",
         Size,
         "\"4 GiB\"",
         "at least 512 MiB, a multiple of 4096",
     )
-    .internal(),
+    .ignored(),
     key(
         "memory_pool.bucket_capacity",
         U64,
         "8192",
         "a power of two, at least 128",
     )
-    .internal(),
+    .ignored(),
 ];

@@ -185,7 +185,7 @@ pub(super) fn send(
     batch: &[u8],
 ) -> Result<(), BenchError> {
     let asked = post(connection, destination, batch)?;
-    connection.reply_to(asked).map(drop)
+    connection.wait_for_reply(asked).map(drop)
 }
 
 /// Sends a batch, and leaves the reply to the caller.

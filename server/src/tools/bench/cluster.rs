@@ -91,7 +91,7 @@ impl Cluster {
     pub(super) fn load(
         &self,
         workload: Workload,
-        words: &str,
+        load_flags: &str,
         seconds: f64,
     ) -> Result<Load, BenchError> {
         #[derive(Parser)]
@@ -99,7 +99,7 @@ impl Cluster {
             #[command(flatten)]
             args: LoadArgs,
         }
-        let line = Line::try_parse_from(["bench"].into_iter().chain(words.split_whitespace()))
+        let line = Line::try_parse_from(["bench"].into_iter().chain(load_flags.split_whitespace()))
             .map_err(|error| BenchError::Options(error.to_string()))?;
         let mut load = Load {
             workload,

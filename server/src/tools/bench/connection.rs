@@ -85,7 +85,7 @@ impl Connection {
         (self.link.replicate(operation, self.context, prefix, body)).map_err(failure)
     }
 
-    /// Writes the request of [`Self::replicate`], and leaves its reply to [`Self::reply_to`].
+    /// Writes the request of [`Self::replicate`], and leaves its reply to [`Self::wait_for_reply`].
     pub(super) fn post(
         &mut self,
         operation: Operation,
@@ -95,8 +95,8 @@ impl Connection {
         (self.link.post(operation, self.context, prefix, body)).map_err(failure)
     }
 
-    pub(super) fn reply_to(&mut self, asked: RequestNumber) -> Result<Message, BenchError> {
-        self.link.reply_to(asked).map_err(failure)
+    pub(super) fn wait_for_reply(&mut self, asked: RequestNumber) -> Result<Message, BenchError> {
+        self.link.wait_for_reply(asked).map_err(failure)
     }
 }
 

@@ -46,7 +46,7 @@ impl Producer for Sender {
     }
 
     fn answer(&mut self) -> io::Result<Answer> {
-        match self.connection.reply_to(self.asked) {
+        match self.connection.wait_for_reply(self.asked) {
             Ok(_) => Ok(Answer::Acknowledged),
             Err(error @ BenchError::Status(code)) if is_transient(code) => {
                 Ok(Answer::Refused(io::Error::other(error)))

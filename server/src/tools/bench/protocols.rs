@@ -88,12 +88,12 @@ fn compare(
     round: u32,
     lines: &mut Vec<Line>,
 ) -> Result<(), BenchError> {
-    let measure = |protocol, workload, words| {
+    let measure = |protocol, workload, load_flags| {
         eprintln!(
-            "round {round} of {}: {protocol:?} {words}",
+            "round {round} of {}: {protocol:?} {load_flags}",
             args.repetitions
         );
-        let mut load = cluster.load(workload, words, args.seconds)?;
+        let mut load = cluster.load(workload, load_flags, args.seconds)?;
         (load.args.no_probes, load.args.fill) = (true, args.fill);
         load.args.warmup = args.seconds / 4.0;
         super::measure(load, &Transport::plain(protocol))
@@ -117,13 +117,13 @@ fn compare(
             .or(it.consume)
             .map_or(0.0, |it| it.megabytes_per_second)
     };
-    for (name, workload, words) in LOADS {
+    for (name, workload, load_flags) in LOADS {
         // A load inherits caches and unwritten pages from the one before, so the order alternates.
         let mut turns = [Protocol::V11, Protocol::V12];
         turns.rotate_left(round as usize % 2);
         let mut rates = [0.0; 2];
         for protocol in turns {
-            rates[protocol as usize] = rate(measure(protocol, workload, words)?);
+            rates[protocol as usize] = rate(measure(protocol, workload, load_flags)?);
         }
         let [old, new] = rates;
         push(lines, &format!("{name}: 0.12, MB/s"), new);
@@ -168,11 +168,11 @@ type Consumer = (Connection, Reader<'static>);
 fn idle_consumers(cluster: &Cluster, count: u32) -> Result<Vec<Consumer>, BenchError> {
     let (transport, address) = (Transport::plain(Protocol::V12), primary(cluster)?);
     let mut control = Connection::login(&transport, address, USER, USER)?;
-    let words = format!("--partitions {}", count.div_ceil(CONSUMERS_PER_PARTITION));
+    let load_flags = format!("--partitions {}", count.div_ceil(CONSUMERS_PER_PARTITION));
     calls::create(
         &mut control,
         IDLE_STREAM,
-        &cluster.load(Workload::Consume, &words, 0.0)?,
+        &cluster.load(Workload::Consume, &load_flags, 0.0)?,
     )?;
     let token = calls::create_token(&mut control, IDLE_STREAM)?;
     let batch = calls::batch(&[7; 100], 1, wall_micros())?;

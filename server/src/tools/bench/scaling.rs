@@ -21,7 +21,7 @@ use super::transport::Transport;
 use super::{BenchError, measure};
 
 /// Rest before a measurement, so that the nodes have done what the last one left.
-const REST: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long idle nodes are measured.
 const IDLE: Duration = Duration::from_secs(10);
 /// Longest time until a cluster acknowledges a write again.
@@ -66,9 +66,9 @@ fn partitions(
         cluster.ready_after.as_secs_f64(),
     );
     for &partitions in &args.partitions {
-        let words = format!("--producers 8 --batch 100 --partitions {partitions}");
+        let load_flags = format!("--producers 8 --batch 100 --partitions {partitions}");
         let figure = format!("8 producers, 100 x 1,000 B, {partitions} partitions: ");
-        for report in loads(args, &cluster, &words)? {
+        for report in loads(args, &cluster, &load_flags)? {
             let produced = report.produce.as_ref();
             let rate = produced.map_or(0.0, |figures| figures.megabytes_per_second);
             push(lines, &format!("{figure}MB/s"), rate);
@@ -79,51 +79,55 @@ fn partitions(
     idle(args, &cluster, "no idle partition", lines)?;
     let topology = topology(args, &cluster);
     topology::run(&topology, output)?;
-    let beside = format!("{} idle partitions", topology.streams * TOPICS * PARTITIONS);
-    idle(args, &cluster, &beside, lines)?;
-    let destination = prepare(&cluster)?;
+    let label = format!("{} idle partitions", topology.streams * TOPICS * PARTITIONS);
+    idle(args, &cluster, &label, lines)?;
+    let destination = create_probe_topic(&cluster)?;
     cluster.restart()?;
     let ready = cluster.ready_after;
     let served = until_served(&cluster, &destination, None)?;
     push(
         lines,
-        &format!("start with {beside}, primary known, s"),
+        &format!("start with {label}, primary known, s"),
         ready.as_secs_f64(),
     );
-    let figure = format!("start with {beside}, first acknowledged write, s");
+    let figure = format!("start with {label}, first acknowledged write, s");
     push(lines, &figure, (ready + served).as_secs_f64());
     Ok(())
 }
 
-/// Latency of a small producer and the nodes' CPU time, `beside` what there is.
+/// Latency of a small producer and the nodes' CPU time, `label` what there is.
 fn idle(
     args: &ScalingArgs,
     cluster: &Cluster,
-    beside: &str,
+    label: &str,
     lines: &mut Vec<Line>,
 ) -> Result<(), BenchError> {
-    thread::sleep(REST);
+    thread::sleep(SETTLE_TIME);
     let before = cluster.cpu_seconds()?;
     let started = Instant::now();
     thread::sleep(IDLE);
     let used = cluster.cpu_seconds()? - before;
     let share = used / started.elapsed().as_secs_f64() / f64::from(NODES) * 100.0;
-    push(lines, &format!("{beside}: % of a core, a node"), share);
-    let words = "--producers 1 --batch 10 --size 100";
-    for report in loads(args, cluster, words)? {
+    push(lines, &format!("{label}: % of a core, a node"), share);
+    let load_flags = "--producers 1 --batch 10 --size 100";
+    for report in loads(args, cluster, load_flags)? {
         for (ratio_of, name) in [("send p50", "p50"), ("send p99", "p99")] {
-            let figure = format!("1 producer, 10 x 100 B, {beside}: {name} / ping-pong time");
+            let figure = format!("1 producer, 10 x 100 B, {label}: {name} / ping-pong time");
             push(lines, &figure, ratio(&report, ratio_of).unwrap_or(0.0));
         }
     }
     Ok(())
 }
 
-fn loads(args: &ScalingArgs, cluster: &Cluster, words: &str) -> Result<Vec<Report>, BenchError> {
+fn loads(
+    args: &ScalingArgs,
+    cluster: &Cluster,
+    load_flags: &str,
+) -> Result<Vec<Report>, BenchError> {
     let one = |round: u32| {
-        eprintln!("round {round} of {}: {words}", args.repetitions);
-        thread::sleep(REST);
-        let load = cluster.load(Workload::Produce, words, args.seconds)?;
+        eprintln!("round {round} of {}: {load_flags}", args.repetitions);
+        thread::sleep(SETTLE_TIME);
+        let load = cluster.load(Workload::Produce, load_flags, args.seconds)?;
         measure(load, &Transport::default())
     };
     (1..=args.repetitions).map(one).collect()
@@ -147,7 +151,7 @@ fn topology(args: &ScalingArgs, cluster: &Cluster) -> TopologyArgs {
 fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<(), BenchError> {
     let options = ["--heartbeat-timeout", timeout];
     let mut cluster = Cluster::start(&args.cluster, &options)?;
-    let destination = prepare(&cluster)?;
+    let destination = create_probe_topic(&cluster)?;
     let figure =
         format!("primary killed, heartbeat timeout {timeout}: first acknowledged write, s");
     for round in 1..=args.repetitions {
@@ -156,7 +160,7 @@ fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<
             cluster.restart()?;
         }
         until_served(&cluster, &destination, None)?;
-        thread::sleep(REST);
+        thread::sleep(SETTLE_TIME);
         let primary = primary(&cluster)?;
         let dead = (0..NODES).find(|&node| cluster.address(node) == primary);
         cluster.kill(dead.unwrap_or(0))?;
@@ -167,7 +171,7 @@ fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<
 }
 
 /// The stream of the writes that ask whether there is service.
-fn prepare(cluster: &Cluster) -> Result<Destination, BenchError> {
+fn create_probe_topic(cluster: &Cluster) -> Result<Destination, BenchError> {
     let connection = &mut login(primary(cluster)?)?;
     calls::create_stream(connection, PROBE)?;
     calls::create_topic(connection, PROBE, TOPIC, 1, &TlvBuilder::new())?;

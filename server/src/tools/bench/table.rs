@@ -13,7 +13,7 @@ use super::transport::Transport;
 use super::{BenchError, measure};
 
 /// Rest before each load, so that the disk has written what the last one left.
-const REST: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A figure that has a target.
 struct Target {
@@ -152,18 +152,18 @@ const IDLE_MEGABYTES: &str = "<= 60";
 pub(super) fn run(args: &TableArgs) -> Result<(), BenchError> {
     let cluster = Cluster::start(&args.cluster, &[])?;
     // Idle is measured before anything has been asked of the cluster.
-    thread::sleep(REST);
+    thread::sleep(SETTLE_TIME);
     let idle = cluster.resident_megabytes()?;
     let mut runs = [ONE, FOUR, SMALL, SINGLE, CONSUMERS, LATENCY, PERSISTED].map(|it| (it, vec![]));
     for round in 1..=args.repetitions {
-        for ((workload, words), reports) in &mut runs {
+        for ((workload, load_flags), reports) in &mut runs {
             eprintln!(
-                "round {round} of {}: {workload:?} {words}",
+                "round {round} of {}: {workload:?} {load_flags}",
                 args.repetitions
             );
-            thread::sleep(REST);
+            thread::sleep(SETTLE_TIME);
             touch_memory(args.touch);
-            let load = cluster.load(*workload, words, args.seconds)?;
+            let load = cluster.load(*workload, load_flags, args.seconds)?;
             reports.push(measure(load, &Transport::default())?);
         }
     }
@@ -250,8 +250,9 @@ mod tests {
             args: LoadArgs,
         }
         for target in &TARGETS {
-            let (_, words) = target.load;
-            let line = Line::try_parse_from(["bench"].into_iter().chain(words.split_whitespace()));
+            let (_, load_flags) = target.load;
+            let line =
+                Line::try_parse_from(["bench"].into_iter().chain(load_flags.split_whitespace()));
             line.unwrap().args.check().unwrap();
         }
     }

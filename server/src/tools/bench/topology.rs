@@ -17,7 +17,7 @@ use super::transport::Transport;
 use super::{BenchError, sample_process};
 
 /// Rest before memory is measured.
-const REST: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Creates, measures, and prints each result as it comes. Returns all results as JSON.
 pub(super) fn run(args: &TopologyArgs, output: Output<'_>) -> Result<Value, BenchError> {
@@ -39,7 +39,7 @@ pub(super) fn run(args: &TopologyArgs, output: Output<'_>) -> Result<Value, Benc
         figures.retries
     ));
     let mut nodes = Vec::new();
-    thread::sleep(REST);
+    thread::sleep(SETTLE_TIME);
     for ((pid, before), after) in args.pids.iter().zip(before).zip(resident(&args.pids)?) {
         output.text(&format!(
             "  node process {pid}: resident {before:.0} MB before, {after:.0} MB after; {:.2} kB a \

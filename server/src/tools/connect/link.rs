@@ -196,10 +196,10 @@ impl Link {
         body: &[u8],
     ) -> Outcome<Message> {
         let asked = self.post(operation, context, prefix, body)?;
-        self.reply_to(asked)
+        self.wait_for_reply(asked)
     }
 
-    /// Writes the request of [`Self::replicate`]. The caller then reads [`Self::reply_to`] it.
+    /// Writes the request of [`Self::replicate`]. The caller then reads [`Self::wait_for_reply`] it.
     pub(in crate::tools) fn post(
         &mut self,
         operation: Operation,
@@ -228,7 +228,7 @@ impl Link {
 
     fn exchange(&mut self, header: RequestHeader, body: &[u8]) -> Outcome<Message> {
         let asked = self.ask(header, &[], body)?;
-        self.reply_to(asked)
+        self.wait_for_reply(asked)
     }
 
     fn ask(
@@ -245,7 +245,7 @@ impl Link {
     }
 
     /// The reply to the request in flight, if its status is 0.
-    pub(in crate::tools) fn reply_to(
+    pub(in crate::tools) fn wait_for_reply(
         &mut self,
         RequestNumber(asked): RequestNumber,
     ) -> Outcome<Message> {

@@ -17,33 +17,33 @@ const SECRET_OPTION: &[u8] = b"encryption_key";
 pub(super) fn describe(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     let body = frame.body();
     match frame.command() {
-        Command::Request => request(frame, say),
-        Command::Prepare | Command::RepairPrepare => prepare(frame, say),
-        Command::Reply => reply(frame, say),
+        Command::Request => describe_request(frame, say),
+        Command::Prepare | Command::RepairPrepare => describe_prepare(frame, say),
+        Command::Reply => describe_reply(frame, say),
         Command::DoViewChange => {
             if let Ok(header) = frame.decode::<DoViewChangeHeader>() {
                 let bitsets = (header.nack_bitset(), header.present_bitset());
-                suffix(Suffix::parse(header.op(), body, bitsets), say);
+                describe_suffix(Suffix::parse(header.op(), body, bitsets), say);
             }
         }
         Command::StartView => {
             if let Ok(header) = frame.decode::<StartViewHeader>() {
-                suffix(Suffix::parse(header.op(), body, (0, 0)), say);
+                describe_suffix(Suffix::parse(header.op(), body, (0, 0)), say);
             }
         }
-        Command::StateTransferTarget => target(frame, say),
+        Command::StateTransferTarget => describe_transfer_target(frame, say),
         _ if body.is_empty() => {}
         _ => say(format!("body: {} bytes", body.len())),
     }
 }
 
-fn request(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
+fn describe_request(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     let (header, body) = (v12::as_v11(frame.header_bytes()), frame.body());
     let Ok(header) = decode_header::<RequestHeader>(&header) else {
         return;
     };
     if header.operation() == Operation::SendMessages {
-        if let Err(error) = send(body.to_vec(), say) {
+        if let Err(error) = describe_send(body.to_vec(), say) {
             say(format!("body: does not decode: {error}"));
         }
         return;
@@ -54,14 +54,14 @@ fn request(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     {
         return say(format!("body: {} bytes that may hold a key", body.len()));
     }
-    let shared = || ClientRequest::of(header, body).map(|it| format!("{it:?}"));
-    match v12::request(frame).unwrap_or_else(shared) {
+    let decode_as_v11 = || ClientRequest::of(header, body).map(|it| format!("{it:?}"));
+    match v12::request(frame).unwrap_or_else(decode_as_v11) {
         Ok(request) => say(format!("body: {request}")),
         Err(error) => say(format!("body: does not decode: {error}")),
     }
 }
 
-fn send(mut body: Vec<u8>, say: &mut dyn FnMut(String)) -> Result<(), BatchError> {
+fn describe_send(mut body: Vec<u8>, say: &mut dyn FnMut(String)) -> Result<(), BatchError> {
     let (to, start) = SendMessages::decode_metadata(&body)?;
     say(format!(
         "body: to {}/{} by {:?}",
@@ -70,11 +70,11 @@ fn send(mut body: Vec<u8>, say: &mut dyn FnMut(String)) -> Result<(), BatchError
     if let Some(producer) = Producer::take(&mut body[start..])? {
         say(format!("from {producer:?}"));
     }
-    batch(SendMessages::decode(&body)?.batch.bytes(), say);
+    describe_batch(SendMessages::decode(&body)?.batch.bytes(), say);
     Ok(())
 }
 
-fn prepare(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
+fn describe_prepare(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     let Ok(header) = frame.decode::<PrepareHeader>() else {
         return;
     };
@@ -83,7 +83,7 @@ fn prepare(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
             if let Some(producer) = Producer::unpack(header.request_checksum()) {
                 say(format!("from {producer:?}"));
             }
-            batch(frame.body(), say);
+            describe_batch(frame.body(), say);
         }
         operation if operation.is_metadata_plane() => {
             match MetadataBody::decode(operation, frame.body()) {
@@ -95,7 +95,7 @@ fn prepare(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     }
 }
 
-fn batch(bytes: &[u8], say: &mut dyn FnMut(String)) {
+fn describe_batch(bytes: &[u8], say: &mut dyn FnMut(String)) {
     let batch = match Batch::decode(bytes, Verify::Layout) {
         Ok(batch) => batch,
         Err(error) => return say(format!("batch: {error}")),
@@ -115,7 +115,7 @@ fn batch(bytes: &[u8], say: &mut dyn FnMut(String)) {
     }
 }
 
-fn reply(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
+fn describe_reply(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     let header = v12::as_v11(frame.header_bytes());
     let Ok(header) = decode_header::<ReplyHeader>(&header) else {
         return;
@@ -141,7 +141,10 @@ fn reply(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     }
 }
 
-fn suffix(suffix: Result<Suffix<'_>, impl std::fmt::Display>, say: &mut dyn FnMut(String)) {
+fn describe_suffix(
+    suffix: Result<Suffix<'_>, impl std::fmt::Display>,
+    say: &mut dyn FnMut(String),
+) {
     let suffix = match suffix {
         Ok(suffix) => suffix,
         Err(error) => return say(format!("suffix: {error}")),
@@ -166,7 +169,7 @@ fn suffix(suffix: Result<Suffix<'_>, impl std::fmt::Display>, say: &mut dyn FnMu
     }
 }
 
-fn target(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
+fn describe_transfer_target(frame: FrameRef<'_>, say: &mut dyn FnMut(String)) {
     let Ok(header) = frame.decode::<StateTransferTargetHeader>() else {
         return;
     };

@@ -59,32 +59,36 @@ impl Record {
     }
 
     /// The partitions of the complete generation, while a round is under way.
-    pub(super) fn kept(&self) -> Option<&PartitionRecords> {
+    pub(super) fn saved_partitions(&self) -> Option<&PartitionRecords> {
         Some(&self.whole.as_ref()?.kept.as_ref()?.partitions)
     }
 
-    fn kept_mut(&mut self) -> Option<&mut PartitionRecords> {
+    fn saved_partitions_mut(&mut self) -> Option<&mut PartitionRecords> {
         Some(&mut self.whole.as_mut()?.kept.as_mut()?.partitions)
     }
 
     /// The partitions of the complete generation, or else what the folder has so far.
-    pub(super) fn settled(&self) -> &PartitionRecords {
-        self.kept().unwrap_or(&self.partitions)
+    pub(super) fn complete_or_current_partitions(&self) -> &PartitionRecords {
+        self.saved_partitions().unwrap_or(&self.partitions)
     }
 
     /// The complete generation, unless some of its messages are known to be damaged or left out.
     pub(super) fn intact(&self) -> Option<&CompleteGeneration> {
-        let is_intact = |holding: &PartitionRecord| {
-            !holding.lacks_messages && holding.pieces.iter().all(|piece| !piece.is_damaged)
+        let is_intact = |partition: &PartitionRecord| {
+            !partition.lacks_messages && partition.pieces.iter().all(|segment| !segment.is_damaged)
         };
-        (self.whole.as_ref()).filter(|_| self.settled().values().all(is_intact))
+        (self.whole.as_ref()).filter(|_| {
+            self.complete_or_current_partitions()
+                .values()
+                .all(is_intact)
+        })
     }
 
     /// Saves the state of the complete generation. A round must call this before it changes the
     /// basis or the partitions.
-    pub(super) fn keep_whole(&mut self) {
-        if let (Some(whole), Some(basis)) = (&mut self.whole, &self.basis) {
-            whole.kept.get_or_insert_with(|| BeforeRound {
+    pub(super) fn save_complete(&mut self) {
+        if let (Some(complete), Some(basis)) = (&mut self.whole, &self.basis) {
+            complete.kept.get_or_insert_with(|| BeforeRound {
                 partitions: self.partitions.clone(),
                 snapshot_bytes: basis.snapshot.len(),
                 snapshot: basis.snapshot.clone(),
@@ -93,19 +97,20 @@ impl Record {
     }
 
     /// Forgets the round that is under way.
-    pub(super) fn return_to_whole(&mut self) {
-        if let Some(whole) = &mut self.whole
-            && let Some(kept) = whole.kept.take()
+    pub(super) fn roll_back_to_complete(&mut self) {
+        if let Some(complete) = &mut self.whole
+            && let Some(kept) = complete.kept.take()
         {
             self.partitions = kept.partitions;
-            self.basis = Some(Basis::of(&whole.manifest, kept.snapshot));
+            self.basis = Some(Basis::of(&complete.manifest, kept.snapshot));
         }
     }
 
     /// Forgets the round that is under way, if `manifest` is that of the complete generation.
-    pub(super) fn return_to_whole_if_wanted(&mut self, manifest: Option<&Manifest>) {
-        if (self.whole.as_ref().zip(manifest)).is_some_and(|(whole, wanted)| whole.is(wanted)) {
-            self.return_to_whole();
+    pub(super) fn roll_back_to_complete_if_wanted(&mut self, manifest: Option<&Manifest>) {
+        if (self.whole.as_ref().zip(manifest)).is_some_and(|(complete, wanted)| complete.is(wanted))
+        {
+            self.roll_back_to_complete();
         }
     }
 
@@ -114,37 +119,42 @@ impl Record {
         let mut partitions = std::mem::take(&mut self.partitions);
         // A partition whose temporary directory is gone is dropped, or it would claim the files of
         // its predecessor.
-        partitions.retain(|group, holding| {
-            let folder = |holding| Folder::of(root, GroupId(*group), holding);
-            let kept = self.kept().and_then(|kept| kept.get(group));
+        partitions.retain(|group, partition| {
+            let folder = |partition| Folder::of(root, GroupId(*group), partition);
+            let kept = self.saved_partitions().and_then(|kept| kept.get(group));
             kept.is_none_or(|kept| {
                 kept.pieces.is_empty()
-                    || kept.incarnation() == holding.incarnation()
-                    || folder(kept) != folder(holding)
+                    || kept.incarnation() == partition.incarnation()
+                    || folder(kept) != folder(partition)
             })
         });
-        for (group, holding) in (self.kept_mut().into_iter().flatten()).chain(&mut partitions) {
-            let folder = Folder::of(root, GroupId(*group), holding);
-            for piece in &mut holding.pieces {
-                piece.is_damaged |= !folder.has(piece);
+        for (group, partition) in
+            (self.saved_partitions_mut().into_iter().flatten()).chain(&mut partitions)
+        {
+            let folder = Folder::of(root, GroupId(*group), partition);
+            for segment in &mut partition.pieces {
+                segment.is_damaged |= !folder.has(segment);
             }
         }
         self.partitions = partitions;
     }
 
-    /// Marks a segment of [`Self::settled`], so that the next round copies it again.
+    /// Marks a segment of [`Self::complete_or_current_partitions`], so that the next round copies it again.
     pub(super) fn mark_damaged(&mut self, group: u64, start: u64) {
-        let incarnation = self.settled().get(&group).map(PartitionRecord::incarnation);
-        let mark = |holdings: &mut PartitionRecords| {
-            let holding = holdings.get_mut(&group);
-            if let Some(holding) =
-                holding.filter(|existing| Some(existing.incarnation()) == incarnation)
-                && let Some(index) = holding.position(start)
+        let incarnation = self
+            .complete_or_current_partitions()
+            .get(&group)
+            .map(PartitionRecord::incarnation);
+        let mark = |partitions: &mut PartitionRecords| {
+            let partition = partitions.get_mut(&group);
+            if let Some(partition) =
+                partition.filter(|existing| Some(existing.incarnation()) == incarnation)
+                && let Some(index) = partition.position(start)
             {
-                holding.pieces[index].is_damaged = true;
+                partition.pieces[index].is_damaged = true;
             }
         };
-        self.kept_mut().into_iter().for_each(mark);
+        self.saved_partitions_mut().into_iter().for_each(mark);
         mark(&mut self.partitions);
     }
 }
@@ -153,11 +163,11 @@ impl Record {
 pub(super) fn surplus(old: &PartitionRecords, new: &PartitionRecords) -> Vec<(u64, u64)> {
     let of_partition = |(group, old): (&u64, &PartitionRecord)| {
         let new = (new.get(group)).filter(|new| new.incarnation() == old.incarnation());
-        let of_piece = |piece: &SegmentRecord| {
-            let named = new.and_then(|new| Some(new.pieces[new.position(piece.start)?].size));
-            piece.size.saturating_sub(named.unwrap_or(0))
+        let of_segment = |segment: &SegmentRecord| {
+            let named = new.and_then(|new| Some(new.pieces[new.position(segment.start)?].size));
+            segment.size.saturating_sub(named.unwrap_or(0))
         };
-        let bytes: u64 = old.pieces.iter().map(of_piece).sum();
+        let bytes: u64 = old.pieces.iter().map(of_segment).sum();
         (bytes > 0).then_some((*group, bytes))
     };
     old.iter().filter_map(of_partition).collect()

@@ -17,7 +17,7 @@ use crate::tools::files::FileError;
 use crate::tools::words;
 
 /// The messages that have expired by the first pass of retention.
-pub(super) struct Forecast {
+pub(super) struct ExpiryForecast {
     /// The time of the first retention pass of a node that starts now, in microseconds since the
     /// epoch.
     first_pass_at: u64,
@@ -35,7 +35,7 @@ struct Counts {
     due: u64,
 }
 
-impl Forecast {
+impl ExpiryForecast {
     pub(super) fn new(config: &Config) -> Self {
         let cleaner = &config.data_maintenance.messages;
         let interval = u64::try_from(cleaner.interval.0.as_micros()).unwrap_or(u64::MAX);
@@ -51,7 +51,7 @@ impl Forecast {
         &mut self,
         state: &MetadataState,
         spec: &GroupSpec,
-        (folder, pieces): (&Folder, &[SegmentRecord]),
+        (folder, segments): (&Folder, &[SegmentRecord]),
         contents: &Contents,
     ) -> Result<(), FileError> {
         let streams = state.streams();
@@ -68,18 +68,22 @@ impl Forecast {
         let retained_from =
             (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
         let unread_from = retained_from.min().unwrap_or(u64::MAX);
-        let expired = pieces.partition_point(|piece| piece.max_timestamp < cutoff);
-        for (index, piece) in pieces.iter().enumerate() {
-            let may_go = index + 1 < pieces.len() || topic.options.has_prompt_retention();
-            let is_due = may_go && index < expired && piece.next <= unread_from;
-            counts.all += piece.messages();
-            counts.expired += if index < expired { piece.messages() } else { 0 };
-            counts.due += if is_due { piece.messages() } else { 0 };
+        let expired = segments.partition_point(|segment| segment.max_timestamp < cutoff);
+        for (index, segment) in segments.iter().enumerate() {
+            let may_go = index + 1 < segments.len() || topic.options.has_prompt_retention();
+            let is_due = may_go && index < expired && segment.next <= unread_from;
+            counts.all += segment.messages();
+            counts.expired += if index < expired {
+                segment.messages()
+            } else {
+                0
+            };
+            counts.due += if is_due { segment.messages() } else { 0 };
         }
-        if let Some(piece) = pieces.get(expired).filter(|_| cutoff > 0) {
-            let entry = folder.last_entry(piece, |entry| entry.timestamp < cutoff)?;
+        if let Some(segment) = segments.get(expired).filter(|_| cutoff > 0) {
+            let entry = folder.last_entry(segment, |entry| entry.timestamp < cutoff)?;
             let mut young_from = entry.offset;
-            folder.replay(piece, entry, &mut |header, _| {
+            folder.replay(segment, entry, &mut |header, _| {
                 young_from = header.base_offset;
                 if header.base_timestamp < cutoff {
                     ControlFlow::Continue(())
@@ -87,7 +91,7 @@ impl Forecast {
                     ControlFlow::Break(())
                 }
             })?;
-            counts.expired += young_from - piece.start;
+            counts.expired += young_from - segment.start;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use biplane_partition_plane::offline::{Contents, restored_files, summary_files};
 use biplane_partition_plane::{ConsumerKey, GroupSpec};
 use biplane_wire::{GroupId, View, xxh3};
 
-use super::expiry::Forecast;
+use super::expiry::ExpiryForecast;
 use super::metadata::Restored;
 use super::round::Standby;
 use super::segmentation::SegmentRecord;
@@ -27,7 +27,7 @@ pub(super) fn finish(
     node: &Node,
     source: &Source<'_>,
     mut contents: BTreeMap<GroupId, Contents>,
-) -> Result<Forecast, RestoreError> {
+) -> Result<ExpiryForecast, RestoreError> {
     let state = &source.metadata.state;
     let manifest = source.manifest();
     let name = manifest.map_or(source.title.clone(), |manifest| {
@@ -36,7 +36,7 @@ pub(super) fn finish(
     let metadata = Restored::new(&source.metadata);
     let mut digest = blake3::Hasher::new();
     digest.update(name.as_bytes()).update(metadata.payload());
-    let mut forecast = Forecast::new(&node.config);
+    let mut forecast = ExpiryForecast::new(&node.config);
     // Running clients of protocol 0.12 take no route with a lower view than they have seen.
     let view = View(manifest.map_or(0, Manifest::highest_view));
     let is_final = manifest.is_some_and(Manifest::is_final);
@@ -58,14 +58,14 @@ pub(super) fn finish(
             continue;
         }
         spec.created_view = spec.created_view.max(view);
-        let pieces = record.pieces(spec.group.0);
-        let sum = (pieces.iter()).fold(0, |sum: u64, piece| sum.wrapping_add(piece.sum));
+        let segments = record.segments(spec.group.0);
+        let sum = (segments.iter()).fold(0, |sum: u64, segment| sum.wrapping_add(segment.sum));
         for word in [spec.group.0, contents.end, sum] {
             digest.update(&word.to_le_bytes());
         }
         let folder = target.folder(spec.group);
-        forecast.add(state, &spec, (&folder, pieces), &contents)?;
-        write_partition(target, node, &spec, (pieces, &contents), verified_at)?;
+        forecast.add(state, &spec, (&folder, segments), &contents)?;
+        write_partition(target, node, &spec, (segments, &contents), verified_at)?;
     }
     if let Some(fingerprint) = source.key_fingerprint()? {
         target.write(FINGERPRINT, &fingerprint)?;
@@ -88,18 +88,18 @@ fn write_partition(
     target: &Target,
     node: &Node,
     spec: &GroupSpec,
-    (pieces, contents): (&[SegmentRecord], &Contents),
+    (segments, contents): (&[SegmentRecord], &Contents),
     verified_at: u64,
 ) -> Result<(), FileError> {
     let folder = target.folder(spec.group);
-    let chain = with_gaps(pieces, contents.end);
-    let empty = chain.iter().filter(|piece| piece.size == 0);
+    let chain = with_gaps(segments, contents.end);
+    let empty = chain.iter().filter(|segment| segment.size == 0);
     let empty = empty.flat_map(lengths).map(|(name, _)| (name, Vec::new()));
-    let segments = Vec::from_iter(chain.iter().map(|piece| (piece.segment(), piece.sum)));
+    let with_sums = Vec::from_iter(chain.iter().map(|segment| (segment.segment(), segment.sum)));
     for name in ["offsets/consumers", "offsets/groups"] {
         create_dirs_unsynced(&folder.path().join(name))?;
     }
-    let summaries = summary_files(spec, contents, &segments, verified_at);
+    let summaries = summary_files(spec, contents, &with_sums, verified_at);
     let mut files = empty
         .chain(restored_files(node.identity, spec, contents))
         .chain(summaries);
@@ -109,17 +109,17 @@ fn write_partition(
 
 /// Adds an empty segment at the start of each range of offsets that the source has skipped, and one
 /// at `end` if no message ends there.
-fn with_gaps(pieces: &[SegmentRecord], end: u64) -> Vec<SegmentRecord> {
+fn with_gaps(segments: &[SegmentRecord], end: u64) -> Vec<SegmentRecord> {
     let mut chain: Vec<SegmentRecord> = Vec::new();
-    let goes_on =
-        (pieces.last().map(|piece| piece.next) != Some(end)).then(|| SegmentRecord::empty(end));
-    for piece in pieces.iter().cloned().chain(goes_on) {
+    let empty_at_end = (segments.last().map(|segment| segment.next) != Some(end))
+        .then(|| SegmentRecord::empty(end));
+    for segment in segments.iter().cloned().chain(empty_at_end) {
         let next = chain.last().map(|before| before.next);
         chain.extend(
-            next.filter(|next| *next < piece.start)
+            next.filter(|next| *next < segment.start)
                 .map(SegmentRecord::empty),
         );
-        chain.push(piece);
+        chain.push(segment);
     }
     chain
 }

@@ -180,11 +180,11 @@ impl Follower<'_> {
     fn copy(&mut self, source: &Source<'_>) -> Result<Outcome, RestoreError> {
         let standby = &mut self.standby;
         history::check(&standby.target, &standby.record, source, Direction::Forward)?;
-        if let Some((whole, latest)) = standby.record.whole.as_mut().zip(source.manifest()) {
-            let was_final = whole.is_final();
-            whole.record_latest(latest);
+        if let Some((complete, latest)) = standby.record.whole.as_mut().zip(source.manifest()) {
+            let was_final = complete.is_final();
+            complete.record_latest(latest);
             // The round may take long, or never end.
-            if was_final && !whole.is_final() {
+            if was_final && !complete.is_final() {
                 standby.commit()?;
                 self.gauges.publish_or_complain(&standby.record);
                 let line = "The freeze was undone, so the standby's generation is no longer final.";
@@ -251,23 +251,23 @@ impl Follower<'_> {
     fn tell(&mut self, copied_bytes: Option<u64>) {
         self.told_at = Instant::now();
         let record = &self.standby.record;
-        let Some(whole) = record.intact() else {
+        let Some(complete) = record.intact() else {
             let line = "The standby has no complete generation yet.";
             return tell_event(self.node.format, "waiting", line);
         };
-        let current_at = self.gauges.current_at(whole);
+        let current_at = self.gauges.current_at(complete);
         let age = clock::wall_micros().saturating_sub(current_at) / 1_000_000;
-        let pieces = record
-            .settled()
+        let segments = record
+            .complete_or_current_partitions()
             .values()
-            .flat_map(|holding| &holding.pieces);
-        let (messages, bytes) = pieces.fold((0, 0), |sum, piece| {
-            (sum.0 + piece.messages(), sum.1 + piece.size)
+            .flat_map(|partition| &partition.pieces);
+        let (messages, bytes) = segments.fold((0, 0), |sum, segment| {
+            (sum.0 + segment.messages(), sum.1 + segment.size)
         });
         let status = json!({
             "event": "status",
-            "generation": whole.manifest.generation().to_string(),
-            "final": whole.is_final(),
+            "generation": complete.manifest.generation().to_string(),
+            "final": complete.is_final(),
             "current_at": current_at,
             "age_seconds": age,
             "messages": messages,
@@ -279,10 +279,10 @@ impl Follower<'_> {
         });
         let line = format!(
             "The standby has generation {}, which is {age} s old: {}, {}.{copied}{}",
-            whole.manifest.generation(),
+            complete.manifest.generation(),
             words::messages(messages),
             words::bytes(bytes),
-            if whole.is_final() {
+            if complete.is_final() {
                 " It is final. If the freeze is undone, start the feed again."
             } else {
                 ""

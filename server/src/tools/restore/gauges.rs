@@ -41,8 +41,8 @@ impl Gauges {
     }
 
     /// Returns the time up to which the folder has every acknowledged write.
-    pub(super) fn current_at(&self, whole: &CompleteGeneration) -> u64 {
-        whole.manifest.began_at.max(self.confirmed_at)
+    pub(super) fn current_at(&self, complete: &CompleteGeneration) -> u64 {
+        complete.manifest.began_at.max(self.confirmed_at)
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -77,12 +77,12 @@ impl Gauges {
     }
 
     /// In the text format of Prometheus.
-    fn text(&self, whole: Option<&CompleteGeneration>) -> String {
+    fn text(&self, complete: Option<&CompleteGeneration>) -> String {
         let gauges = [
             (
                 "current_timestamp_seconds",
                 "The standby can serve all that was acknowledged before this time.",
-                whole.map_or(0, |whole| self.current_at(whole) / 1_000_000),
+                complete.map_or(0, |complete| self.current_at(complete) / 1_000_000),
             ),
             (
                 "checked_timestamp_seconds",
@@ -92,7 +92,7 @@ impl Gauges {
             (
                 "final",
                 "1 if the standby has a final generation.",
-                whole.is_some_and(CompleteGeneration::is_final).into(),
+                complete.is_some_and(CompleteGeneration::is_final).into(),
             ),
         ];
         let lines = gauges.map(|(name, help, value)| {

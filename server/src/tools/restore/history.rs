@@ -49,7 +49,7 @@ pub(super) fn check_metadata(
         return other("this release cannot read the metadata in the folder");
     };
     let kinship = History::with_id(manifest.history).compare(History::with_id(basis.history));
-    let has_messages = record.all_pieces().any(|piece| piece.size > 0);
+    let has_messages = record.all_segments().any(|segment| segment.size > 0);
     if kinship == Kinship::Other
         || has_messages && !is_one_history(kinship, &source.metadata, &stored_state)
     {
@@ -78,16 +78,16 @@ pub(super) fn check(
     };
     source.partitions.plan(&mut std::iter::empty());
     for spec in source.specs() {
-        let holding = record.partitions.get(&spec.group.0);
-        let Some(holding) = holding.filter(|holding| holding.is_of(&spec)) else {
+        let partition = record.partitions.get(&spec.group.0);
+        let Some(partition) = partition.filter(|partition| partition.is_of(&spec)) else {
             continue;
         };
         let part = part(manifest, &spec);
-        let folder = || Folder::of(target.root(), spec.group, holding);
-        let is_shared = if part.end < holding.end {
-            is_earlier && holds_end_of(part, holding, &folder())?
+        let folder = || Folder::of(target.root(), spec.group, partition);
+        let is_shared = if part.end < partition.end {
+            is_earlier && holds_end_of(part, partition, &folder())?
         } else {
-            has_end_of(holding, part, source, &spec)?
+            has_end_of(partition, part, source, &spec)?
         };
         if !is_shared {
             let name = words::partition(&source.metadata.state, spec.group);
@@ -114,12 +114,12 @@ impl PartitionRecord {
 
 /// Whether the generation has the folder's last batch, unless retention or damage has taken it.
 fn has_end_of(
-    holding: &PartitionRecord,
+    partition: &PartitionRecord,
     part: &Part,
     source: &Source<'_>,
     spec: &GroupSpec,
 ) -> Result<bool, RestoreError> {
-    let last = holding.pieces.last().map(|piece| piece.last);
+    let last = partition.pieces.last().map(|segment| segment.last);
     let Some(last) = last.filter(|last| last.offset >= part.first) else {
         return Ok(true);
     };
@@ -144,19 +144,20 @@ fn has_end_of(
 /// Like `has_end_of`, but checks that the folder has the generation's last batch.
 fn holds_end_of(
     part: &Part,
-    holding: &PartitionRecord,
+    partition: &PartitionRecord,
     folder: &Folder,
 ) -> Result<bool, RestoreError> {
     let Some((offset, checksum)) = part.chunks.last().map(|chunk| chunk.last_batch) else {
         return Ok(true);
     };
-    let mut pieces = holding.pieces.iter();
-    let Some(piece) = pieces.find(|piece| (piece.start..piece.next).contains(&offset)) else {
+    let mut segments = partition.pieces.iter();
+    let Some(segment) = segments.find(|segment| (segment.start..segment.next).contains(&offset))
+    else {
         return Ok(true);
     };
     let mut is_found = false;
-    let entry = folder.last_entry(piece, |entry| entry.offset <= offset)?;
-    let is_intact = folder.replay(piece, entry, &mut |header, _| {
+    let entry = folder.last_entry(segment, |entry| entry.offset <= offset)?;
+    let is_intact = folder.replay(segment, entry, &mut |header, _| {
         is_found = header.checksum == checksum;
         if header.base_offset < offset {
             ControlFlow::Continue(())

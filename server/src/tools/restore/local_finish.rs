@@ -13,7 +13,7 @@ use super::round::Standby;
 use super::space::Budget;
 use super::standby_reader::StandbyReader;
 use super::target::{State, Target};
-use super::{Node, RestoreArgs, RestoreError, complete, from_source};
+use super::{Node, RestoreArgs, RestoreError, copy_and_finish, from_source};
 use crate::tools::archive::{Archive, ArchiveError, Manifest};
 use crate::tools::store::{Access, Location};
 use crate::tools::words;
@@ -40,15 +40,15 @@ enum OwnDamage {
 pub(super) fn finish(
     node: &Node,
     location: &Location,
-    mut whole: CompleteGeneration,
+    mut complete: CompleteGeneration,
     args: &RestoreArgs,
 ) -> Result<(), RestoreError> {
-    let stored_generation = whole.manifest.generation();
+    let stored_generation = complete.manifest.generation();
     let Some(wanted) = &args.choice.generation else {
         if State::of(node)? == State::Unused {
             return Err(RestoreError::NotEmpty(node.data.clone()));
         }
-        let latest = ask(location, &whole).map(|answer| answer.latest.generation());
+        let latest = ask(location, &complete).map(|answer| answer.latest.generation());
         let latest = latest.map_or(String::new(), |name| format!("; the latest is {name}"));
         let names = format!("; it holds {stored_generation}{latest}");
         return Err(RestoreError::NeedsGeneration(node.data.clone(), names));
@@ -59,17 +59,17 @@ pub(super) fn finish(
             other => other,
         });
     }
-    let answer = ask(location, &whole);
+    let answer = ask(location, &complete);
     if let Some(Answer {
         latest,
         has_dropped,
     }) = &answer
     {
-        if latest.generation() == stored_generation && !whole.is(latest) {
+        if latest.generation() == stored_generation && !complete.is(latest) {
             return from_source(node, location, args);
         }
-        whole.record_latest(latest);
-        if *has_dropped && whole.manifest.is_final() && !whole.is_final() {
+        complete.record_latest(latest);
+        if *has_dropped && complete.manifest.is_final() && !complete.is_final() {
             return Err(RestoreError::Undone(stored_generation, latest.generation()));
         }
     }
@@ -103,11 +103,11 @@ fn from_folder(
     if !is_usable || record.generation() != args.choice.generation {
         return Ok(false);
     }
-    if let Some((whole, latest)) = record.whole.as_mut().zip(latest) {
-        whole.record_latest(latest);
+    if let Some((complete, latest)) = record.whole.as_mut().zip(latest) {
+        complete.record_latest(latest);
     }
     let reader = StandbyReader::of(&node.data, record.clone(), None)?;
-    complete(
+    copy_and_finish(
         standby,
         node,
         &reader.source()?,
@@ -119,14 +119,14 @@ fn from_folder(
 
 /// Asks the backup for its latest generation; `None` unless `location` is a backup that answers in
 /// time.
-fn ask(location: &Location, whole: &CompleteGeneration) -> Option<Answer> {
-    let timeout = if whole.manifest.is_final() {
+fn ask(location: &Location, complete: &CompleteGeneration) -> Option<Answer> {
+    let timeout = if complete.manifest.is_final() {
         FINAL_ANSWER_TIMEOUT
     } else {
         ANSWER_TIMEOUT
     };
     let location = location.clone();
-    let name = whole.manifest.generation();
+    let name = complete.manifest.generation();
     let read = move || {
         let archive = Archive::open(&location, Access::List, timeout).ok()?;
         Some(Answer {

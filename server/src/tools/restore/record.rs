@@ -94,7 +94,7 @@ impl PartitionRecord {
     pub(super) fn position(&self, start: u64) -> Option<usize> {
         (self
             .pieces
-            .binary_search_by_key(&start, |piece| piece.start))
+            .binary_search_by_key(&start, |segment| segment.start))
         .ok()
     }
 }
@@ -104,7 +104,7 @@ impl Record {
         let mut body = serde_json::to_vec(self).expect("its keys are numbers");
         body.push(b'\n');
         body.extend(self.basis.iter().flat_map(|basis| &basis.snapshot));
-        let kept = self.whole.iter().flat_map(|whole| &whole.kept);
+        let kept = self.whole.iter().flat_map(|complete| &complete.kept);
         body.extend(kept.flat_map(|kept| &kept.snapshot));
         [first_line(FORMAT, &body).as_bytes(), b"\n", &body].concat()
     }
@@ -120,7 +120,11 @@ impl Record {
             .any(|format| head == first_line(format, body).as_bytes());
         let (json, mut snapshot) = split_line(body).filter(|_| is_intact)?;
         let mut record: Self = serde_json::from_slice(json).ok()?;
-        if let Some(kept) = record.whole.as_mut().and_then(|whole| whole.kept.as_mut()) {
+        if let Some(kept) = record
+            .whole
+            .as_mut()
+            .and_then(|complete| complete.kept.as_mut())
+        {
             let start = snapshot.len().checked_sub(kept.snapshot_bytes)?;
             kept.snapshot = snapshot[start..].to_vec();
             snapshot = &snapshot[..start];
@@ -131,13 +135,13 @@ impl Record {
         Some(record)
     }
 
-    pub(super) fn pieces(&self, group: u64) -> &[SegmentRecord] {
-        let holding = self.partitions.get(&group);
-        holding.map_or(&[], |holding| &holding.pieces)
+    pub(super) fn segments(&self, group: u64) -> &[SegmentRecord] {
+        let partition = self.partitions.get(&group);
+        partition.map_or(&[], |partition| &partition.pieces)
     }
 
-    pub(super) fn all_pieces(&self) -> impl Iterator<Item = &SegmentRecord> {
-        (self.partitions.values()).flat_map(|holding| &holding.pieces)
+    pub(super) fn all_segments(&self) -> impl Iterator<Item = &SegmentRecord> {
+        (self.partitions.values()).flat_map(|partition| &partition.pieces)
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use biplane_wire::GroupId;
 use serde_json::{Value, json};
 
-use super::expiry::Forecast;
+use super::expiry::ExpiryForecast;
 use super::record::Record;
 use super::segmentation::SegmentRecord;
 use super::{Node, keys};
@@ -24,7 +24,7 @@ pub(super) struct Report<'a> {
     pub(super) copied_bytes: u64,
     /// The damage that the operator has accepted.
     pub(super) left_out: Vec<Finding>,
-    pub(super) forecast: Forecast,
+    pub(super) forecast: ExpiryForecast,
 }
 
 impl Report<'_> {
@@ -61,7 +61,7 @@ impl Report<'_> {
             "replica_count": self.node.identity.replica_count,
             "partitions": self.record.partitions.len(),
             "messages": self.messages(),
-            "bytes": self.record.all_pieces().map(|piece| piece.size).sum::<u64>(),
+            "bytes": self.record.all_segments().map(|segment| segment.size).sum::<u64>(),
             "copied_bytes": self.copied_bytes,
             "encrypted": is_encrypted,
             "left_out": left_out,
@@ -143,7 +143,10 @@ impl Report<'_> {
     }
 
     fn messages(&self) -> u64 {
-        self.record.all_pieces().map(SegmentRecord::messages).sum()
+        self.record
+            .all_segments()
+            .map(SegmentRecord::messages)
+            .sum()
     }
 
     /// Name and freeze of the backup's latest generation, if another one was restored.

@@ -134,7 +134,7 @@ impl Standby {
         }
         plan(&[]);
         if failure.is_none() {
-            self.release_whole();
+            self.release_complete();
             if let Origin::Backup { manifest, later } = &source.origin {
                 self.record.whole = Some(CompleteGeneration {
                     manifest: Manifest::clone(manifest),
@@ -158,7 +158,7 @@ impl Standby {
         specs: &[GroupSpec],
     ) -> Result<(), FileError> {
         let metadata = &source.metadata;
-        self.record.keep_whole();
+        self.record.save_complete();
         let earlier = std::mem::take(&mut self.record.partitions);
         let is_continued = self.record.basis.is_some();
         for spec in specs {
@@ -177,10 +177,10 @@ impl Standby {
                 ));
             }
             let existing = existing.filter(|existing| existing.cuts == cuts).cloned();
-            let mut holding = existing.unwrap_or_else(|| PartitionRecord::empty(spec, cuts));
-            let folder = Folder::of(self.target.root(), spec.group, &holding);
-            holding.keep_only(&offsets, &folder)?;
-            self.record.partitions.insert(spec.group.0, holding);
+            let mut partition = existing.unwrap_or_else(|| PartitionRecord::empty(spec, cuts));
+            let folder = Folder::of(self.target.root(), spec.group, &partition);
+            partition.keep_only(&offsets, &folder)?;
+            self.record.partitions.insert(spec.group.0, partition);
         }
         let shrunk = surplus(&earlier, &self.record.partitions);
         self.pending_sweep
@@ -215,7 +215,10 @@ impl Standby {
         if self.budget.check(needed, 0).is_ok() {
             return Ok(());
         }
-        let freed = surplus(self.record.settled(), &self.record.partitions);
+        let freed = surplus(
+            self.record.complete_or_current_partitions(),
+            &self.record.partitions,
+        );
         self.budget
             .check(needed, freed.iter().map(|(_, bytes)| bytes).sum())?;
         match run {
@@ -226,13 +229,16 @@ impl Standby {
             "the disk has no space for two generations, so the standby deletes first. Until this \
              round ends, it cannot be finished without the backup",
         );
-        self.release_whole();
+        self.release_complete();
         self.commit()?;
         Ok(self.sweep()?)
     }
 
-    fn release_whole(&mut self) {
-        let shrunk = surplus(self.record.settled(), &self.record.partitions);
+    fn release_complete(&mut self) {
+        let shrunk = surplus(
+            self.record.complete_or_current_partitions(),
+            &self.record.partitions,
+        );
         self.pending_sweep
             .add(shrunk.into_iter().map(|(group, _)| group));
         self.record.whole = None;
@@ -257,12 +263,16 @@ impl Standby {
     /// Rewrites the oldest segment without the messages before `first`, from the folder's own copy.
     /// If that copy is damaged, the segment stays and is fetched from the source.
     fn cut_front(&mut self, group: GroupId, first: u64) -> Result<(), FileError> {
-        let holding = &self.record.partitions[&group.0];
-        let Some(oldest) = holding.pieces.first().filter(|piece| piece.start < first) else {
+        let partition = &self.record.partitions[&group.0];
+        let Some(oldest) = partition
+            .pieces
+            .first()
+            .filter(|segment| segment.start < first)
+        else {
             return Ok(());
         };
-        let folder = Folder::of(self.target.root(), group, holding);
-        let mut writer = Writer::new(&folder, holding.cuts);
+        let folder = Folder::of(self.target.root(), group, partition);
+        let mut writer = Writer::new(&folder, partition.cuts);
         let mut rest = Vec::new();
         let mut written = Ok(());
         let entry = folder.last_entry(oldest, |entry| entry.offset <= first)?;
@@ -274,7 +284,7 @@ impl Standby {
         })?;
         written.and_then(|()| writer.close())?;
         if is_intact {
-            self.holding(group).pieces.splice(..1, rest);
+            self.partition_mut(group).pieces.splice(..1, rest);
         }
         self.pending_sweep.add([group.0]);
         Ok(())
@@ -283,7 +293,7 @@ impl Standby {
     fn wants<'a>(&self, source: &Source<'_>, specs: &'a [GroupSpec]) -> Vec<MissingRange<'a>> {
         let mut wants = Vec::new();
         for spec in specs {
-            let holding = &self.record.partitions[&spec.group.0];
+            let partition = &self.record.partitions[&spec.group.0];
             let Range { start, end } = offsets(source, spec);
             let mut want = |offsets, place| {
                 wants.push(MissingRange {
@@ -292,17 +302,20 @@ impl Standby {
                     placement: place,
                 })
             };
-            for (index, piece) in holding.pieces.iter().enumerate() {
-                if index == 0 && (start < holding.first || piece.start < start) {
-                    want(start..piece.next, SegmentPlacement::Instead(piece.start));
-                } else if piece.is_damaged {
+            for (index, segment) in partition.pieces.iter().enumerate() {
+                if index == 0 && (start < partition.first || segment.start < start) {
                     want(
-                        piece.start..piece.next,
-                        SegmentPlacement::Instead(piece.start),
+                        start..segment.next,
+                        SegmentPlacement::Instead(segment.start),
+                    );
+                } else if segment.is_damaged {
+                    want(
+                        segment.start..segment.next,
+                        SegmentPlacement::Instead(segment.start),
                     );
                 }
             }
-            want(holding.end..end, SegmentPlacement::Back);
+            want(partition.end..end, SegmentPlacement::Back);
         }
         wants
     }
@@ -312,17 +325,17 @@ impl Standby {
     fn folder_for(&mut self, want: &MissingRange<'_>) -> Result<Folder, FileError> {
         let group = want.spec.group;
         let root = self.target.root();
-        let holding = &self.record.partitions[&group.0];
-        let kept = self.record.settled().get(&group.0);
+        let partition = &self.record.partitions[&group.0];
+        let kept = self.record.complete_or_current_partitions().get(&group.0);
         let is_taken = || match kept.filter(|kept| !kept.pieces.is_empty()) {
             Some(kept) => !kept.is_of(want.spec),
             None => Folder::home(root, group).path().exists(),
         };
-        if holding.pieces.is_empty() && !want.offsets.is_empty() && is_taken() {
-            create_dirs_unsynced(Folder::aside(root, group, holding).path())?;
+        if partition.pieces.is_empty() && !want.offsets.is_empty() && is_taken() {
+            create_dirs_unsynced(Folder::aside(root, group, partition).path())?;
             self.pending_sweep.add([group.0]);
         }
-        Ok(Folder::of(root, group, holding))
+        Ok(Folder::of(root, group, partition))
     }
 
     /// Copies one missing range. The inner error is a problem of the source.
@@ -336,7 +349,7 @@ impl Standby {
     ) -> Result<Result<(), Finding>, RestoreError> {
         let group = want.spec.group;
         let folder = self.folder_for(want)?;
-        let mut writer = Writer::new(&folder, self.holding(group).cuts);
+        let mut writer = Writer::new(&folder, self.partition_mut(group).cuts);
         let mut replacement = Vec::new();
         let has_left_out = std::cell::Cell::new(false);
         let mut accept = |finding: &Finding| {
@@ -357,15 +370,15 @@ impl Standby {
                 progress.add(header.length);
                 outcome.copied_bytes += header.length;
                 self.uncommitted_bytes += header.length;
-                let holding = self.holding(group);
-                holding.lacks_messages |= has_left_out.get();
+                let partition = self.partition_mut(group);
+                partition.lacks_messages |= has_left_out.get();
                 written = match want.placement {
                     // The next message, or the end, leaves a gap without bytes.
                     _ if gap::is_gap(bytes) => Ok(()),
                     SegmentPlacement::Instead(_) => writer.append(&mut replacement, header, bytes),
                     SegmentPlacement::Back => {
-                        holding.end = header.meta().next_offset();
-                        writer.append(&mut holding.pieces, header, bytes)
+                        partition.end = header.meta().next_offset();
+                        writer.append(&mut partition.pieces, header, bytes)
                     }
                 };
                 let most = UNCOMMITTED_BYTES_MAX.max(RECORD_FACTOR * self.record_bytes);
@@ -385,24 +398,24 @@ impl Standby {
         }
         self.pending_sweep
             .add((want.placement != SegmentPlacement::Back).then_some(group.0));
-        let holding = self.holding(group);
-        holding.lacks_messages |= has_left_out.get();
+        let partition = self.partition_mut(group);
+        partition.lacks_messages |= has_left_out.get();
         Ok(read.map(|contents| match want.placement {
             SegmentPlacement::Instead(start) => {
-                let index = holding.position(start).expect("a piece is wanted once");
-                holding.first = holding.first.min(want.offsets.start);
-                holding.pieces.splice(index..=index, replacement);
+                let index = partition.position(start).expect("a piece is wanted once");
+                partition.first = partition.first.min(want.offsets.start);
+                partition.pieces.splice(index..=index, replacement);
             }
             SegmentPlacement::Back => {
-                holding.end = contents.end;
+                partition.end = contents.end;
                 outcome.contents.insert(group, contents);
             }
         }))
     }
 
-    fn holding(&mut self, group: GroupId) -> &mut PartitionRecord {
-        let holding = self.record.partitions.get_mut(&group.0);
-        holding.expect("each partition of the basis has one")
+    fn partition_mut(&mut self, group: GroupId) -> &mut PartitionRecord {
+        let partition = self.record.partitions.get_mut(&group.0);
+        partition.expect("each partition of the basis has one")
     }
 }
 
@@ -453,10 +466,10 @@ impl PartitionRecord {
 
     /// Drops the segments before these offsets, and the batches after them.
     fn keep_only(&mut self, offsets: &Range<u64>, folder: &Folder) -> Result<(), FileError> {
-        (self.pieces).retain(|piece| offsets.start < piece.next && piece.start < offsets.end);
+        (self.pieces).retain(|segment| offsets.start < segment.next && segment.start < offsets.end);
         self.first = self.first.max(offsets.start);
         self.end = self.end.min(offsets.end);
-        if let Some(long) = self.pieces.pop_if(|piece| piece.next > offsets.end) {
+        if let Some(long) = self.pieces.pop_if(|segment| segment.next > offsets.end) {
             let mut short = SegmentRecord::empty(long.start);
             short.is_damaged = long.is_damaged;
             folder.replay(&long, first_batch(&long), &mut |header, _| {

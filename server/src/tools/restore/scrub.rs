@@ -50,25 +50,28 @@ impl Scrub {
         let mut has_marked = false;
         self.due_at = self.due_at.max(Instant::now());
         while self.rate > 0 && self.due_at.max(Instant::now()) < end {
-            let mut holdings = standby.record.settled().range(self.position.0..);
-            let next = holdings.find_map(|(group, holding)| {
-                let passed =
-                    (holding.pieces).partition_point(|piece| (*group, piece.start) < self.position);
-                Some((*group, holding, holding.pieces.get(passed)?))
+            let mut partitions = standby
+                .record
+                .complete_or_current_partitions()
+                .range(self.position.0..);
+            let next = partitions.find_map(|(group, partition)| {
+                let passed = (partition.pieces)
+                    .partition_point(|segment| (*group, segment.start) < self.position);
+                Some((*group, partition, partition.pieces.get(passed)?))
             });
-            let Some((group, holding, piece)) = next else {
+            let Some((group, partition, segment)) = next else {
                 self.end_pass(standby)?;
                 break;
             };
-            let bytes = piece.size.max(SEGMENT_BYTES_MIN);
+            let bytes = segment.size.max(SEGMENT_BYTES_MIN);
             let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / self.rate);
-            self.position = (group, piece.next);
+            self.position = (group, segment.next);
             self.length += cost;
             self.due_at += cost;
-            let folder = Folder::of(standby.target.root(), GroupId(group), holding);
-            let start = piece.start;
-            if !piece.is_damaged
-                && let Some(damage) = folder.check(piece)?
+            let folder = Folder::of(standby.target.root(), GroupId(group), partition);
+            let start = segment.start;
+            if !segment.is_damaged
+                && let Some(damage) = folder.check(segment)?
             {
                 words::complain(format_args!("{damage}. The standby copies it again"));
                 standby.record.mark_damaged(group, start);

@@ -50,13 +50,13 @@ impl Segmentation {
     }
 
     /// Whether `batch` belongs into the segment that has the batch before it.
-    pub(super) fn continues(self, piece: &SegmentRecord, batch: &BatchHeader) -> bool {
+    pub(super) fn continues(self, segment: &SegmentRecord, batch: &BatchHeader) -> bool {
         let period = |timestamp| self.span_micros.map(|span| timestamp / span);
         // A checksum is as good as random, so this ends a segment once in `mean_bytes`.
-        let is_full = piece.last.checksum % self.mean_bytes < piece.last.length;
+        let is_full = segment.last.checksum % self.mean_bytes < segment.last.length;
         !is_full
-            && piece.next == batch.base_offset
-            && period(piece.last.timestamp) == period(batch.base_timestamp)
+            && segment.next == batch.base_offset
+            && period(segment.last.timestamp) == period(batch.base_timestamp)
     }
 }
 

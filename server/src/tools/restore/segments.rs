@@ -46,15 +46,15 @@ impl Folder {
         Self(root.join(files::partition_folder(group)))
     }
 
-    pub(super) fn aside(root: &Path, group: GroupId, holding: &PartitionRecord) -> Self {
-        let (revision, purges) = holding.incarnation();
+    pub(super) fn aside(root: &Path, group: GroupId, partition: &PartitionRecord) -> Self {
+        let (revision, purges) = partition.incarnation();
         Self(root.join(format!("{ASIDE}/{}-{revision}-{purges}", group.0)))
     }
 
-    /// Where the files of `holding` are now. The record does not store the directory, so that a
+    /// Where the files of `partition` are now. The record does not store the directory, so that a
     /// single rename can move a partition.
-    pub(super) fn of(root: &Path, group: GroupId, holding: &PartitionRecord) -> Self {
-        let aside = Self::aside(root, group, holding);
+    pub(super) fn of(root: &Path, group: GroupId, partition: &PartitionRecord) -> Self {
+        let aside = Self::aside(root, group, partition);
         if aside.0.exists() {
             aside
         } else {
@@ -66,17 +66,17 @@ impl Folder {
         &self.0
     }
 
-    /// Whether the files are as long as `piece` says.
-    pub(super) fn has(&self, piece: &SegmentRecord) -> bool {
-        (lengths(piece).into_iter())
+    /// Whether the files are as long as `segment` says.
+    pub(super) fn has(&self, segment: &SegmentRecord) -> bool {
+        (lengths(segment).into_iter())
             .all(|(name, len)| fs::metadata(self.0.join(name)).is_ok_and(|file| file.len() >= len))
     }
 
     /// Reads every byte of a segment and of its index.
-    pub(super) fn check(&self, piece: &SegmentRecord) -> Result<Option<Damage>, FileError> {
-        let mut found = SegmentRecord::empty(piece.start);
+    pub(super) fn check(&self, segment: &SegmentRecord) -> Result<Option<Damage>, FileError> {
+        let mut found = SegmentRecord::empty(segment.start);
         let mut index = Vec::new();
-        let is_intact = self.replay(piece, first_batch(piece), &mut |header, _| {
+        let is_intact = self.replay(segment, first_batch(segment), &mut |header, _| {
             index.extend(
                 found
                     .append(header)
@@ -86,27 +86,27 @@ impl Folder {
             ControlFlow::Continue(())
         })?;
         let (name, offsets) = if is_intact {
-            if found.sum != piece.sum {
-                (log_name(piece.start), Some(piece.start..piece.next))
-            } else if self.index(piece)? != index {
-                (index_name(piece.start), None)
+            if found.sum != segment.sum {
+                (log_name(segment.start), Some(segment.start..segment.next))
+            } else if self.index(segment)? != index {
+                (index_name(segment.start), None)
             } else {
                 return Ok(None);
             }
         } else {
-            (log_name(piece.start), Some(found.next..piece.next))
+            (log_name(segment.start), Some(found.next..segment.next))
         };
         let file = self.0.join(name);
         Ok(Some(Damage { file, offsets }))
     }
 
-    /// Removes all that is not part of `pieces`, of which two may share a file.
+    /// Removes all that is not part of `segments`, of which two may share a file.
     pub(super) fn tidy<'a>(
         &self,
-        pieces: impl Iterator<Item = &'a SegmentRecord>,
+        segments: impl Iterator<Item = &'a SegmentRecord>,
     ) -> Result<(), FileError> {
         let mut wanted: BTreeMap<String, u64> = BTreeMap::new();
-        for (name, len) in pieces.flat_map(lengths) {
+        for (name, len) in segments.flat_map(lengths) {
             let longest = wanted.entry(name).or_default();
             *longest = len.max(*longest);
         }
@@ -120,52 +120,52 @@ impl Folder {
         Ok(())
     }
 
-    fn index(&self, piece: &SegmentRecord) -> Result<Vec<u8>, FileError> {
-        let path = self.0.join(index_name(piece.start));
+    fn index(&self, segment: &SegmentRecord) -> Result<Vec<u8>, FileError> {
+        let path = self.0.join(index_name(segment.start));
         let mut bytes = unless_lost(fs::read(&path).at(&path))?;
-        bytes.truncate(piece.index_size as usize);
+        bytes.truncate(segment.index_size as usize);
         Ok(bytes)
     }
 
     /// The entries of a segment's index, which have no checksum.
-    pub(super) fn entries(&self, piece: &SegmentRecord) -> Result<Vec<IndexEntry>, FileError> {
-        let entries = IndexEntry::decode_all(&self.index(piece)?).into_iter();
-        let is_inside = |entry: &IndexEntry| (piece.start..piece.next).contains(&entry.offset);
+    pub(super) fn entries(&self, segment: &SegmentRecord) -> Result<Vec<IndexEntry>, FileError> {
+        let entries = IndexEntry::decode_all(&self.index(segment)?).into_iter();
+        let is_inside = |entry: &IndexEntry| (segment.start..segment.next).contains(&entry.offset);
         Ok(entries.filter(is_inside).collect())
     }
 
     /// The last entry of the index that satisfies `is_before`, or else the first batch.
     pub(super) fn last_entry(
         &self,
-        piece: &SegmentRecord,
+        segment: &SegmentRecord,
         is_before: impl Fn(&IndexEntry) -> bool,
     ) -> Result<IndexEntry, FileError> {
         let last = self
-            .entries(piece)?
+            .entries(segment)?
             .into_iter()
             .take_while(is_before)
             .last();
-        Ok(last.unwrap_or(first_batch(piece)))
+        Ok(last.unwrap_or(first_batch(segment)))
     }
 
     /// Passes the batches of a segment to `sink`, starting at `from`. Returns whether they were
     /// intact.
     pub(super) fn replay(
         &self,
-        piece: &SegmentRecord,
+        segment: &SegmentRecord,
         from: IndexEntry,
         sink: &mut Sink<'_>,
     ) -> Result<bool, FileError> {
-        let path = self.0.join(log_name(piece.start));
+        let path = self.0.join(log_name(segment.start));
         let Some(mut file) = unless_lost(File::open(&path).map(Some).at(&path))? else {
             return Ok(false);
         };
-        let left = piece.size.saturating_sub(from.position);
-        file.seek(SeekFrom::Start(piece.size - left)).at(&path)?;
+        let left = segment.size.saturating_sub(from.position);
+        file.seek(SeekFrom::Start(segment.size - left)).at(&path)?;
         let mut file = BufReader::with_capacity(READ_BYTES, file.take(left));
         let mut bytes = Vec::new();
         let mut next = from.offset;
-        while next < piece.next {
+        while next < segment.next {
             let mut read_more = |bytes: &mut Vec<u8>, count: u64| {
                 unless_lost(file.by_ref().take(count).read_to_end(bytes).at(&path))
             };
@@ -175,8 +175,8 @@ impl Folder {
             read_more(&mut bytes, length.saturating_sub(BATCH_HEADER as u64))?;
             let header = batch::verify_first(&bytes).ok();
             let is_expected = |header: &BatchHeader| {
-                let is_last = header.meta().next_offset() >= piece.next;
-                header.base_offset == next && (!is_last || header.checksum == piece.last.checksum)
+                let is_last = header.meta().next_offset() >= segment.next;
+                header.base_offset == next && (!is_last || header.checksum == segment.last.checksum)
             };
             let Some(header) = header.filter(is_expected) else {
                 return Ok(false);
@@ -198,19 +198,19 @@ fn unless_lost<T: Default>(read: Result<T, FileError>) -> Result<T, FileError> {
     })
 }
 
-pub(super) fn first_batch(piece: &SegmentRecord) -> IndexEntry {
+pub(super) fn first_batch(segment: &SegmentRecord) -> IndexEntry {
     IndexEntry {
-        offset: piece.start,
+        offset: segment.start,
         timestamp: 0,
         position: 0,
     }
 }
 
 /// The files of a segment.
-pub(super) fn lengths(piece: &SegmentRecord) -> [(String, u64); 2] {
+pub(super) fn lengths(segment: &SegmentRecord) -> [(String, u64); 2] {
     [
-        (log_name(piece.start), piece.size),
-        (index_name(piece.start), piece.index_size),
+        (log_name(segment.start), segment.size),
+        (index_name(segment.start), segment.index_size),
     ]
 }
 
@@ -245,20 +245,20 @@ impl<'a> Writer<'a> {
 
     pub(super) fn append(
         &mut self,
-        pieces: &mut Vec<SegmentRecord>,
+        segments: &mut Vec<SegmentRecord>,
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<(), FileError> {
-        if !(pieces.last()).is_some_and(|piece| self.cuts.continues(piece, header)) {
+        if !(segments.last()).is_some_and(|segment| self.cuts.continues(segment, header)) {
             self.close()?;
-            pieces.push(SegmentRecord::empty(header.base_offset));
+            segments.push(SegmentRecord::empty(header.base_offset));
         }
-        let piece = pieces.last_mut().expect("one was continued or begun");
+        let segment = segments.last_mut().expect("one was continued or begun");
         let [(log_path, log), (index_path, index)] = match &mut self.open {
             Some(open) => open,
             closed => {
                 create_dirs_unsynced(&self.folder.0)?;
-                let [log, index] = lengths(piece).map(|(name, len)| {
+                let [log, index] = lengths(segment).map(|(name, len)| {
                     let path = self.folder.0.join(name);
                     open_at(&path, len)
                         .map(|file| (path, BufWriter::with_capacity(WRITE_BYTES, file)))
@@ -267,7 +267,7 @@ impl<'a> Writer<'a> {
             }
         };
         log.write_all(bytes).at(log_path)?;
-        match piece.append(header) {
+        match segment.append(header) {
             Some(entry) => index.write_all(&entry.encode()).at(index_path),
             None => Ok(()),
         }

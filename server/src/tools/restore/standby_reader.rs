@@ -62,7 +62,7 @@ pub(in crate::tools) enum Finished {
 
 pub(in crate::tools) struct StandbyReader {
     root: PathBuf,
-    whole: CompleteGeneration,
+    complete: CompleteGeneration,
     record: Record,
     /// The partitions in a temporary directory, which may still move to their own.
     aside: BTreeSet<u64>,
@@ -113,9 +113,9 @@ impl StandbyReader {
         mut record: Record,
         lock: Option<Lock>,
     ) -> Result<Self, StandbyReadError> {
-        record.return_to_whole();
-        let is_aside = |(group, holding): &(&u64, &PartitionRecord)| {
-            Folder::aside(root, GroupId(**group), holding)
+        record.roll_back_to_complete();
+        let is_aside = |(group, partition): &(&u64, &PartitionRecord)| {
+            Folder::aside(root, GroupId(**group), partition)
                 .path()
                 .exists()
         };
@@ -123,7 +123,7 @@ impl StandbyReader {
         Ok(Self {
             root: root.to_owned(),
             aside: aside.map(|(group, _)| *group).collect(),
-            whole: (record.whole.take())
+            complete: (record.whole.take())
                 .ok_or_else(|| StandbyReadError::Incomplete(root.to_owned()))?,
             record,
             _lock: lock,
@@ -131,18 +131,18 @@ impl StandbyReader {
     }
 
     pub(in crate::tools) fn manifest(&self) -> &Manifest {
-        &self.whole.manifest
+        &self.complete.manifest
     }
 
     pub(in crate::tools) fn is_final(&self) -> bool {
-        self.whole.is_final()
+        self.complete.is_final()
     }
 
     pub(in crate::tools) fn source(&self) -> Result<Source<'_>, StandbyReadError> {
         let manifest = self.manifest();
         let basis = self.record.basis.as_ref();
         let metadata = basis.and_then(|basis| decode_snapshot(&basis.snapshot).ok());
-        let later = (self.whole.later.clone())
+        let later = (self.complete.later.clone())
             .and_then(|(name, freeze)| Some((Generation::parse(&name).ok()?, freeze)));
         Ok(Source {
             title: format!(
@@ -168,10 +168,11 @@ impl StandbyReader {
 
     /// A follower that lacks disk space does not wait for readers, and neither does a finish. So a
     /// bad segment is damage only if the folder's record still names it.
-    fn finding(&self, spec: &GroupSpec, piece: &SegmentRecord, damage: Damage) -> Finding {
+    fn finding(&self, spec: &GroupSpec, segment: &SegmentRecord, damage: Damage) -> Finding {
         let is_dropped = target::read_record(&self.root).is_ok_and(|now| {
-            let holding = (now.settled().get(&spec.group.0)).filter(|holding| holding.is_of(spec));
-            holding.is_none_or(|holding| holding.position(piece.start).is_none())
+            let partition = (now.complete_or_current_partitions().get(&spec.group.0))
+                .filter(|partition| partition.is_of(spec));
+            partition.is_none_or(|partition| partition.position(segment.start).is_none())
         });
         if is_dropped {
             let name = self.manifest().generation();
@@ -187,8 +188,8 @@ impl StandbyReader {
     }
 
     fn left_out(&self, spec: &GroupSpec) -> Option<Finding> {
-        let holding = self.record.partitions.get(&spec.group.0)?;
-        holding.lacks_messages.then(|| Finding {
+        let partition = self.record.partitions.get(&spec.group.0)?;
+        partition.lacks_messages.then(|| Finding {
             severity: Severity::Data,
             group: Some(spec.group),
             offsets: None,
@@ -197,20 +198,20 @@ impl StandbyReader {
     }
 
     /// As [`Partitions::read`], for one segment. Behind damage it resumes at the next index entry.
-    fn read_piece(
+    fn read_segment(
         &self,
-        (spec, piece): (&GroupSpec, &SegmentRecord),
+        (spec, segment): (&GroupSpec, &SegmentRecord),
         offsets: &Range<u64>,
         accept: &mut dyn FnMut(&Finding) -> bool,
         sink: &mut Sink<'_>,
     ) -> Result<ControlFlow<()>, Finding> {
         let folder = self.folder(spec.group);
-        let entries = folder.entries(piece).map_err(unread)?;
-        let mut next = offsets.start.max(piece.start);
-        let end = offsets.end.min(piece.next);
+        let entries = folder.entries(segment).map_err(unread)?;
+        let mut next = offsets.start.max(segment.start);
+        let end = offsets.end.min(segment.next);
         let mut flow = ControlFlow::Continue(());
         let mut replay = |from, next: &mut u64| {
-            let replayed = folder.replay(piece, from, &mut |header, bytes| {
+            let replayed = folder.replay(segment, from, &mut |header, bytes| {
                 if (*next..end).contains(&header.base_offset) {
                     flow = sink(header, bytes);
                 }
@@ -226,18 +227,18 @@ impl StandbyReader {
         while next < end {
             let indexed = entries.iter().rfind(|entry| entry.offset <= next);
             // Only the index may be wrong.
-            if replay(indexed.copied().unwrap_or(first_batch(piece)), &mut next)?
-                || replay(first_batch(piece), &mut next)?
+            if replay(indexed.copied().unwrap_or(first_batch(segment)), &mut next)?
+                || replay(first_batch(segment), &mut next)?
             {
                 break;
             }
             let behind = entries.iter().find(|entry| entry.offset > next);
             let resumed = behind.map_or(end, |entry| entry.offset.min(end));
             let damage = Damage {
-                file: folder.path().join(log_name(piece.start)),
+                file: folder.path().join(log_name(segment.start)),
                 offsets: Some(next..resumed),
             };
-            let finding = self.finding(spec, piece, damage);
+            let finding = self.finding(spec, segment, damage);
             if finding.severity != Severity::Data || !accept(&finding) {
                 return Err(finding);
             }
@@ -258,18 +259,18 @@ fn unread(why: impl ToString) -> Finding {
 
 impl Partitions for StandbyReader {
     fn bytes(&self, spec: &GroupSpec) -> u64 {
-        let pieces = self.record.pieces(spec.group.0);
-        pieces.iter().map(|piece| piece.size).sum()
+        let segments = self.record.segments(spec.group.0);
+        segments.iter().map(|segment| segment.size).sum()
     }
 
     fn check(&self, spec: &GroupSpec, progress: &Progress) -> Vec<Finding> {
         let mut findings = Vec::from_iter(self.left_out(spec));
-        for piece in self.record.pieces(spec.group.0) {
-            findings.extend(match self.folder(spec.group).check(piece) {
-                Ok(damage) => damage.map(|damage| self.finding(spec, piece, damage)),
+        for segment in self.record.segments(spec.group.0) {
+            findings.extend(match self.folder(spec.group).check(segment) {
+                Ok(damage) => damage.map(|damage| self.finding(spec, segment, damage)),
                 Err(error) => Some(unread(error)),
             });
-            progress.add(piece.size);
+            progress.add(segment.size);
         }
         findings
     }
@@ -285,9 +286,9 @@ impl Partitions for StandbyReader {
             return Err(finding);
         }
         let is_wanted =
-            |piece: &&SegmentRecord| offsets.start < piece.next && piece.start < offsets.end;
-        for piece in self.record.pieces(spec.group.0).iter().filter(is_wanted) {
-            if (self.read_piece((spec, piece), &offsets, accept, sink)?).is_break() {
+            |segment: &&SegmentRecord| offsets.start < segment.next && segment.start < offsets.end;
+        for segment in self.record.segments(spec.group.0).iter().filter(is_wanted) {
+            if (self.read_segment((spec, segment), &offsets, accept, sink)?).is_break() {
                 break;
             }
         }

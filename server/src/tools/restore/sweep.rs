@@ -38,7 +38,7 @@ impl PendingSweep {
             record
                 .partitions
                 .keys()
-                .chain(record.settled().keys())
+                .chain(record.complete_or_current_partitions().keys())
                 .copied()
         };
         let groups = match std::mem::replace(self, Self::Groups(BTreeSet::new())) {
@@ -59,7 +59,7 @@ impl PendingSweep {
         }
         let aside = named().map(GroupId).flat_map(|group| {
             owners(record, group)
-                .map(move |holding| Folder::aside(root, group, holding).path().to_owned())
+                .map(move |partition| Folder::aside(root, group, partition).path().to_owned())
         });
         remove_others(&root.join(ASIDE), 1, &aside.collect())
     }
@@ -67,18 +67,22 @@ impl PendingSweep {
 
 /// The records of a partition that have files, that of the complete generation first.
 fn owners(record: &Record, group: GroupId) -> impl Iterator<Item = &PartitionRecord> {
-    let generations = record.kept().into_iter().chain([&record.partitions]);
-    let holdings = generations.filter_map(move |holdings| holdings.get(&group.0));
-    holdings.filter(|holding| !holding.pieces.is_empty())
+    let generations = record
+        .saved_partitions()
+        .into_iter()
+        .chain([&record.partitions]);
+    let partitions = generations.filter_map(move |partitions| partitions.get(&group.0));
+    partitions.filter(|partition| !partition.pieces.is_empty())
 }
 
 fn sweep_partition(root: &Path, record: &Record, group: GroupId) -> Result<(), FileError> {
     let home = Folder::home(root, group);
-    let placed = owners(record, group).map(|holding| (Folder::of(root, group, holding), holding));
+    let placed =
+        owners(record, group).map(|partition| (Folder::of(root, group, partition), partition));
     let placed = Vec::from_iter(placed);
     for (folder, _) in &placed {
         let sharing = placed.iter().filter(|(other, _)| other == folder);
-        folder.tidy(sharing.flat_map(|(_, holding)| &holding.pieces))?;
+        folder.tidy(sharing.flat_map(|(_, partition)| &partition.pieces))?;
     }
     if placed.iter().any(|(folder, _)| *folder == home) {
         return Ok(());

@@ -69,14 +69,14 @@ impl<'a> Backlog<'a> {
     pub(super) fn write_some(
         &mut self,
         mut file: &File,
-        may_block: bool,
+        output_can_block: bool,
         length: &mut u64,
     ) -> io::Result<()> {
         if self.written == self.buffer.len() {
             self.refill()?;
         }
         let mut end = self.buffer.len();
-        if may_block {
+        if output_can_block {
             match poll(&mut [PollFd::new(file, PollFlags::OUT)], Some(&WAIT)) {
                 Ok(0) | Err(rustix::io::Errno::INTR) => return Ok(()),
                 ready => ready?,
@@ -102,7 +102,7 @@ impl<'a> Backlog<'a> {
     }
 
     /// Drops the messages of which nothing is written, and counts them.
-    pub(super) fn cut(&mut self) -> u64 {
+    pub(super) fn drop_unstarted(&mut self) -> u64 {
         let begun = usize::from(self.is_within_message);
         let dropped = self.entries.len() + self.waiting.len() - begun;
         self.entries.truncate(begun);

@@ -49,13 +49,13 @@ impl Member {
             }
             reader.on_delivered(backlog.take_delivered());
             if is_stopped() {
-                *count -= backlog.cut();
+                *count -= backlog.drop_unstarted();
                 if self.stopped.get_or_insert_with(Instant::now).elapsed() >= FINISH_LIMIT {
                     break;
                 }
             }
             if tend(&mut kept_alive_at, output, reader)? == Stored::Refused {
-                *count -= backlog.cut();
+                *count -= backlog.drop_unstarted();
                 is_refused = true;
             }
         }

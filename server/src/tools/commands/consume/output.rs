@@ -44,7 +44,7 @@ pub(super) struct Output {
     format: Format,
     is_terminal: bool,
     /// Whether the output is not a regular file, so that a write may wait for the reader.
-    may_block: bool,
+    output_can_block: bool,
     is_pipe: bool,
     /// The bytes that [`Self::write_some`] has written.
     length: u64,
@@ -63,7 +63,7 @@ impl Output {
         let kind = file.metadata().ok().map(|metadata| metadata.file_type());
         Ok(Self {
             is_terminal: file.is_terminal(),
-            may_block: !kind.is_some_and(|kind| kind.is_file()),
+            output_can_block: !kind.is_some_and(|kind| kind.is_file()),
             is_pipe: kind.is_some_and(|kind| kind.is_fifo()),
             length: 0,
             writer: BufWriter::with_capacity(BUFFER_BYTES, file),
@@ -89,7 +89,11 @@ impl Output {
     }
 
     pub(super) fn write_some(&mut self, backlog: &mut Backlog<'_>) -> Outcome<Written> {
-        written(backlog.write_some(self.writer.get_ref(), self.may_block, &mut self.length))
+        written(backlog.write_some(
+            self.writer.get_ref(),
+            self.output_can_block,
+            &mut self.length,
+        ))
     }
 
     pub(super) fn length(&self) -> u64 {
