@@ -12,7 +12,7 @@ use super::values::{ConfigDuration, ConfigSize, Secret};
 pub struct Config {
     /// Data folder; created when missing.
     pub path: String,
-    /// What is written anew at each boot.
+    /// Files that are written anew at each boot.
     pub runtime: Runtime,
     /// Replica roster, timers and authentication.
     pub cluster: Cluster,
@@ -38,9 +38,9 @@ pub struct Config {
     pub consumer_group: ConsumerGroup,
     /// Personal access tokens.
     pub personal_access_token: PersonalAccessToken,
-    /// Retention.
+    /// Retention of messages.
     pub data_maintenance: DataMaintenance,
-    /// Shutdown and reconciliation; the rest is thread placement of the original server.
+    /// CPU use, shutdown timeouts, and Apache Iggy's queue sizes.
     pub sharding: Sharding,
     /// Log output.
     pub logging: Logging,
@@ -48,9 +48,9 @@ pub struct Config {
     pub telemetry: Telemetry,
     /// Encryption at rest.
     pub encryption: Encryption,
-    /// Memory pool of the original server.
+    /// Apache Iggy's memory pool, which has no effect here.
     pub memory_pool: MemoryPool,
-    /// All keys with the values in effect, without secrets: what is shown and written down.
+    /// All keys with the values in effect, without secrets, for display and for saving.
     #[serde(skip)]
     pub effective: toml::Table,
     /// Warnings for the operator, which do not prevent a boot.
@@ -68,25 +68,25 @@ pub struct Runtime {
 /// `[cluster]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Cluster {
-    /// Off: one replica, no replica listener.
+    /// Whether the node is part of a cluster. If not, it has no listener for replicas.
     pub enabled: bool,
-    /// Hashed into the cluster id.
+    /// The cluster's name, from which the cluster id is hashed.
     pub name: String,
     /// A backup that heard nothing for this long starts an election.
     pub heartbeat_timeout: ConfigDuration,
     /// Period of the primary's Commit broadcast.
     pub commit_broadcast_interval: ConfigDuration,
-    /// First retransmission of an unacknowledged prepare.
+    /// Delay before an unacknowledged prepare is first sent again.
     pub prepare_retransmit_interval: ConfigDuration,
-    /// Retransmission of StartViewChange and DoViewChange.
+    /// Interval at which StartViewChange and DoViewChange are sent again.
     pub view_change_retransmit_interval: ConfigDuration,
     /// A view change that takes longer moves to the next view.
     pub view_change_status_timeout: ConfigDuration,
     /// Period of RequestStartView probes.
     pub request_start_view_retransmit_interval: ConfigDuration,
-    /// Probe timer firings before a recovering replica stands for election.
+    /// Unanswered probes after which a recovering replica starts an election.
     pub view_probe_attempts_max: u32,
-    /// Repair without progress asks again after this.
+    /// Time without progress after which a repair request is repeated.
     pub repair_retry_interval: ConfigDuration,
     /// How long a gap must last before it is repaired.
     pub repair_gap_debounce_interval: ConfigDuration,
@@ -107,9 +107,9 @@ pub struct Cluster {
 pub struct ClusterAuth {
     /// Require the keyed MAC handshake.
     pub enabled: bool,
-    /// Signs and verifies.
+    /// The secret that signs and verifies handshakes.
     pub shared_secret: Secret,
-    /// Verifies only, while secrets are rotated.
+    /// A second secret that is accepted during a rotation, and never signs.
     pub previous_shared_secret: Secret,
 }
 
@@ -118,13 +118,13 @@ pub struct ClusterAuth {
 pub struct ClusterTls {
     /// TLS 1.3 between replicas; needs `cluster.auth.enabled`.
     pub enabled: bool,
-    /// Mint a certificate at boot instead of reading files.
+    /// Generate a certificate at boot instead of reading files.
     pub self_signed: bool,
-    /// PEM chain.
+    /// Path of the certificate chain, in PEM format.
     pub cert_file: String,
-    /// PEM key.
+    /// Path of the private key, in PEM format.
     pub key_file: String,
-    /// PEM roots trusted by the dialer.
+    /// Path of the root certificates that a connecting node trusts, in PEM format.
     pub ca_file: String,
 }
 
@@ -142,16 +142,16 @@ impl ClusterTls {
 pub struct RosterNode {
     /// Unique name, shown in cluster metadata.
     pub name: String,
-    /// IP address or host name: what replicas dial, and the last resort for clients.
+    /// IP address or host name that replicas dial. Clients get it if none is advertised.
     pub ip: String,
-    /// 0-based, unique.
+    /// The node's unique replica id, counted from 0.
     pub replica_id: u8,
     /// Ports of every transport.
     pub ports: Ports,
     /// Address reported to clients.
     #[serde(default)]
     pub advertised_address: Option<String>,
-    /// Address reported to clients of a network.
+    /// Addresses reported to clients, chosen by the network of the client.
     #[serde(default)]
     pub advertised_addresses: Vec<AdvertisedAddress>,
 }
@@ -168,17 +168,17 @@ pub struct AdvertisedAddress {
 /// Ports of a roster entry. A missing optional port reads 0 (transport absent).
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 pub struct Ports {
-    /// Client TCP.
+    /// Port for TCP clients.
     pub tcp: u16,
-    /// Replica plane.
+    /// Port for the other replicas.
     pub tcp_replica: u16,
-    /// Client QUIC.
+    /// Port for QUIC clients.
     #[serde(default)]
     pub quic: u16,
-    /// HTTP.
+    /// Port of the HTTP API.
     #[serde(default)]
     pub http: u16,
-    /// WebSocket.
+    /// Port for WebSocket clients.
     #[serde(default)]
     pub websocket: u16,
 }
@@ -197,26 +197,26 @@ pub struct MessageBus {
     pub max_batch: usize,
     /// Largest accepted frame, inclusive.
     pub max_message_size: ConfigSize,
-    /// Frames queued per connection and direction.
+    /// Queue length in frames: per client connection, and per group on a replica connection.
     pub peer_queue_capacity: usize,
-    /// Period of the dial sweep.
+    /// Longest pause between attempts to connect to a peer; also the connect timeout (1 to 3 s).
     pub reconnect_period: ConfigDuration,
     /// Drain time of a lost connection.
     pub close_peer_timeout: ConfigDuration,
     /// Time to close a connection in an orderly way.
     pub close_grace: ConfigDuration,
-    /// Budget of a replica handshake, and of a TLS or WebSocket handshake of a client.
+    /// Timeout of a replica's handshake, and of a client's TLS or WebSocket handshake.
     pub handshake_grace: ConfigDuration,
 }
 
 /// `[metadata]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Metadata {
-    /// Prepares in flight.
+    /// Maximum number of prepares in flight.
     pub prepare_queue_depth: usize,
     /// Journal capacity in prepares.
     pub journal_slots: usize,
-    /// Sessions kept; equal on every node.
+    /// Maximum number of client sessions; must be equal on every node.
     pub clients_table_max: usize,
 }
 
@@ -227,21 +227,21 @@ pub struct Partition {
     pub prepare_queue_depth: usize,
     /// Verify batches read from disk.
     pub validate_checksum: bool,
-    /// Budget of the persisted prepare log.
+    /// Maximum size of the prepare log of a `persisted` partition.
     pub wal_bytes_max: ConfigSize,
     /// Producers remembered per partition.
     pub dedup_clients_max: usize,
-    /// Stored offsets per kind and partition.
+    /// Maximum number of consumer offsets per partition, for each kind of offset.
     pub consumer_offsets_max: usize,
-    /// Offsets reserved ahead by a single replica.
+    /// Offsets that a node without peers reserves on disk, so that a crash reuses none.
     pub offset_reservation_lease: u64,
     /// Flushed prepares kept for repair.
     pub evicted_ring_capacity: usize,
     /// Bytes of flushed prepares kept for repair.
     pub evicted_ring_bytes_max: ConfigSize,
-    /// What the transfers that are served at once may hold.
+    /// Limits the state transfers served at once to this size divided by 48 MiB (at least one).
     pub transfer_served_cache_bytes_max: ConfigSize,
-    /// Largest artifact.
+    /// Maximum size of one artifact of a state transfer, such as a segment.
     pub transfer_artifact_bytes_max: ConfigSize,
 }
 
@@ -261,11 +261,11 @@ pub struct Tcp {
 pub struct ListenerTls {
     /// Speak TLS with clients.
     pub enabled: bool,
-    /// Mint a certificate at boot while `cert_file` does not exist.
+    /// Generate a certificate at boot while `cert_file` does not exist.
     pub self_signed: bool,
-    /// PEM chain.
+    /// Path of the certificate chain, in PEM format.
     pub cert_file: String,
-    /// PEM key.
+    /// Path of the private key, in PEM format.
     pub key_file: String,
 }
 
@@ -295,15 +295,15 @@ pub struct WebSocket {
 /// `[quic]`, without its timers and its certificate.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Quic {
-    /// Whether it is turned on.
+    /// Serve clients over QUIC.
     pub enabled: bool,
-    /// `IP:PORT`.
+    /// The `IP:PORT` to listen on.
     pub address: String,
     /// Streams of a connection served at once.
     pub max_concurrent_bidi_streams: u64,
     /// First datagram size.
     pub initial_mtu: ConfigSize,
-    /// Bytes in flight.
+    /// Maximum bytes that are sent and not yet acknowledged.
     pub send_window: ConfigSize,
     /// Bytes of a connection that may arrive unread.
     pub receive_window: ConfigSize,
@@ -314,9 +314,9 @@ pub struct Quic {
 /// `[http]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Http {
-    /// Whether it is turned on.
+    /// Serve the HTTP API.
     pub enabled: bool,
-    /// `IP:PORT`.
+    /// The `IP:PORT` to listen on.
     pub address: String,
     /// Largest request body.
     pub max_request_size: ConfigSize,
@@ -328,7 +328,7 @@ pub struct Http {
     pub cors: HttpCors,
     /// Metrics route.
     pub metrics: HttpMetrics,
-    /// Tokens.
+    /// How access tokens are issued and verified.
     pub jwt: HttpJwt,
 }
 
@@ -337,44 +337,44 @@ pub struct Http {
 pub struct HttpTls {
     /// Speak HTTPS.
     pub enabled: bool,
-    /// PEM chain.
+    /// Path of the certificate chain, in PEM format.
     pub cert_file: String,
-    /// PEM key.
+    /// Path of the private key, in PEM format.
     pub key_file: String,
 }
 
 /// `[http.cors]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct HttpCors {
-    /// Answer preflights.
+    /// Answer CORS preflight requests.
     pub enabled: bool,
-    /// Methods.
+    /// Methods that cross-origin requests may use.
     pub allowed_methods: Vec<String>,
-    /// Origins.
+    /// Origins that may send requests.
     pub allowed_origins: Vec<String>,
-    /// Request headers.
+    /// Headers that cross-origin requests may have.
     pub allowed_headers: Vec<String>,
-    /// Response headers.
+    /// Response headers that scripts of other origins may read.
     pub exposed_headers: Vec<String>,
-    /// Cookies and the like.
+    /// Allow requests with credentials, such as cookies.
     pub allow_credentials: bool,
-    /// Pages of public networks may call into this one.
+    /// Allow pages on public networks to call this server on a private one.
     pub allow_private_network: bool,
 }
 
 /// `[http.metrics]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct HttpMetrics {
-    /// Serve them.
+    /// Serve metrics.
     pub enabled: bool,
-    /// Route.
+    /// URL path of the metrics.
     pub endpoint: String,
 }
 
 /// `[http.jwt]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct HttpJwt {
-    /// Signature.
+    /// The signature algorithm.
     pub algorithm: String,
     /// `iss` of issued tokens.
     pub issuer: String,
@@ -386,13 +386,13 @@ pub struct HttpJwt {
     pub valid_audiences: Vec<String>,
     /// Tolerated difference of clocks.
     pub clock_skew: ConfigDuration,
-    /// How long an issued token is not valid yet.
+    /// Delay before an issued token becomes valid.
     pub not_before: ConfigDuration,
-    /// Life of a token.
+    /// Lifetime of an issued token.
     pub access_token_expiry: String,
-    /// Signs.
+    /// The secret that signs tokens.
     pub encoding_secret: Secret,
-    /// Verifies.
+    /// The secret that verifies tokens.
     pub decoding_secret: Secret,
     /// The secrets are base64 text.
     pub use_base64_secret: bool,
@@ -404,9 +404,9 @@ pub struct HttpJwt {
 /// `[heartbeat]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Heartbeat {
-    /// Evict silent group members.
+    /// Evict members of consumer groups that send no heartbeats.
     pub enabled: bool,
-    /// Stale after 1.2 times this.
+    /// Expected interval of heartbeats. A client is stale after 1.2 times this.
     pub interval: ConfigDuration,
 }
 
@@ -420,7 +420,7 @@ pub struct ConsumerGroup {
 /// `[personal_access_token]`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct PersonalAccessToken {
-    /// Tokens per user.
+    /// Maximum number of tokens per user.
     pub max_tokens_per_user: u32,
     /// Expired token removal.
     pub cleaner: TokenCleaner,
@@ -456,15 +456,15 @@ pub struct MessagesCleaner {
 pub struct Sharding {
     /// The CPUs for shards.
     pub cpu_allocation: String,
-    /// Queue of an original shard.
+    /// Length of a queue between the shards of Apache Iggy; no effect here.
     pub inbox_capacity: usize,
-    /// Queue of an original shard.
+    /// Length of a reply queue between the shards of Apache Iggy; no effect here.
     pub reply_inbox_capacity: usize,
-    /// Time to flush what is committed at a stop.
+    /// Time allowed at shutdown for flushing committed data.
     pub shutdown_drain_timeout: ConfigDuration,
-    /// Step of that wait.
+    /// Polling interval within `shutdown_drain_timeout`.
     pub shutdown_poll_interval: ConfigDuration,
-    /// Longest stop; the process ends itself then.
+    /// Maximum duration of a shutdown, after which the process exits.
     pub shutdown_join_timeout: ConfigDuration,
     /// Interval of the check for partitions that should be open.
     pub reconcile_periodic_interval: ConfigDuration,
@@ -475,9 +475,9 @@ pub struct Sharding {
 pub struct Logging {
     /// Folder under `path`.
     pub path: String,
-    /// Filter directive; `RUST_LOG` wins.
+    /// Log filter; `RUST_LOG` takes precedence.
     pub level: String,
-    /// Write files next to standard error.
+    /// Write log files in addition to standard error.
     pub file_enabled: bool,
     /// Size at which a new file is begun; zero is no limit.
     pub max_file_size: ConfigSize,
@@ -506,9 +506,9 @@ pub struct Encryption {
 /// `[memory_pool]`: checked, without effect.
 #[derive(Debug, Clone, Deserialize)]
 pub struct MemoryPool {
-    /// Whether it is turned on.
+    /// Whether Apache Iggy would use the pool.
     pub enabled: bool,
-    /// Bytes.
+    /// Total size of the pool.
     pub size: ConfigSize,
     /// Buffers per bucket.
     pub bucket_capacity: u64,

@@ -28,7 +28,7 @@ pub(super) struct Cluster {
     nodes: Vec<u32>,
     base_port: u16,
     options: Vec<String>,
-    /// From the start of the processes to a cluster with a primary.
+    /// Time from the start of the processes until the cluster had a primary.
     pub(super) ready_after: Duration,
 }
 

@@ -1,5 +1,5 @@
-//! The connection of a load. It goes to exactly the given port and retries nothing, so that the
-//! figures measure only the server.
+//! A client connection of a benchmark. It goes to exactly the given port and retries nothing, so
+//! that the figures measure only the server.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, RawFd};
@@ -22,10 +22,11 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Connection {
     link: Link,
-    /// The link owns it.
+    /// The socket's descriptor, which `link` owns and closes.
     pub(super) socket: RawFd,
     pub(super) protocol: Protocol,
-    /// The context of the partition that its requests go to; zero in protocol 0.11.
+    /// Sent with each request, so that the node can check the partition's incarnation. Zero in
+    /// protocol 0.11.
     pub(super) context: Context,
 }
 
@@ -46,7 +47,8 @@ impl Connection {
         Self::login_with(transport, address, &credentials.encode())
     }
 
-    /// `credentials` is the end of a login's body, with a password or a token.
+    /// Connects and logs in. `credentials` is the encoded password or token, which is appended to
+    /// the login request.
     pub(super) fn login_with(
         transport: &Transport,
         address: SocketAddr,

@@ -27,15 +27,15 @@ const WAIT: Duration = Duration::from_millis(500);
 /// What all workers of a run share.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// What to do.
+    /// The workload and its options.
     pub(super) load: Load,
     /// Name of each stream.
     pub(super) streams: Vec<String>,
-    /// Where time stamps in payloads count from.
+    /// The instant that timestamps in payloads are relative to.
     pub(super) epoch: Instant,
     /// Start of the measured time.
     pub(super) from: Instant,
-    /// Its end.
+    /// End of the measured time.
     pub(super) until: Instant,
     /// Payload bytes acknowledged so far, for the progress line.
     pub(super) produced: AtomicU64,
@@ -72,7 +72,7 @@ impl Plan {
 pub(super) struct Outcome {
     pub(super) produced: Record,
     pub(super) consumed: Record,
-    /// What the thread of the light client took.
+    /// CPU time of the light client's thread.
     pub(super) light_cpu_time: Option<Duration>,
 }
 

@@ -45,7 +45,7 @@ pub(super) struct Sent {
 #[derive(Clone, Copy)]
 struct Schedule {
     due: Instant,
-    /// Between two sends of any producers. A run that is late catches up.
+    /// Interval between two sends, over all producers. A run that is late catches up.
     gap: Duration,
     end: End,
 }
@@ -78,10 +78,10 @@ impl Schedule {
 pub(super) struct Multiplexer<P> {
     poll: Poll,
     producers: Vec<P>,
-    /// By producer.
+    /// The unanswered send of each producer.
     in_flight: Vec<Option<Sent>>,
     idle: VecDeque<usize>,
-    /// When which producer repeats its send, in order of time.
+    /// Refused sends, each with the time of its retry and its producer, earliest first.
     refused: VecDeque<(Instant, usize, Sent)>,
     partitions: usize,
     next_partition: usize,

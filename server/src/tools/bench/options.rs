@@ -1,4 +1,4 @@
-//! What to load a cluster with, as said on the command line.
+//! The command-line options of `biplane bench`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub enum BenchCommand {
     Scaling(ScalingArgs),
 }
 
-/// Where a cluster of three nodes runs that lasts as long as a measurement.
+/// The folder and ports of the temporary three-node cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
     /// Folder in which the cluster's data folder is made, and removed again
@@ -213,13 +213,13 @@ impl LoadArgs {
         Duration::from_secs_f64(self.seconds)
     }
 
-    /// Time before it.
+    /// The warm-up time, which is not measured.
     #[must_use]
     pub fn warmup(&self) -> Duration {
         Duration::from_secs_f64(self.warmup)
     }
 
-    /// What the command line parser cannot see.
+    /// Checks the limits that the parser does not: the size of a request, and the measured time.
     ///
     /// # Errors
     /// A sentence for the user.
@@ -242,9 +242,9 @@ impl LoadArgs {
 /// A load that can be run: its kind and its arguments.
 #[derive(Debug, Clone, Serialize)]
 pub struct Load {
-    /// Kind.
+    /// Which clients run.
     pub workload: Workload,
-    /// The rest.
+    /// The options from the command line.
     #[serde(flatten)]
     pub args: LoadArgs,
 }

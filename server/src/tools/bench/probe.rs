@@ -26,15 +26,15 @@ const SYNC_BLOCK: usize = 4096;
 /// What the machine does raw.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub(super) struct Probes {
-    /// One loopback TCP stream, 10^6 bytes a second.
+    /// Throughput of one loopback TCP stream, in 10^6 bytes a second.
     pub(super) stream_megabytes_per_second: f64,
-    /// Exchanges of 512 bytes a second over loopback.
+    /// Round trips per second over loopback, of 512 bytes each.
     pub(super) ping_pongs_per_second: f64,
     /// Median time of one exchange, in microseconds.
     pub(super) ping_pong_micros: f64,
     /// Copying memory, 10^6 bytes a second.
     pub(super) copy_megabytes_per_second: f64,
-    /// Writes of 4 KiB, each made durable, a second.
+    /// Synced writes per second, of 4 KiB each.
     pub(super) syncs_per_second: f64,
 }
 

@@ -122,20 +122,20 @@ fn point((index, bucket): (usize, &Bucket)) -> Point {
     }
 }
 
-/// Figures of one role.
+/// The results of all producers, or of all consumers.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Figures {
     /// Payload, in 10^6 bytes a second.
     pub(super) megabytes_per_second: f64,
     /// Messages a second.
     pub(super) messages_per_second: f64,
-    /// Requests with an answer a second.
+    /// Answered requests per second.
     pub(super) requests_per_second: f64,
     /// Payload bytes.
     pub(super) bytes: u64,
-    /// Messages.
+    /// Number of messages.
     pub(super) messages: u64,
-    /// Requests.
+    /// Number of requests.
     pub(super) requests: u64,
     /// Requests that had to be repeated.
     pub(super) retries: u64,
@@ -143,7 +143,7 @@ pub(super) struct Figures {
     pub(super) empty_polls: u64,
     /// Distribution of latencies.
     pub(super) latency: Percentiles,
-    /// The same over time.
+    /// Throughput and latency over time.
     pub(super) series: Vec<Point>,
 }
 
@@ -154,11 +154,11 @@ pub(super) struct Percentiles {
     pub(super) min: f64,
     /// Median.
     pub(super) p50: f64,
-    /// 95 of 100 are no longer.
+    /// 95th percentile.
     pub(super) p95: f64,
-    /// 99 of 100 are no longer.
+    /// 99th percentile.
     pub(super) p99: f64,
-    /// 999 of 1,000 are no longer.
+    /// 99.9th percentile.
     pub(super) p999: f64,
     /// Largest.
     pub(super) max: f64,
@@ -181,10 +181,10 @@ impl Percentiles {
     }
 }
 
-/// A stretch of time.
+/// Throughput and latency in one interval of the run.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Point {
-    /// Its start.
+    /// Start of the interval, in seconds.
     pub(super) second: f64,
     /// Payload, in 10^6 bytes a second.
     pub(super) megabytes_per_second: f64,

@@ -21,29 +21,30 @@ pub(super) struct Report {
     pub(super) protocol: Protocol,
     /// What was run.
     pub(super) load: Load,
-    /// Producers together.
+    /// The combined results of the producers.
     pub(super) produce: Option<Figures>,
-    /// Consumers together. In a `latency` run its latency is from send to arrival.
+    /// The combined results of the consumers. In a `latency` run the latency is from send to
+    /// arrival.
     pub(super) consume: Option<Figures>,
-    /// Raw probes: the better of before and after.
+    /// This machine's baseline, measured before and after the run; the better result counts.
     pub(super) probes: Option<Probes>,
-    /// Figures over probes.
+    /// The results relative to that baseline.
     pub(super) ratios: Vec<Ratio>,
-    /// The nodes' processes.
+    /// CPU time and memory of each node's process.
     pub(super) nodes: Vec<Usage>,
     /// What the thread of `--light` took in the measured time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) light_client_cpu_seconds: Option<f64>,
 }
 
-/// A figure over a raw probe of the same run.
+/// A result divided by a baseline measurement of the same run.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Ratio {
-    /// What is divided.
+    /// Name of the result.
     pub(super) figure: &'static str,
-    /// By what.
+    /// Name of the baseline measurement.
     pub(super) probe: &'static str,
-    /// The ratio.
+    /// The result divided by the baseline.
     pub(super) ratio: f64,
 }
 

@@ -1,5 +1,5 @@
-//! `biplane bench scaling`: what grows with the number of partitions, and how long starts and the
-//! loss of the primary take, on clusters of three nodes of its own.
+//! `biplane bench scaling`: measures how throughput, latency and CPU time depend on the number of
+//! partitions, and how long startup and failover take. It starts temporary three-node clusters.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -20,20 +20,20 @@ use super::topology::{self, TopologyArgs};
 use super::transport::Transport;
 use super::{BenchError, measure};
 
-/// Rest before a measurement, so that the nodes have done what the last one left.
+/// Pause before a measurement, so that the nodes finish the background work of the previous one.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// How long idle nodes are measured.
 const IDLE: Duration = Duration::from_secs(10);
 /// Longest time until a cluster acknowledges a write again.
 const SERVICE_LIMIT: Duration = Duration::from_secs(120);
-/// Between two attempts at a write.
+/// Pause between two attempts at a write.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
-/// Where idle partitions are.
+/// The layout of the idle partitions: topics per stream, and partitions per topic.
 const TOPICS: u32 = 3;
 const PARTITIONS: u32 = 2;
 /// User and password of a development cluster.
 pub(super) const USER: &str = "iggy";
-/// Stream of the writes that ask whether there is service.
+/// The stream for the probe writes, which test whether the cluster is available.
 const PROBE: &str = "bench-service";
 
 /// A line of the result.
@@ -95,7 +95,8 @@ fn partitions(
     Ok(())
 }
 
-/// Latency of a small producer and the nodes' CPU time, `label` what there is.
+/// Measures the CPU time of idle nodes, and then the latency of a small producer. `label` says in
+/// the result table how many idle partitions exist.
 fn idle(
     args: &ScalingArgs,
     cluster: &Cluster,
@@ -147,7 +148,7 @@ fn topology(args: &ScalingArgs, cluster: &Cluster) -> TopologyArgs {
     }
 }
 
-/// Kills the primary again and again, each time of a cluster that is whole.
+/// Measures failover repeatedly. All three nodes are running before each kill of the primary.
 fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<(), BenchError> {
     let options = ["--heartbeat-timeout", timeout];
     let mut cluster = Cluster::start(&args.cluster, &options)?;
@@ -170,7 +171,6 @@ fn failover(args: &ScalingArgs, timeout: &str, lines: &mut Vec<Line>) -> Result<
     Ok(())
 }
 
-/// The stream of the writes that ask whether there is service.
 fn create_probe_topic(cluster: &Cluster) -> Result<Destination, BenchError> {
     let connection = &mut login(primary(cluster)?)?;
     calls::create_stream(connection, PROBE)?;

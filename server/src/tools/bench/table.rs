@@ -12,7 +12,7 @@ use super::results::Report;
 use super::transport::Transport;
 use super::{BenchError, measure};
 
-/// Rest before each load, so that the disk has written what the last one left.
+/// Pause before each load, so that the disk finishes the writes of the previous one.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A figure that has a target.

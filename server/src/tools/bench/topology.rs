@@ -16,7 +16,7 @@ pub use super::topology_args::TopologyArgs;
 use super::transport::Transport;
 use super::{BenchError, sample_process};
 
-/// Rest before memory is measured.
+/// Pause before memory is measured.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Creates, measures, and prints each result as it comes. Returns all results as JSON.

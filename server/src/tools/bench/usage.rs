@@ -20,10 +20,10 @@ pub(super) struct Usage {
     pub(super) pid: u32,
     /// Processor seconds, user and system.
     pub(super) cpu_seconds: f64,
-    /// The same for each 10^9 bytes of payload, written and read together.
+    /// Processor seconds per 10^9 bytes of payload, written and read together.
     pub(super) cpu_seconds_per_gigabyte: f64,
-    /// Resident memory at even distances of time, first when the load began and last at its end,
-    /// in 10^6 bytes.
+    /// Resident memory at regular intervals, first when the load began and last at its end, in 10^6
+    /// bytes.
     pub(super) resident: Vec<f64>,
 }
 
