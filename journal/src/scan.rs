@@ -120,8 +120,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Returns the findings of the whole file. Set `is_own_file` if a witness has shown that the disk
-    /// works, and that the file belongs to this log.
+    /// Returns the findings of the whole file. Set `is_own_file` if a witness has shown that the
+    /// disk works, and that the file belongs to this log.
     pub(crate) fn walk(&mut self, is_own_file: bool) -> Result<Vec<ScannedRange>, ScanError> {
         let mut found = Vec::new();
         let mut is_found_by_search = false;

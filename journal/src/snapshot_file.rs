@@ -44,7 +44,7 @@ pub fn snapshot_chunks(payload: Arc<[u8]>) -> Vec<Chunk> {
 /// A snapshot file taken apart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// The payload: also the artifact of a state transfer.
+    /// The payload. A state transfer sends these same bytes.
     pub payload: ReadBytes,
     /// XXH3 of the payload, as superblock and manifest name it.
     pub checksum: Checksum,
@@ -53,7 +53,7 @@ pub struct SnapshotFile {
     pub sealed: bool,
 }
 
-/// Why a snapshot file is not one.
+/// Why a snapshot file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotFileError {
     /// There are no bytes but a trailer, or none at all.
@@ -114,7 +114,7 @@ fn split_trailer(bytes: &[u8]) -> Option<(&[u8], Checksum)> {
     Some((payload, Checksum(stored)))
 }
 
-/// How superblock and snapshot stand to each other.
+/// How the snapshot relates to the superblock's checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pairing {
     /// Neither names a checkpoint.
@@ -151,8 +151,8 @@ pub enum PairingError {
     },
 }
 
-/// The rule of chapter 04 section 5.4 step 2. `snapshot` is the op the snapshot reflects and
-/// XXH3 of its payload.
+/// Checks at boot that the snapshot is the superblock's checkpoint or a newer one (chapter 04
+/// section 5.4 step 2). `snapshot` is the op the snapshot reflects and XXH3 of its payload.
 ///
 /// # Errors
 ///

@@ -6,7 +6,7 @@ use crate::disk::QueueId;
 use crate::path::{DiskPath, PathError};
 use crate::record::{LogScope, RecordForm};
 
-/// The size at which a write accepts no further prepare.
+/// Default of [`WalConfig::batch_bytes_max`].
 const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// Default of `journal_slots`.
@@ -26,16 +26,17 @@ pub struct WalConfig {
     pub scope: LogScope,
     /// How they are written.
     pub form: RecordForm,
-    /// Highest number of ops from the oldest kept to the newest.
+    /// Maximum count of ops in the log, from the oldest to the newest.
     pub slots_max: u64,
-    /// Highest length of the file in bytes, which only [`crate::Wal::append_checkpoint`] may
+    /// Maximum length of the file in bytes, which only [`crate::Wal::append_checkpoint`] may
     /// exceed.
     pub bytes_max: u64,
-    /// Bytes after which one write is no longer extended by a further prepare.
+    /// Prepares are batched into one disk write until it reaches this size.
     pub batch_bytes_max: u64,
-    /// Largest frame taken.
+    /// Maximum size of a frame that may be appended.
     pub frame_bytes_max: u32,
-    /// A drain rewrites the file only when at least this many bytes of it belong to dead records.
+    /// Dropping old ops ([`crate::Wal::drain`]) rewrites the file only if that frees at least this
+    /// many bytes.
     pub rewrite_bytes_min: u64,
 }
 
@@ -69,9 +70,10 @@ impl WalConfig {
         }
     }
 
-    /// The prepare log of a partition with a persisted policy,
-    /// `{partition}/prepares-{created_revision}/prepares.wal`: sealed prepares, because headers
-    /// of partition groups say nothing about their bodies; limited by `bytes_max`.
+    /// The prepare log of a `persisted` partition,
+    /// `{partition}/prepares-{created_revision}/prepares.wal`, limited by `bytes_max`. Each record
+    /// gets a checksum of its own, because the header of a partition's prepare has none of its
+    /// body.
     ///
     /// # Errors
     ///

@@ -1,9 +1,10 @@
-//! The decision table of recovery: whether a finding is a torn write or damage, and which ops it
-//! puts in doubt.
+//! The decision table of recovery: whether an invalid range of the log is a torn write or damage,
+//! and which ops it may have destroyed.
 //!
 //! A finding is *at the tail* if only torn findings follow it, and it begins within
-//! [`TORN_TAIL_BYTES_MAX`] of the end. *Evidence* is a sector of it that was never written
-//! (`scan/evidence.rs`). The first row that matches applies, and an empty cell matches anything.
+//! [`TORN_TAIL_BYTES_MAX`] of the end. *Evidence* of a torn write is a sector in the range that was
+//! never written (`scan/evidence.rs`). The first row that matches applies, and an empty cell
+//! matches anything.
 //!
 //! | Finding | At the tail | Evidence | Decision |
 //! |---|---|---|---|
@@ -16,17 +17,18 @@
 //! | shorter than a header | | | damage to no op |
 //! | cut off, or garbage | | | damage to unknown ops |
 //!
-//! A witness knows more about the tail, and then selects another [`TailRule`].
+//! If the log has a witness file, recovery knows which records were durable, and may choose another
+//! [`TailRule`].
 
 use biplane_wire::HEADER_SIZE;
 
 use super::TORN_TAIL_BYTES_MAX;
 use crate::scan::{Finding, ScanError, ScannedRange, Scanner};
 
-/// How to treat the findings that are not known to have been durable.
+/// How to treat the ranges after the last position that is known to have been synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TailRule {
-    /// Some of them were durable, and it is unknown which.
+    /// Some of them were synced, but recovery cannot tell which, so it keeps all.
     KeepAll,
     /// None of them was acknowledged. Sectors reach the disk in any order, so intact records after
     /// the first invalid one are cut too.
@@ -59,7 +61,8 @@ pub(super) fn cut_torn_tail(
     Ok(kept_len)
 }
 
-/// The first four rows of the table, for a finding after which only torn ones follow.
+/// Whether `found[index]` is a torn write, by the first four rows of the table. All later ranges
+/// must already be known to be torn.
 fn is_torn(
     scanner: &mut Scanner<'_>,
     found: &[ScannedRange],
@@ -76,8 +79,8 @@ fn is_torn(
     })
 }
 
-/// The other rows, for a finding that is kept. Returns `None` unless it damages unknown ops, and
-/// otherwise how many of those may lie above the highest readable op.
+/// Applies the last four rows to a range that is kept. If the range may hide records of unknown
+/// ops, returns how many of them can be newer than the highest readable op.
 pub(super) fn hidden_records(found: &ScannedRange) -> Option<u64> {
     match found.finding {
         Finding::Intact(_) => None,

@@ -1,17 +1,18 @@
-//! Recovery of a log that has a witness.
+//! Recovery of a log that has a witness file. A row in that file proves that its record was once
+//! durable, so an invalid record with a row is damage, and not a torn write.
 //!
 //! | Record | Witness | Outcome |
 //! |---|---|---|
-//! | intact | names it | good, with the view stamp of the witness |
-//! | intact | absent or damaged | good, and witnessed now |
-//! | intact | names its op as damaged | good; without a seal its view stamp is unknown |
-//! | bad or gone | names it | exactly this op is damaged |
-//! | bad | ends before it | strict: never acknowledged, and cut. Trailing: as without a witness |
-//! | bad | damaged or missing | as without a witness |
+//! | intact | has its row | kept, with the view from the row |
+//! | intact | missing or damaged | kept, and a row is added |
+//! | intact | marks its op as damaged | kept; in [`RecordForm::Bare`] its view is unknown |
+//! | invalid or missing | has its row | exactly this op is damaged |
+//! | invalid | ends before it | cut as never acknowledged; but see [`Witnessing::Trailing`] |
+//! | invalid | missing or damaged | as without a witness |
 //!
-//! A witness that contradicts an intact record is outdated, and is ignored: a build without
-//! witnesses has changed the log. The exception is a witness whose last record is still in its
-//! place. The contradicting record is then a misdirected write.
+//! A witness that contradicts an intact record is outdated, and is ignored: an older release, which
+//! does not update the witness, has written to the log. The exception is a witness whose last
+//! record is still in its place. The contradicting record is then a misdirected write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -39,7 +40,7 @@ pub(crate) struct WitnessUpdate {
     pub(crate) is_current: bool,
     /// Whether the log file has damage in front of its torn tail.
     pub(crate) is_damaged: bool,
-    /// The bytes that the opening removes from the log, each with the path of its quarantine file.
+    /// The bytes that `Wal::open` removes from the log, each with the path of its quarantine file.
     pub(crate) quarantined: Vec<(DiskPath, Chunk)>,
 }
 
@@ -125,7 +126,8 @@ pub fn recover_witnessed(
 /// What the readable rows of a witness prove.
 #[derive(Default)]
 struct WitnessedRecords {
-    /// Each op's last row, and the start of that record if the previous row is readable.
+    /// The latest row of each op, and the offset at which its record starts. That offset is the end
+    /// of the previous row, so it is `None` if that row is unreadable.
     rows_by_op: BTreeMap<u64, (Row, Option<u64>)>,
     /// The ranges of the log in which the witness names every record, ascending and disjoint.
     covered: Vec<Range<u64>>,
@@ -196,8 +198,8 @@ impl WitnessedRecords {
         found.iter().any(|each| self.contradicts(each)) && !found.iter().any(is_last_named)
     }
 
-    /// Turns the records that contradict the witness into damage. Such a record is a misdirected
-    /// copy of one that was later truncated.
+    /// Turns the records that contradict the witness into damage. The disk once wrote such a record
+    /// at the wrong offset. The log has since truncated the original, but the stray copy remains.
     fn reject_misdirected(&self, found: &mut [ScannedRange]) {
         for record in found.iter_mut().filter(|each| self.contradicts(each)) {
             record.finding = Finding::Garbage { records: 1 };
@@ -259,7 +261,8 @@ impl WitnessedRecords {
             };
             let is_named = self.row_of(prepare).is_some();
             each.is_found_by_search &= !is_named;
-            // The sector was damaged at an earlier start, and may now be wrong only in the view.
+            // An earlier boot marked this record as damaged. It verifies now, but the checksum of a
+            // bare record does not cover the view, which may still be wrong.
             let is_unproven = row.marks_damage() && form == RecordForm::Bare;
             if (is_named || is_unproven) && prepare.generic().frame.view() != row.view {
                 *prepare = prepare.prepare_in_view(row.view);

@@ -20,7 +20,7 @@ const RETRY_TICKS: u32 = 10;
 pub(super) enum Job {
     CreateDirs,
     CreateFile,
-    /// Save a copy of bytes that the opening removes from the file.
+    /// Save a copy of bytes that `Wal::open` removes from the file.
     Quarantine {
         path: DiskPath,
         bytes: Chunk,

@@ -1,5 +1,6 @@
-//! Finds the security key that an unknown setting was probably meant to be: a key that turns on
-//! TLS, authentication or encryption, or supplies their files and secrets.
+//! Finds the security-related configuration key that an unknown setting was probably meant to be. A
+//! *security key* here is a setting that turns on TLS, authentication or encryption, or supplies
+//! their files and secrets.
 //!
 //! | Mistake | Example |
 //! |---|---|
@@ -7,7 +8,8 @@
 //! | other words | `tcp.use_ssl = true`, `tcp.tls.cert` |
 //! | another table | `http.cert_file`, `logging.encryption.key` |
 //!
-//! Any other unknown key, such as `tcp.tls.min_version`, may be one of a later Apache Iggy.
+//! Any other unknown key, such as `tcp.tls.min_version`, may be valid in a newer release of Apache
+//! Iggy, whose configuration files this server accepts.
 
 use strsim::osa_distance;
 use toml::Value;
@@ -17,7 +19,8 @@ use super::schema;
 
 /// Most edits between a whole name and the key that it misspells.
 const TYPOS_MAX: usize = 2;
-/// A shorter word is one edit away from ordinary words, as `auth` is from `auto`.
+/// Words of at least this length match with one typo. Shorter ones must match exactly, or `auto`
+/// would match `auth`.
 const LONG_WORD: usize = 6;
 
 /// The tables of the security keys, and the words that people use for each subject.
@@ -81,7 +84,8 @@ pub(super) fn misspelled(name: &str) -> Option<&'static str> {
     (typos <= TYPOS_MAX && !is_other).then_some(path)
 }
 
-/// Matches a name that ends with a subject, and then has only switches or materials.
+/// Matches a name in which a subject, such as `ssl`, is followed only by words such as `enabled` or
+/// `cert`.
 fn reworded(words: &[&str], value: &Value) -> Option<&'static str> {
     let (at, tables) = words.iter().enumerate().rev().find_map(|(at, word)| {
         let subject = SUBJECTS.iter().find(|(_, names)| is_among(word, names))?;

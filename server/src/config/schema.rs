@@ -20,7 +20,7 @@ pub(super) enum Kind {
     Secrets,
     /// `true` or `false`.
     Flag,
-    /// A whole number of at most so much.
+    /// An integer from 0 to the given maximum.
     Whole(u64),
     /// A string such as `"5s"`.
     Duration,
@@ -45,7 +45,7 @@ impl Kind {
 pub(super) enum Effect {
     /// The key has the effect that its description gives.
     Honoured,
-    /// The key is validated and has no effect: it tunes a part that only the original server has.
+    /// The key is validated and has no effect: it tunes a part that only Apache Iggy has.
     Ignored,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Key {
     pub(super) path: &'static str,
     /// Type.
     pub(super) kind: Kind,
-    /// Default as the file writes it; empty where a missing key stays missing.
+    /// The default as text; empty if the key has none.
     pub(super) default: &'static str,
     /// Effect.
     pub(super) effect: Effect,

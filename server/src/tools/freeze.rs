@@ -1,8 +1,8 @@
 //! `biplane freeze`: makes the cluster refuse all applications, or serve them again.
 //!
 //! The nodes carry out a freeze or its undo by themselves. The command repeats the request until
-//! the metadata primary says that it is done, so it outlasts a primary that fails before it has
-//! told the other nodes.
+//! the metadata primary says that it is done. The retries cover a primary that fails before telling
+//! the other nodes.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -60,7 +60,8 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 fn freeze_or_unfreeze(args: &FreezeArgs) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     if args.undo {
-        // Only an order that is refused for good needs no warning.
+        // Warn unless the request was definitely refused: after a timeout it may still have taken
+        // effect.
         if let Err(error) = ask(&cluster, "DELETE")
             && !is_retryable(&error)
         {

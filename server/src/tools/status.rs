@@ -24,15 +24,15 @@ use crate::tools::{terminal, words};
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
 /// Every node is ready, all are linked, and all follow the same metadata primary.
 const HEALTHY: u8 = 0;
-/// The cluster could not be asked, or only some nodes, and those are well.
+/// The status is unknown: the query failed, or only some nodes were asked and those are healthy.
 const FAILED: u8 = 1;
-/// The cluster serves, but is degraded: a node or a link is down, a node is not ready, or nodes
-/// differ in their number or key.
+/// The cluster serves, but is degraded: a node or a link is down, a node is not ready, or a node
+/// has a serious warning, such as settings that differ from its peers'.
 const DEGRADED: u8 = 2;
 /// The metadata group has no primary: writes to it wait.
 const LEADERLESS: u8 = 3;
 
-/// Why the cluster could not be asked. No function returns it; programs may still name it.
+/// Why the cluster could not be asked. Unused; kept so that the public API does not break.
 #[derive(Debug, thiserror::Error)]
 pub enum StatusError {
     /// No credential was given.
@@ -65,7 +65,8 @@ pub enum StatusError {
     Tls(#[from] crate::driver::net::tls::TlsError),
 }
 
-// [`StatusArgs`] is released, and has a field for only one address.
+// The flags that the binary parses. [`StatusArgs`] is public API, and cannot be changed to take
+// several addresses.
 #[derive(Args)]
 struct Flags {
     /// Refresh every two seconds
@@ -100,7 +101,7 @@ struct NodeStatus {
     address: String,
     /// Its report; absent when it gives none.
     report: Option<Value>,
-    /// Bytes of its disk as it says them, free and in all.
+    /// Its free and total disk space, as the text that the node reports.
     disk: Option<(String, String)>,
     /// The same two sizes as numbers.
     disk_free_bytes: Option<u64>,
@@ -166,7 +167,8 @@ impl ClusterStatus {
         }
     }
 
-    /// A node that was frozen may call itself ready for a moment, in a view that is over.
+    /// Whether all nodes report the same view. A node whose process was paused may briefly report
+    /// that it is ready in a stale view.
     fn is_in_one_view(&self) -> bool {
         let reporting = self.nodes.iter().filter(|node| node.report.is_some());
         let mut views = reporting.map(|node| node.field("/metadata/view"));
@@ -174,7 +176,7 @@ impl ClusterStatus {
         views.all(|view| Some(view) == first)
     }
 
-    /// Any one node may be stopped now.
+    /// Whether the cluster is fully healthy, so that it is safe to stop any one node.
     fn is_healthy(&self) -> bool {
         self.primary.is_some()
             && self.nodes.iter().all(NodeStatus::is_well)
@@ -202,14 +204,15 @@ impl ClusterStatus {
     }
 }
 
-/// Gives the subcommand that [`crate::tools::cli::Cli`] declares the flags of all commands.
+/// Rebuilds the `status` subcommand of [`crate::tools::cli::Cli`] with the connection flags that
+/// all commands share.
 #[doc(hidden)]
 pub fn complete(declared: clap::Command) -> clap::Command {
     let about = declared.get_about().cloned().unwrap_or_default();
     Flags::augment_args(clap::Command::new("status")).about(about)
 }
 
-/// Runs a [`complete`] command line to its end.
+/// Runs `status` with the arguments that the command from [`complete`] has parsed.
 #[doc(hidden)]
 pub fn run_matches(matches: &ArgMatches) -> ExitCode {
     run_flags(&Flags::from_arg_matches(matches).unwrap_or_else(|error| error.exit()))

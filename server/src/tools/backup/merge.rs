@@ -14,11 +14,12 @@ use crate::tools::archive::chunk::{CHUNK_BYTES_MAX, Chunk, Flaw};
 use crate::tools::archive::transfers::{Downloads, Uploads};
 use crate::tools::store::StoreError;
 
-/// Fewer chunks are not merged.
+/// Minimum number of consecutive chunks that are worth merging.
 const SEQUENCE_MIN: usize = 8;
 /// Larger chunks stay as they are.
 const SMALL_BYTES_MAX: u64 = (CHUNK_BYTES_MAX / SEQUENCE_MIN) as u64;
-/// A merge multiplies the size of its oldest chunk by at least this, so no byte is written often.
+/// Chunks are merged only if the result is at least this many times as large as the oldest of them.
+/// This limits how often a byte is rewritten.
 const GROWTH_MIN: u64 = 4;
 
 pub(super) enum Outcome {

@@ -54,7 +54,7 @@ pub(super) fn run(command: ProfileCommand) -> Outcome<()> {
     Ok(())
 }
 
-/// A damaged profile hides no other.
+/// Returns one row per profile. An unreadable profile is reported and skipped.
 fn rows() -> Outcome<Vec<Value>> {
     let in_use = Profile::in_use();
     let row = |name: String| {

@@ -199,7 +199,7 @@ impl Link {
         self.wait_for_reply(asked)
     }
 
-    /// Writes the request of [`Self::replicate`]. The caller then reads [`Self::wait_for_reply`] it.
+    /// Writes the request of [`Self::replicate`]. The caller then calls [`Self::wait_for_reply`].
     pub(in crate::tools) fn post(
         &mut self,
         operation: Operation,

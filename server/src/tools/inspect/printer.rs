@@ -1,4 +1,5 @@
-//! Lines for people: one a frame, one for whatever is not a frame, and a count at the end.
+//! Human-readable output: one line per frame, one for anything that is not a frame, and the totals
+//! at the end.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -33,7 +34,8 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Writes lines and counts. An error of the output is kept and ends the walk at its next check.
+/// Prints and counts frames. A write error is saved, and [`Printer::check`] then fails so that the
+/// caller stops.
 pub(super) struct Printer<W> {
     /// Print every header field and what the body holds.
     full: bool,
@@ -123,11 +125,11 @@ impl<W: Write> Printer<W> {
         }
     }
 
-    /// Whether the output still takes lines.
+    /// Checks that the output still accepts lines.
     ///
     /// # Errors
     ///
-    /// That it does not; the reason comes from [`Printer::finish`].
+    /// If an earlier write failed. [`Printer::finish`] returns that write's error.
     pub(super) fn check(&self) -> io::Result<()> {
         match &self.failed {
             None => Ok(()),
@@ -135,7 +137,7 @@ impl<W: Write> Printer<W> {
         }
     }
 
-    /// Writes out what is buffered; the count.
+    /// Flushes the output and returns the totals.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
-//! The last complete generation of a folder: all that a finish needs without the backup.
+//! The newest generation of a backup that has been copied completely into the folder being
+//! restored. It is enough to finish the restore, even if the backup is unreachable.
 //!
-//! A round only adds files until it has the next generation, so this one stays readable.
+//! While the next generation is being copied, files are only added, so this one stays readable.
 
 use std::path::Path;
 
@@ -16,9 +17,11 @@ use crate::tools::archive::generations::Generation;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct CompleteGeneration {
     pub(super) manifest: Manifest,
-    /// Name and freeze of the latest generation seen in the backup, if that is a later one.
+    /// Set if the backup has a newer generation: its name, and the id of the freeze during which it
+    /// was taken, if any.
     pub(super) later: Option<(String, Option<String>)>,
-    /// `None` until the next round begins: the record's own basis and partitions describe it.
+    /// A copy of this generation's state, made when the next round begins. Until then it is `None`,
+    /// and [`Record::basis`] and [`Record::partitions`] still have that state.
     pub(super) kept: Option<BeforeRound>,
 }
 
@@ -32,7 +35,8 @@ pub(super) struct BeforeRound {
 }
 
 impl CompleteGeneration {
-    /// Whether it is final, and no later generation shows that its freeze was undone.
+    /// Whether this generation was taken while the cluster was frozen, and no newer one shows that
+    /// the freeze was undone.
     pub(super) fn is_final(&self) -> bool {
         let freeze = &self.manifest.freeze;
         self.manifest.is_final() && (self.later.iter()).all(|(_, later)| later == freeze)
@@ -117,8 +121,8 @@ impl Record {
     /// Marks the segments whose files are missing or short, as after an operator has freed space.
     pub(super) fn mark_missing(&mut self, root: &Path) {
         let mut partitions = std::mem::take(&mut self.partitions);
-        // A partition whose temporary directory is gone is dropped, or it would claim the files of
-        // its predecessor.
+        // A recreated or purged partition is copied into a temporary directory. If that is gone,
+        // its path resolves to the previous incarnation's directory, so the partition is forgotten.
         partitions.retain(|group, partition| {
             let folder = |partition| Folder::of(root, GroupId(*group), partition);
             let kept = self.saved_partitions().and_then(|kept| kept.get(group));
@@ -139,7 +143,8 @@ impl Record {
         self.partitions = partitions;
     }
 
-    /// Marks a segment of [`Self::complete_or_current_partitions`], so that the next round copies it again.
+    /// Marks as damaged a segment of [`Self::complete_or_current_partitions`], so that the next
+    /// round copies it again.
     pub(super) fn mark_damaged(&mut self, group: u64, start: u64) {
         let incarnation = self
             .complete_or_current_partitions()
@@ -159,7 +164,8 @@ impl Record {
     }
 }
 
-/// The partitions in which `old` has bytes that `new` does not name, and how many.
+/// Returns the group id and the byte count of each partition for which `old` has segment data that
+/// `new` no longer refers to.
 pub(super) fn surplus(old: &PartitionRecords, new: &PartitionRecords) -> Vec<(u64, u64)> {
     let of_partition = |(group, old): (&u64, &PartitionRecord)| {
         let new = (new.get(group)).filter(|new| new.incarnation() == old.incarnation());

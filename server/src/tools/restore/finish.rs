@@ -1,5 +1,5 @@
-//! Turns the segments of a complete round into the folder of a node. It reads next to nothing, and
-//! writes a few small files for each partition.
+//! The last step of a restore: turns the copied segments into a data folder from which a node can
+//! boot. It reads very little, and writes a few small files for each partition.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ use crate::tools::archive::Manifest;
 use crate::tools::files::FileError;
 use crate::tools::source::Source;
 
-/// `contents` are those of the round that has just copied `source`.
+/// Writes the remaining files, and returns what retention will delete after the boot. `contents`
+/// has the end offset and the consumer offsets of each partition, as just copied from `source`.
 pub(super) fn finish(
     Standby { target, record, .. }: &Standby,
     node: &Node,
@@ -37,14 +38,15 @@ pub(super) fn finish(
     let mut digest = blake3::Hasher::new();
     digest.update(name.as_bytes()).update(metadata.payload());
     let mut forecast = ExpiryForecast::new(&node.config);
-    // Running clients of protocol 0.12 take no route with a lower view than they have seen.
+    // Partitions start in the backup's highest view, because running clients of protocol 0.12
+    // ignore a route with a lower view than they have seen.
     let view = View(manifest.map_or(0, Manifest::highest_view));
     let is_final = manifest.is_some_and(Manifest::is_final);
     let verified_at = manifest.map_or(source.metadata.created_at, |manifest| manifest.began_at);
     for mut spec in source.specs() {
         let mut contents = contents.remove(&spec.group).unwrap_or_default();
-        // Drops the offsets of groups that the metadata does not have yet. The next group with that
-        // id would inherit them.
+        // Drops the offsets of consumer groups that are newer than the metadata snapshot. The next
+        // group with that id would inherit them.
         let topic = state.streams().partition(spec.group);
         contents.offsets.retain(|key, _| match key.owner() {
             ConsumerKey::Consumer(_) => true,
@@ -52,7 +54,8 @@ pub(super) fn finish(
                 topic.is_some_and(|(topic, _)| topic.groups().contains_key(&u64::from(id)))
             }
         });
-        // A partition that was never used needs no files, unless they keep its view.
+        // A partition that was never used needs no files, unless it must store a higher view than
+        // the one in which it was created.
         let keeps_view = is_final && view > spec.created_view;
         if contents.end == 0 && contents.offsets.is_empty() && !keeps_view {
             continue;

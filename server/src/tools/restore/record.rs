@@ -36,7 +36,7 @@ pub(super) struct Record {
     /// The last generation that was copied completely. `None` until the first round has ended, and
     /// during a round that had to delete it to make space.
     pub(super) whole: Option<CompleteGeneration>,
-    /// What the folder has of the basis.
+    /// The segments that have been copied for the generation in `basis`.
     pub(super) partitions: PartitionRecords,
 }
 

@@ -1,5 +1,6 @@
-//! What a member of a group has fetched and not yet written. It never blocks in a write for long,
-//! because the member must show that it is alive, however slowly its output is read.
+//! The messages that a member of a consumer group has fetched and not yet printed. A write never
+//! blocks for long, because the member must show that it is alive, however slowly its output is
+//! read.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -17,7 +18,7 @@ const WAIT: Timespec = Timespec {
     tv_nsec: 100_000_000,
 };
 
-/// A message whose output ends in the buffer.
+/// A message whose last byte is in the buffer, just before the index `end`.
 struct Entry {
     end: usize,
     partition: u32,

@@ -18,9 +18,9 @@ const BACKWARD: &str = "--from lies after --until, so no message is in that rang
 pub(super) struct Span {
     pub(super) partition: u32,
     pub(super) from: u64,
-    /// The offset behind the last message that is wanted.
+    /// One past the offset of the last message that is wanted.
     pub(super) until: u64,
-    /// The offset behind the last message of the partition.
+    /// One past the offset of the partition's last message.
     end: u64,
 }
 
@@ -46,7 +46,7 @@ impl Span {
     }
 }
 
-/// Refuses a range that is backward in any topic.
+/// Refuses a `--from` after `--until`, where that is evident without asking the server.
 pub(super) fn check_order(from: Position, until: Option<Position>) -> Outcome<()> {
     match (from, until) {
         (Position::Offset(from), Some(Position::Offset(until)))
@@ -90,14 +90,15 @@ impl<'s, 'a> Probe<'s, 'a> {
             end: 0,
         };
         let (head, last) = probe.peek(strategy(PollingKind::Last, 0), 1)?;
-        // The last offset is 0 in an empty partition too.
+        // `current_offset` is 0 both in an empty partition and in one with a single message.
         if !last.is_empty() || head.current_offset > 0 {
             probe.end = head.current_offset + 1;
         }
         Ok(probe)
     }
 
-    /// The head of a poll, and the offsets of as many of `count` messages as fit into its reply.
+    /// Polls once for `count` messages. Returns the reply's header, and the offsets of the messages
+    /// that fit into the reply.
     fn peek(&mut self, at: PollingStrategy, count: u64) -> Outcome<(PollHead, Vec<u64>)> {
         let (primary, context) = self.session.route(self.partition)?;
         let mut request = poll(self.session, self.partition, at);
@@ -134,7 +135,8 @@ impl<'s, 'a> Probe<'s, 'a> {
         }
     }
 
-    /// The offset `count` messages before `until`. A crash leaves offsets without a message.
+    /// The offset `count` messages before `until`. Offsets can have gaps after a crash, so this is
+    /// not always `until - count`.
     fn before(&mut self, until: u64, count: u64) -> Outcome<u64> {
         if count == 0 || count >= until {
             return Ok(until.saturating_sub(count));

@@ -1,4 +1,4 @@
-//! How the record of a topic is shown, as text and as JSON.
+//! Shows a topic's details from the HTTP API, as text and as JSON.
 
 use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, Setting};
 use biplane_wire::{TlvField, TlvKind};
@@ -22,7 +22,7 @@ pub(super) struct OptionText<'a> {
     pub(super) label: &'a str,
     /// The value, with a size rounded.
     pub(super) shown: String,
-    /// The value, equal for all of its spellings.
+    /// The value in canonical form, for comparisons: `1 KiB` and `1024` give the same text.
     pub(super) exact: String,
 }
 
@@ -70,7 +70,7 @@ fn size(record: &Value) -> Option<u64> {
     words::bytes_in(record["size"].as_str()?)
 }
 
-/// The record, with a number beside each size that the HTTP API gives as text.
+/// The topic's details, with a number beside each size that the HTTP API gives as text.
 pub(super) fn with_numbers(topic: &Value) -> Value {
     let add_size = |record: &mut Value| record["size_bytes"] = json!(size(record));
     let mut topic = topic.clone();
