@@ -101,7 +101,8 @@ fn reworded(words: &[&str], value: &Value) -> Option<&'static str> {
     }
     let is_switch = is_on(value);
     let names_material = rest.iter().any(is_material) || words[at] == "certificate";
-    if !is_switch && !(names_material && value.is_str()) {
+    let is_protection = is_switch || names_material && value.is_str();
+    if !is_protection {
         return None;
     }
     let keys = security_keys().filter(|key| is_in(key, tables));
