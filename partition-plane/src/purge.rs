@@ -242,8 +242,12 @@ impl Purge {
         if !self.is_unverified && !cx.read_index.confirms_purges {
             return None;
         }
-        let round = *(self.confirming_round).get_or_insert(cx.read_index.next_round());
-        (cx.read_index.confirms(round)).then_some(PurgeEvent::Uncommitted)
+        let round = *self
+            .confirming_round
+            .get_or_insert(cx.read_index.next_round());
+        cx.read_index
+            .confirms(round)
+            .then_some(PurgeEvent::Uncommitted)
     }
 
     /// Gives the files the generation of the metadata, and keeps their messages.

@@ -331,7 +331,10 @@ impl Storage {
             return false;
         };
         // An install removes the deferred ops from memory, and may leave a lower checkpoint.
-        let is_in_checkpoint = (part.state.resident.back())
+        let is_in_checkpoint = part
+            .state
+            .resident
+            .back()
             .is_none_or(|last| self.checkpoints.written_op(part) >= newest.min(last.op));
         is_in_checkpoint
             && !self.deferred.has_messages(part)

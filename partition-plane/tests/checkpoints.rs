@@ -193,7 +193,10 @@ fn file_of_checkpoints_has_about_one_block_after_any_number_of_flushes() {
     for offset in 1..60 {
         send(&mut world, offset..offset + 1);
         world.tick(600);
-        let len = (world.nodes[0].disk.get(&file(CHECKPOINTS_FILE))).map(|bytes| bytes.len());
+        let len = world.nodes[0]
+            .disk
+            .get(&file(CHECKPOINTS_FILE))
+            .map(|bytes| bytes.len());
         assert!(len.unwrap() < 5_000, "{len:?} after {offset}");
     }
 }

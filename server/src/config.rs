@@ -274,7 +274,9 @@ impl Config {
     /// The values in effect as a file, without the secrets.
     pub fn effective_text(&self) -> String {
         let mut shown = self.effective.clone();
-        (shown.iter_mut()).for_each(|(_, value)| secrets::hide_credentials(value));
+        shown
+            .iter_mut()
+            .for_each(|(_, value)| secrets::hide_credentials(value));
         toml::to_string(&shown).unwrap_or_default()
     }
 
@@ -338,7 +340,9 @@ fn forget(table: &mut Table) {
         }
     }
     let secrets = schema::keys().filter(|key| key.kind.is_secret());
-    (secrets.filter_map(|key| layers::remove(table, key.path))).for_each(wipe);
+    secrets
+        .filter_map(|key| layers::remove(table, key.path))
+        .for_each(wipe);
 }
 
 /// Who this node is and whom it talks to.

@@ -421,12 +421,14 @@ impl Core {
                     self.route_metadata(out);
                 }
                 Some(Work::SubmitIf(expected, token, request)) => {
-                    (self.metadata).submit_if(expected, token, request, &mut self.metadata_out);
+                    self.metadata
+                        .submit_if(expected, token, request, &mut self.metadata_out);
                     self.route_metadata(out);
                 }
                 Some(Work::RecordedRegister(token, client, user, access_token)) => {
                     let outputs = &mut self.metadata_out;
-                    (self.metadata).register_with(access_token, token, client, user, outputs);
+                    self.metadata
+                        .register_with(access_token, token, client, user, outputs);
                     self.route_metadata(out);
                 }
                 Some(Work::TickMetadata(tick)) => {
@@ -518,7 +520,8 @@ impl Core {
                 Plane(From::Role(change)) => {
                     debug!(group = %change.group, view = change.view.0,
                         primary = %change.primary, leads = change.is_primary, "partition role");
-                    (self.monitor).on_view(&self.metadata, change.group, change.view);
+                    self.monitor
+                        .on_view(&self.metadata, change.group, change.view);
                     self.queue_metadata(metadata::Input::PartitionView(change.view));
                 }
                 Plane(From::Fenced { group, reason }) => {

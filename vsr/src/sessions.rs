@@ -212,7 +212,9 @@ impl ClientTable {
 
     /// Iterates over the sessions of these clients, in the order of their ids.
     pub fn range(&self, clients: RangeInclusive<ClientId>) -> impl Iterator<Item = &Session> {
-        (self.index.range(clients)).filter_map(|(_, slot)| self.slots[*slot].as_ref())
+        self.index
+            .range(clients)
+            .filter_map(|(_, slot)| self.slots[*slot].as_ref())
     }
 
     /// Iterates over the fences, oldest first.

@@ -261,7 +261,7 @@ impl Soup {
                 if self.replica.status().status != biplane_vsr::Status::Normal
                     || !self.replica.is_primary()
                 {
-                    let known = (self.one_in(2)).then_some(Checksum(3));
+                    let known = self.one_in(2).then_some(Checksum(3));
                     self.replica
                         .install_floor(floor, known, floor, &mut self.plane, out);
                 }

@@ -44,7 +44,8 @@ impl Expected {
             && state.is_allowed(user_id, Action::ManageTopic(stream.id, topic.id))
         {
             let last = topic.partitions.last().map(Partition::incarnation);
-            return (self.partitions_count)
+            return self
+                .partitions_count
                 .is_some_and(|count| count as usize != topic.partitions.len())
                 || self
                     .last_incarnation

@@ -120,7 +120,10 @@ impl MetadataPlane {
             .client_table
             .get(header.client())?
             .user_id;
-        let is_meant = (submission.expected.created_at).is_none_or(|it| it == user.created_at);
+        let is_meant = submission
+            .expected
+            .created_at
+            .is_none_or(|it| it == user.created_at);
         let is_allowed = self
             .state_machine
             .state

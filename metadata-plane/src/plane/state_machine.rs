@@ -142,7 +142,9 @@ impl StateMachine {
         let session = self.client_table.get(client)?;
         let records = &self.state.access;
         let has_access = session.epoch >= records.ended_before(user_id)
-            && (records.login(client, session.epoch)).is_none_or(|login| !login.is_revoked);
+            && records
+                .login(client, session.epoch)
+                .is_none_or(|login| !login.is_revoked);
         (v12::is_key(client) && session.user_id == user_id && has_access).then_some(session)
     }
 

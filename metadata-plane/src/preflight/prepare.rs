@@ -161,9 +161,10 @@ fn decodable(
         MetadataBody::UpdateStream(body) => body.options.is_empty(),
         MetadataBody::CreateUser(body) => body.options.is_empty(),
         // Only a host sets this option: `rewrite` refuses every option in a client's request.
-        MetadataBody::UpdateUser(body) => {
-            (body.options.iter()).all(|(key, _)| key == ACCESS_GENERATION_KEY)
-        }
+        MetadataBody::UpdateUser(body) => body
+            .options
+            .iter()
+            .all(|(key, _)| key == ACCESS_GENERATION_KEY),
         // The client's node has checked the topic's size limit against its segment size. A segment
         // size of 0 skips that check, because the state here may differ.
         MetadataBody::UpdateTopic(body) => check_update(&body.options, 0).is_ok(),

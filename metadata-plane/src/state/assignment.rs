@@ -52,7 +52,9 @@ impl Group {
         assign_eager(&mut after, partitions);
         let members = self.members.values().zip(after.members.values());
         let lost = members.flat_map(|(now, then)| {
-            (now.partitions.iter()).filter(|it| then.partitions.binary_search(it).is_err())
+            now.partitions
+                .iter()
+                .filter(|it| then.partitions.binary_search(it).is_err())
         });
         lost.copied().collect()
     }

@@ -39,7 +39,8 @@ impl Partition {
     /// the same ids. Unlike `created_revision`, it also changes with a purge, so that no reader
     /// applies an old offset to new messages.
     pub fn incarnation(&self) -> u64 {
-        (self.created_revision).wrapping_add(self.purge_generation << Self::REVISION_BITS)
+        self.created_revision
+            .wrapping_add(self.purge_generation << Self::REVISION_BITS)
     }
 }
 

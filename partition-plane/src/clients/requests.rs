@@ -123,7 +123,9 @@ impl Clients {
         let cipher = cx.cipher_for(header.operation());
         // The encryption key is not trusted while it may differ from that of the stored messages.
         let lacks_key = cipher.is_some_and(|it| !it.is_trusted());
-        let growth = (cipher.and(converted.ok())).map_or(0, |()| cipher::growth(request.body()));
+        let growth = cipher
+            .and(converted.ok())
+            .map_or(0, |()| cipher::growth(request.body()));
         let space = inputs.space.map(|space| space.less(growth));
         let check = match converted.and(inputs.refusal.map_or(Ok(()), Err)) {
             Err(status) => AdmissionCheck::Refuse(status),
@@ -402,7 +404,8 @@ impl Clients {
         // so wait for that.
         let keys = || key.mutually_exclusive_key().into_iter().chain([key]);
         let outdated = keys().find(|key| part.state.offsets.is_behind(*key));
-        (outdated.map(AwaitedWrite::OffsetFile))
+        outdated
+            .map(AwaitedWrite::OffsetFile)
             .or_else(|| keys().find_map(|key| self.pending_replies.storing(key)))
     }
 

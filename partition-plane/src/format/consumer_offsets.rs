@@ -198,13 +198,19 @@ impl ConsumerOffsets {
     /// Returns the lowest committed last-read offset, which is that of the slowest consumer. It is
     /// a "barrier" for retention, and is unrelated to the frame of that name.
     pub fn barrier(&self) -> Option<u64> {
-        let read = (self.committed.iter()).filter(|(key, _)| key.meaning() == Meaning::LastRead);
+        let read = self
+            .committed
+            .iter()
+            .filter(|(key, _)| key.meaning() == Meaning::LastRead);
         read.map(|(_, offset)| *offset).min()
     }
 
     /// Returns the first offset that a committed consumer offset protects from retention.
     pub(crate) fn retained_from(&self) -> Option<u64> {
-        let stored = (self.committed.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        let stored = self
+            .committed
+            .iter()
+            .filter_map(|(key, offset)| key.holds_from(*offset));
         stored.min()
     }
 
@@ -229,7 +235,7 @@ impl ConsumerOffsets {
         // A group has either a "last read" key or a "nothing read" key. When it changes from one to
         // the other, write the new file before removing the old one. Otherwise a crash in between
         // would leave the group without an offset.
-        let successor = (first.mutually_exclusive_key()).filter(|other_key| {
+        let successor = first.mutually_exclusive_key().filter(|other_key| {
             self.dirty.contains(other_key) && self.committed.contains_key(other_key)
         });
         let key = successor.unwrap_or(first);

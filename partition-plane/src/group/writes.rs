@@ -63,7 +63,10 @@ impl Group {
     /// Admits or refuses the queued writes that need not wait any more.
     pub(super) fn advance_write_queues(&mut self, cx: &mut Context) {
         for kind in [WriteKind::Offsets, WriteKind::Sends] {
-            while (self.write_queues.first(kind)).is_some_and(|first| !self.must_wait(first, cx))
+            while self
+                .write_queues
+                .first(kind)
+                .is_some_and(|first| !self.must_wait(first, cx))
                 && let Some(write) = self.write_queues.pop(kind)
             {
                 if cx.is_closed_to_writes || self.offers.is_queueing_writes() {

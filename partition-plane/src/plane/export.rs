@@ -93,7 +93,8 @@ impl PartitionPlane {
             auto_commit: false,
             primary_only: true,
         };
-        let is_same = (self.status(group))
+        let is_same = self
+            .status(group)
             .is_some_and(|it| (it.view, it.purge_generation) == (view, purge_generation));
         self.with_outputs(out, |plane| {
             if !is_same {

@@ -138,7 +138,9 @@ impl PartitionPlane {
             rows.dormant
                 .into_iter()
                 .for_each(|it| plane.on_dormant_written(it));
-            (rows.registry.into_iter()).for_each(|it| plane.on_registry_written(it));
+            rows.registry
+                .into_iter()
+                .for_each(|it| plane.on_registry_written(it));
             rows.views
                 .into_iter()
                 .for_each(|it| plane.on_views_written(it));

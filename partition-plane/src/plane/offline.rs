@@ -289,7 +289,8 @@ impl<'a> StoppedNode<'a> {
             let (path, mut bytes) = (paths.file(&entry.name), [0; INDEX_ENTRY_BYTES]);
             let entries = self.view.len(&path)?.unwrap_or(0) / INDEX_ENTRY_BYTES as u64;
             if let Some(before) = entries.checked_sub(1) {
-                (self.view).read(&path, before * INDEX_ENTRY_BYTES as u64, &mut bytes)?;
+                self.view
+                    .read(&path, before * INDEX_ENTRY_BYTES as u64, &mut bytes)?;
                 is_damaged |= IndexEntry::decode_all(&bytes)[0].offset >= next;
             }
         }
@@ -396,7 +397,8 @@ impl<'a> StoppedNode<'a> {
                 let is_longer = batch::verify_first(rest) == Err(BatchError::Incomplete);
                 let lengths = wanted + 1..=biplane_wire::FRAME_SIZE_MAX_LIMIT.into();
                 let length = BatchHeader::read(rest).map(|header| header.length);
-                wanted = (length.filter(|it| is_longer && lengths.contains(it)))
+                wanted = length
+                    .filter(|it| is_longer && lengths.contains(it))
                     .ok_or_else(|| format!("{path} is damaged at offset {next}"))?;
             }
         }
@@ -530,7 +532,8 @@ pub fn summary_files(
         scrubbed: ScrubPosition::finished(verified_at),
         checkpoint_op: Op::ZERO,
     };
-    let (sealed, sums) = (sealed.iter())
+    let (sealed, sums) = sealed
+        .iter()
         .map(|(segment, sum)| (segment.summary(), Some(*sum)))
         .unzip();
     let table = SegmentTable {

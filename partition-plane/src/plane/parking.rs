@@ -177,7 +177,10 @@ impl Parking {
         )
         .buffers
         {
-            (buffer.parked.extract_if(.., |it| it.deadline() <= now)).for_each(|it| it.refuse(out));
+            buffer
+                .parked
+                .extract_if(.., |it| it.deadline() <= now)
+                .for_each(|it| it.refuse(out));
             self.put_back(group, buffer.parked);
         }
     }

@@ -42,10 +42,16 @@ impl PartitionPlane {
     /// none. The lower bound may be far too low, because this reads no file.
     pub fn retained_timestamps(&self, group: GroupId) -> Option<RangeInclusive<u64>> {
         let part = self.running(group)?.part();
-        let mut unflushed = (part.state.resident.iter())
+        let mut unflushed = part
+            .state
+            .resident
+            .iter()
             .filter(|entry| entry.count() > 0 && entry.next_offset > part.segments.next_offset())
             .map(|entry| entry.timestamp);
-        let oldest = (part.segments.min_timestamp()).or_else(|| unflushed.clone().next())?;
+        let oldest = part
+            .segments
+            .min_timestamp()
+            .or_else(|| unflushed.clone().next())?;
         let newest = unflushed.next_back();
         Some(oldest..=newest.unwrap_or(part.segments.max_timestamp()))
     }

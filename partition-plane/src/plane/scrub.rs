@@ -164,7 +164,11 @@ impl PartitionPlane {
     }
 
     pub(super) fn tick_scrub(&mut self) {
-        let rate = (self.cx.options.scrub_bytes_per_second).div_ceil(self.scrub.others + 1);
+        let rate = self
+            .cx
+            .options
+            .scrub_bytes_per_second
+            .div_ceil(self.scrub.others + 1);
         self.scrub.bytes_ahead = self.scrub.bytes_ahead.saturating_sub(rate);
         if rate == 0 || self.scrub.bytes_ahead > 0 {
             return;

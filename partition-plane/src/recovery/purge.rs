@@ -114,7 +114,10 @@ impl Folder<'_> {
         // superblock was written once, with a frontier.
         let is_just_restored = found.owner.is_none()
             && found.superblock.sequence == 1
-            && (found.superblock.record).is_some_and(|record| record.offset_frontier > 0);
+            && found
+                .superblock
+                .record
+                .is_some_and(|record| record.offset_frontier > 0);
         found.purge_generation = stored;
         found.is_generation_unverified = stored > committed;
         if stored < committed && (is_damaged || is_just_restored) {
@@ -211,7 +214,9 @@ impl Folder<'_> {
     /// op. Without it, the replica would apply the purged ops again.
     fn find_floor_in_log(&self, found: &mut Recovered) -> Result<(), Unreadable> {
         let generation = found.purge_generation;
-        let marker = (found.log.prepares_above(found.applied_op()))
+        let marker = found
+            .log
+            .prepares_above(found.applied_op())
             .find(|prepare| Marker::purge_generation(prepare) == Some(generation));
         let Some(op) = marker.map(|prepare| prepare.header::<PrepareHeader>().op()) else {
             return Ok(());

@@ -253,7 +253,10 @@ impl Checkpoints {
         }
         // Append only once for each flush: a full disk fails every retry, and the entries would use
         // up its reserve.
-        let is_written = (self.written_ahead.as_ref()).is_some_and(|(op, _)| *op == last.op);
+        let is_written = self
+            .written_ahead
+            .as_ref()
+            .is_some_and(|(op, _)| *op == last.op);
         let Some(state) = self.state.as_ref().filter(|_| !is_written) else {
             return;
         };
@@ -320,7 +323,9 @@ impl Checkpoints {
 
     /// Whether the file ends with an entry that was written ahead for a later op than `op`.
     fn has_entry_after(&self, op: Op) -> bool {
-        (self.written_ahead.as_ref()).is_some_and(|(ahead, _)| *ahead > op)
+        self.written_ahead
+            .as_ref()
+            .is_some_and(|(ahead, _)| *ahead > op)
     }
 
     /// Resets the checkpoint to `op` and the purge `generation`, after a purge or an install. The

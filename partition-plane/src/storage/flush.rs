@@ -197,7 +197,10 @@ impl Flusher {
         if !has_work || self.is_busy() || !self.backoff.is_over(cx.now) {
             return false;
         }
-        let waiting = (part.state.committed_next).saturating_sub(part.segments.next_offset());
+        let waiting = part
+            .state
+            .committed_next
+            .saturating_sub(part.segments.next_offset());
         let options = &part.spec.options;
         self.is_forced
             || is_awaited
@@ -230,7 +233,10 @@ impl Flusher {
 
     /// Returns the batches in memory that the segments lack, up to the limits of one flush.
     fn next_batches<'a>(&self, part: &'a Partition, limits: &Limits) -> Vec<&'a Resident> {
-        let most = (self.batches_max.unwrap_or(usize::MAX)).min(limits.flush_batches_max);
+        let most = self
+            .batches_max
+            .unwrap_or(usize::MAX)
+            .min(limits.flush_batches_max);
         let mut bytes = 0;
         let mut batches = Vec::new();
         for entry in part.unwritten_batches() {

@@ -125,7 +125,10 @@ impl OffsetWriter {
         part: &mut Partition,
         cx: &Context,
     ) -> Option<ConsumerKey> {
-        let at = (self.in_flight.iter()).position(|it| it.token == done.token)?;
+        let at = self
+            .in_flight
+            .iter()
+            .position(|it| it.token == done.token)?;
         let Request { key, kind, .. } = self.in_flight.remove(at);
         if kind == Kind::RemoveTombstone {
             // A failure needs no retry: the next restart finds the tombstone again.

@@ -107,8 +107,11 @@ impl Opening {
             if awaits_owner(&recovered) {
                 cx.folder_owners.awaiting_owner_file.push_back(spec.group);
             }
-            let records =
-                (cx.files.tail_log.recovered_records).get((spec.group, spec.created_revision));
+            let records = cx
+                .files
+                .tail_log
+                .recovered_records
+                .get((spec.group, spec.created_revision));
             // Add the fixups that save the stranded tail log records in the partition's own files.
             recovered.salvage(records, &paths);
             fixup_steps(&spec, &paths, &mut recovered, row.map(|_| first), cx)
@@ -196,7 +199,7 @@ fn fixup_steps(
     steps.extend(folder_steps(paths));
     if let Some(mut owner) = cx.folder_owners.owner(spec).filter(|_| !writes_owner_later) {
         // A node that does not know its history id yet keeps the one in the folder.
-        owner.history_id = (owner.history_id).or_else(|| recovered.owner?.history_id);
+        owner.history_id = owner.history_id.or_else(|| recovered.owner?.history_id);
         steps.extend((recovered.owner != Some(owner)).then(|| owner.write(paths)));
     }
     let folder_replacements = folder_replacements(spec, cx);

@@ -257,8 +257,9 @@ pub(super) fn identity(world: &World) -> NodeIdentity {
 pub(super) fn missing(world: &World) -> Vec<Damage> {
     let node = &world.nodes[0];
     let stopped = StoppedNode::open(identity(world), &node.disk);
-    let mut damage =
-        (stopped.verify(&world.spec, node.options.stopped_cleanly, &mut |_| {})).unwrap();
+    let mut damage = stopped
+        .verify(&world.spec, node.options.stopped_cleanly, &mut |_| {})
+        .unwrap();
     damage.retain(|it| !it.is_redundant);
     damage
 }

@@ -23,7 +23,10 @@ impl SegmentSpace {
             return true;
         };
         let on_disk = || disk.len(op.path()).ok().flatten().unwrap_or(0);
-        let len = (self.lengths.entry(op.path().clone())).or_insert_with(on_disk);
+        let len = self
+            .lengths
+            .entry(op.path().clone())
+            .or_insert_with(on_disk);
         match op {
             DiskOp::Write { offset, data, .. } => {
                 let growth = (offset + Chunk::total(data)).saturating_sub(*len);

@@ -133,7 +133,9 @@ impl Checker<'_> {
         if !is_hidden {
             let mut shown = value.clone();
             secrets::hide_credentials(&mut shown);
-            (self.problems.values).insert(path.to_owned(), shown.to_string());
+            self.problems
+                .values
+                .insert(path.to_owned(), shown.to_string());
         }
         let from_variable = matches!(self.problems.places.get(path), Some(Place::Variable(_)));
         if let Err(mut rule) = read(key, value, from_variable) {

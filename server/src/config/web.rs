@@ -66,7 +66,8 @@ pub(super) fn validate(config: &Config, problems: &mut Problems, warnings: &mut 
             problems.check(!is_blank, &key(name), "must not be blank");
         }
         problems.check_url(&key("jwks_url"), &entry.jwks_url);
-        let is_repeated = (settings.issuers[..index].iter())
+        let is_repeated = settings.issuers[..index]
+            .iter()
             .any(|it| it.issuer == entry.issuer && it.audience == entry.audience);
         if is_repeated {
             warnings.push(format!(

@@ -304,7 +304,10 @@ impl Agreement {
     /// or an old copy.
     pub(super) fn unready_reason(&self) -> Option<OperatorWarning> {
         let differing = self.settings.reason(&self.peers);
-        (self.history.reason(&self.peers).or(differing)).or(self.history.old_copy_check().reason())
+        self.history
+            .reason(&self.peers)
+            .or(differing)
+            .or(self.history.old_copy_check().reason())
     }
 
     /// Whether an outgoing frame of the metadata group must be dropped because `peer` is blocked.
@@ -365,7 +368,8 @@ impl Agreement {
             .merge_and_raise(&self.peers, self.condition, config);
         // The order matters: a primary must propose the latest identity among the merged records,
         // and the record must contain that proposal when it is stored and reported.
-        (self.history).advance(&mut self.peers, &mut self.features, metadata, now, out);
+        self.history
+            .advance(&mut self.peers, &mut self.features, metadata, now, out);
         self.features
             .update(&mut self.peers, &mut self.condition, config, now.tick, out);
     }

@@ -116,7 +116,8 @@ impl Monitor {
                 .update(planes.retention_warnings(), tick);
         }
         self.consumer_stalls.sample(planes, tick);
-        (self.views).record(GroupId::METADATA, planes.metadata.view(), View(0));
+        self.views
+            .record(GroupId::METADATA, planes.metadata.view(), View(0));
         self.health.check(planes, node, tick)
     }
 
@@ -139,7 +140,8 @@ impl Monitor {
             // Any stream, topic or partition may have changed, for example by a state transfer.
             TopologyChange::Replaced => {
                 let streams = metadata.state().streams();
-                (self.views.last)
+                self.views
+                    .last
                     .retain(|it, _| it.is_metadata() || streams.partition(*it).is_some());
                 self.traffic = traffic::Traffic::default();
             }
@@ -260,7 +262,9 @@ impl super::Core {
                 .level_report(self.metadata.replica().config()),
             encryption_keys: self.agreement.key_report(),
             disk: self.backlog.report(),
-            ..(self.monitor).report(planes, identity, clients, self.wall_micros)
+            ..self
+                .monitor
+                .report(planes, identity, clients, self.wall_micros)
         }
     }
 

@@ -62,7 +62,8 @@ impl ProgressCounters {
             *known = (*known).max(*counter);
         }
         // A counter from before a lapse no longer says what the node has reached.
-        (self.reached).retain(|node, counter| self.lapsed.get(node) < Some(&*counter));
+        self.reached
+            .retain(|node, counter| self.lapsed.get(node) < Some(&*counter));
     }
 
     /// Records that `node` runs a build without counters.

@@ -321,7 +321,8 @@ impl Shard {
             Input::History(history) => self.plane.set_history(history),
             Input::RemoveUnknownFolders(revision) => {
                 let Self { index, count, .. } = *self;
-                (self.plane).sweep(revision, move |group| index_of(group, count) == index);
+                self.plane
+                    .sweep(revision, move |group| index_of(group, count) == index);
                 self.want_recovery();
             }
             Input::ForgetConsumerGroup { stream, topic, id } => {

@@ -83,7 +83,9 @@ impl UsedKeys {
 
     /// Returns the keys without which no node starts.
     pub(crate) fn required(&self) -> impl Iterator<Item = &String> {
-        (self.0.iter()).filter_map(|(key, usage)| (!usage.is_retired).then_some(key))
+        self.0
+            .iter()
+            .filter_map(|(key, usage)| (!usage.is_retired).then_some(key))
     }
 
     pub(crate) fn has_retired(&self) -> bool {
@@ -92,7 +94,9 @@ impl UsedKeys {
 
     /// Whether nodes may encrypt with `key`.
     pub(super) fn is_current(&self, key: &str) -> bool {
-        (self.0.get(key)).is_some_and(|usage| usage.period.ended_at.is_none())
+        self.0
+            .get(key)
+            .is_some_and(|usage| usage.period.ended_at.is_none())
     }
 
     /// Whether the cluster has gone back to `key` more often than to every other required key. That
@@ -100,7 +104,10 @@ impl UsedKeys {
     pub(super) fn has_returned_to(&self, key: &str) -> bool {
         let returns = |key: &str| self.0.get(key).map_or(0, |usage| usage.period.number);
         let others = self.required().filter(|other| *other != key);
-        (others.map(|other| returns(other)).max()).is_some_and(|most| returns(key) > most)
+        others
+            .map(|other| returns(other))
+            .max()
+            .is_some_and(|most| returns(key) > most)
     }
 
     /// Returns one required key, preferably a current one, for formats that can name only one.

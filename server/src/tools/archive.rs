@@ -227,7 +227,9 @@ impl Archive {
         let opened = store.open(access)?;
         let latest = opened.fetch(MANIFEST, None)?;
         let mut archive = Self::with_latest(location, opened, latest)?;
-        let is_fed = (archive.head.as_ref())
+        let is_fed = archive
+            .head
+            .as_ref()
             .is_some_and(|head| head.is_interim || !head.superseded.is_empty());
         if access == Access::Read && is_fed {
             // A reader's lock would stop the feed, and with it the standbys.
@@ -271,7 +273,9 @@ impl Archive {
         archive.latest_name = archive.head.as_ref().map(Manifest::generation);
         // A run that was interrupted in its commit has left the latest generation among the earlier
         // ones too.
-        (archive.earlier).retain(|name| Some(name) != archive.latest_name.as_ref());
+        archive
+            .earlier
+            .retain(|name| Some(name) != archive.latest_name.as_ref());
         Ok(archive)
     }
 
@@ -304,7 +308,8 @@ impl Archive {
             Some(name) if self.earlier.contains(name) => self.earlier_manifest(name),
             Some(name) if self.superseded().contains_key(&name.number()) => {
                 let found = self.superseded_manifest(name.number())?;
-                (found.filter(|manifest| manifest.generation() == *name))
+                found
+                    .filter(|manifest| manifest.generation() == *name)
                     .ok_or_else(|| ArchiveError::Unknown(place, name.clone()))
             }
             Some(name) => Err(ArchiveError::Unknown(place, name.clone())),
@@ -362,7 +367,8 @@ impl Archive {
     /// The hashes of the snapshots that are there.
     pub(super) fn snapshots(&self) -> Result<BTreeSet<String>, StoreError> {
         let entries = self.store.list(METADATA)?;
-        let hashes = (entries.iter())
+        let hashes = entries
+            .iter()
             .filter_map(|entry| entry.name.split_once('/')?.1.strip_suffix(SNAPSHOT));
         Ok(hashes.map(str::to_owned).collect())
     }

@@ -93,7 +93,9 @@ pub fn all() -> Vec<clap::Command> {
 
 /// Runs the subcommand of the whole command line, if it is one of these.
 pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
-    (matches.subcommand_name()).filter(|it| Command::has_subcommand(it))?;
+    matches
+        .subcommand_name()
+        .filter(|it| Command::has_subcommand(it))?;
     let outcome = match Command::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
         Command::Produce(args) => produce::run(&args),
         Command::Consume(args) => consume::run(&args),

@@ -171,7 +171,7 @@ impl Cluster {
     /// For a command about the node at `--address`, which must be unambiguous.
     pub(super) fn only_address(&self) -> Outcome<SocketAddr> {
         let only = (self.settings.addresses.len() == 1).then(|| block_on(self.sole_node()));
-        (only.flatten())
+        only.flatten()
             .filter(|only| block_on(self.examine(*only)) != Some(true))
             .ok_or_else(|| "this is about one node: name it, and no other, with --address".into())
     }

@@ -59,7 +59,9 @@ fn evict(args: &EvictArgs) -> Outcome<()> {
     };
     let target = format!("/clients/{client}");
     // Each node has its own numbers.
-    let node = (client.parse::<u64>().is_ok())
+    let node = client
+        .parse::<u64>()
+        .is_ok()
         .then(|| cluster.only_address())
         .transpose()?;
     let had_session = match node {

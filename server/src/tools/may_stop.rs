@@ -221,7 +221,7 @@ impl Dialer {
         };
         (config.cluster.enabled && config.http.enabled).then(|| Self {
             nodes: config.cluster.nodes.clone(),
-            trusted: (args.cert_file.clone()).or(tls.enabled.then(|| named.into())),
+            trusted: args.cert_file.clone().or(tls.enabled.then(|| named.into())),
         })
     }
 
@@ -285,7 +285,8 @@ async fn check(
                 // This check has its own limits. Under `--timeout`, a silent peer that the majority
                 // does not need would make the command refuse a safe stop.
                 let mut obstacles = tls::obstacles_to_rejoin(&config, own.0).await;
-                let (unchecked, problems): (Vec<_>, Vec<_>) = (Findings::of(&config).problems)
+                let (unchecked, problems): (Vec<_>, Vec<_>) = Findings::of(&config)
+                    .problems
                     .into_iter()
                     .partition(|problem| is_out_of_reach(problem, running.is_some()));
                 obstacles.extend(problems.iter().map(TlsError::to_string));

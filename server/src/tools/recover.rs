@@ -294,7 +294,10 @@ fn rejoin(location: &Location) -> Result<(), RecoverError> {
 fn may_exist(folder: &Path, group: GroupId) -> bool {
     let found = Source::with_node(folder, |source| {
         source.metadata.state.streams().partition(group).is_some()
-            || (source.findings.iter()).any(|it| it.severity == Severity::Data)
+            || source
+                .findings
+                .iter()
+                .any(|it| it.severity == Severity::Data)
     });
     found.unwrap_or(true) || folder.join(partition_folder(group)).is_dir()
 }

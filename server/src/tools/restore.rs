@@ -392,8 +392,9 @@ fn copy_and_finish(
         is_accepted
     };
     let progress = |total| Progress::start("Restoring", total, words::bytes);
-    let finished =
-        (standby.round(node, source, Run::Finish(&mut accept), progress)).and_then(|outcome| {
+    let finished = standby
+        .round(node, source, Run::Finish(&mut accept), progress)
+        .and_then(|outcome| {
             let forecast = finish::finish(&standby, node, source, outcome.contents)?;
             Ok((outcome.copied_bytes, forecast))
         });

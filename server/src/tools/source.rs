@@ -281,9 +281,10 @@ impl Source<'_> {
     /// source's encryption key.
     pub(super) fn key_fingerprint(&self) -> Result<Option<Vec<u8>>, FileError> {
         match &self.origin {
-            Origin::Backup { manifest, .. } => Ok(
-                (manifest.key_fingerprint.as_ref()).map(|text| format!("{text}\n").into_bytes())
-            ),
+            Origin::Backup { manifest, .. } => Ok(manifest
+                .key_fingerprint
+                .as_ref()
+                .map(|text| format!("{text}\n").into_bytes())),
             Origin::Node(path) => files::read(&path.join(FINGERPRINT)),
         }
     }

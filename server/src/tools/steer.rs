@@ -108,7 +108,11 @@ fn lead(args: LeadArgs) -> Result<(), SteerError> {
     let list = cluster.list();
     let unknown = || SteerError::NoSuchNode(args.node.clone());
     let by_name = list.nodes.iter().find(|it| it.name == args.node);
-    let by_id = || (list.nodes.iter()).find(|it| args.node.parse() == Ok(it.replica_id));
+    let by_id = || {
+        list.nodes
+            .iter()
+            .find(|it| args.node.parse() == Ok(it.replica_id))
+    };
     let node = by_name.or_else(by_id).ok_or_else(unknown)?;
     let ask = || block_on(cluster.get(node, "/status"));
     let report = ask().map_err(|error| match error {

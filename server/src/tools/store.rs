@@ -147,7 +147,8 @@ impl Location {
         let refusal = |why| StoreError::Address(crate::config::without_credentials(&text), why);
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
         let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic())
-            && (scheme.chars())
+            && scheme
+                .chars()
                 .all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter));
         match (scheme.eq_ignore_ascii_case("s3"), rest.strip_prefix("//")) {
             (true, Some(_)) if argument.to_str().is_none() => Err(refusal("it is not UTF-8")),

@@ -72,7 +72,11 @@ fn a_run_that_is_killed_after_any_change_leaves_every_generation_whole() {
             }
         });
         let mut backup = s3.serves(site.backup(place()));
-        let mut run = (backup.stdout(Stdio::null()).stderr(Stdio::null()).spawn()).unwrap();
+        let mut run = backup
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
         let has_ended = wait_until("a held request", LIMIT, || match run.try_wait().unwrap() {
             None if s3.held() == 0 => Err(String::new()),
             exit => Ok(exit.is_some()),

@@ -249,7 +249,9 @@ fn accepted_damage_and_skipped_offsets_survive_a_restore() {
         let target = "/streams/0/topics/1/messages?partition_id=1&kind=offset&value=10&count=1";
         let offset = wait_until("the new message", LIMIT, || {
             let polled = restored.get(0, target);
-            (polled["messages"][0]["header"]["offset"].as_u64()).ok_or(polled.to_string())
+            polled["messages"][0]["header"]["offset"]
+                .as_u64()
+                .ok_or(polled.to_string())
         });
         assert_eq!(offset, skipped_to);
     }

@@ -337,7 +337,8 @@ fn the_frame_limit_counts_the_growth_and_a_retry_is_stored_once() {
     const LIMIT: usize = 65_536;
     let mut site = Site::new(1);
     set_key(&mut site, 0, KEY);
-    (site.cluster).set(0, "IGGY_MESSAGE_BUS_MAX_MESSAGE_SIZE", "64 KiB");
+    site.cluster
+        .set(0, "IGGY_MESSAGE_BUS_MAX_MESSAGE_SIZE", "64 KiB");
     site.start();
     site.create_topics();
     // Frame header, batch header, and two messages with user headers.

@@ -44,8 +44,9 @@ fn the_files_of_failed_runs_give_way_in_a_bucket_with_a_quota() {
     assert_eq!(told.matches("is intact").count(), 2, "{told}");
     // The file of the failed runs stays while a run can reuse it, and then gives way.
     let served = s3.state().served.clone();
-    let removed =
-        (served.iter()).filter(|(method, key)| method == "DELETE" && key.ends_with(".batches"));
+    let removed = served
+        .iter()
+        .filter(|(method, key)| method == "DELETE" && key.ends_with(".batches"));
     assert_eq!(removed.count(), 1);
 
     s3.state().quota = Some(1);

@@ -157,7 +157,8 @@ impl Scene {
         let read = |standby| {
             let file = self.successor.cluster.data(standby).join("standby.prom");
             let text = fs::read_to_string(file).unwrap_or_default();
-            let value = (text.lines())
+            let value = text
+                .lines()
                 .find_map(|line| line.strip_prefix("biplane_standby_current_timestamp_seconds "));
             UNIX_EPOCH + Duration::from_secs(value.map_or(0, |seconds| seconds.parse().unwrap()))
         };
@@ -338,7 +339,8 @@ impl Scene {
         });
         assert!(served.is_sorted_by(|one, next| one < next), "{served:?}");
         let oldest = served.first().expect("a message");
-        let claimed: Vec<u128> = (acknowledged.iter())
+        let claimed: Vec<u128> = acknowledged
+            .iter()
             .filter(|message| topic_of(message.id) == topic && self.is_claimed(message))
             .map(|message| message.id)
             .filter(|id| topic != LIMITED || id >= oldest)

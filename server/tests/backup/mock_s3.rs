@@ -216,7 +216,10 @@ impl MockS3 {
 
     pub(crate) fn wait_held(&self, count: usize) {
         let is_short = |state: &mut State| state.held < count;
-        let waited = (self.shared.changed).wait_while_for(&mut self.state(), is_short, LIMIT);
+        let waited = self
+            .shared
+            .changed
+            .wait_while_for(&mut self.state(), is_short, LIMIT);
         assert!(!waited.timed_out(), "{count} requests were not held");
     }
 
@@ -226,7 +229,9 @@ impl MockS3 {
         state.faults = None;
         state.releases += 1;
         self.shared.changed.notify_all();
-        (self.shared.changed).wait_while(&mut state, |state| state.held > 0);
+        self.shared
+            .changed
+            .wait_while(&mut state, |state| state.held > 0);
     }
 }
 
@@ -244,7 +249,10 @@ impl Shared {
         loop {
             let mut request = Request::read_head(&mut socket)?;
             let mut state = self.state.lock();
-            let fault = (state.faults.as_mut()).map_or(Fault::None, |faults| faults(&request));
+            let fault = state
+                .faults
+                .as_mut()
+                .map_or(Fault::None, |faults| faults(&request));
             let releases = state.releases;
             let is_early = matches!(fault, Fault::Early(_));
             if !is_early {
@@ -256,7 +264,8 @@ impl Shared {
             if fault == Fault::Hold {
                 state.held += 1;
                 self.changed.notify_all();
-                (self.changed).wait_while(&mut state, |state| state.releases == releases);
+                self.changed
+                    .wait_while(&mut state, |state| state.releases == releases);
                 state.held -= 1;
                 self.changed.notify_all();
             }
@@ -305,7 +314,8 @@ impl Request {
             }
         }
         let (first, rest) = lines.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
-        let headers: BTreeMap<String, String> = (rest.iter())
+        let headers: BTreeMap<String, String> = rest
+            .iter()
             .filter_map(|line| line.split_once(": "))
             .map(|(name, value)| (name.to_lowercase(), value.to_owned()))
             .collect();
@@ -361,7 +371,10 @@ impl Request {
 
 impl State {
     fn checksum<'a>(&self, request: &'a Request) -> Option<&'a String> {
-        (request.headers.get(CHECKSUM)).filter(|_| self.checksums != Checksums::Ignored)
+        request
+            .headers
+            .get(CHECKSUM)
+            .filter(|_| self.checksums != Checksums::Ignored)
     }
 
     fn answer(&mut self, request: &Request) -> (u16, Vec<u8>) {
@@ -391,7 +404,8 @@ impl State {
             }
             _ => {}
         }
-        (self.served).push((request.method.clone(), request.key.clone()));
+        self.served
+            .push((request.method.clone(), request.key.clone()));
         let stored = self.objects.get(&request.key).map(|object| &object.0);
         let if_match = request.headers.get("if-match");
         let if_none_match = request.headers.get("if-none-match");
@@ -443,7 +457,9 @@ impl State {
     fn page(&self, request: &Request) -> String {
         let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
         let after = request.parameter("continuation-token");
-        let found: Vec<_> = (self.objects.iter())
+        let found: Vec<_> = self
+            .objects
+            .iter()
             .filter(|(key, _)| key.starts_with(request.parameter("prefix")) && key.as_str() > after)
             .collect();
         let mut text = format!("<IsTruncated>{}</IsTruncated>", found.len() > PAGE);
@@ -468,7 +484,10 @@ impl State {
             ("RoleArn", "the-role"),
             ("WebIdentityToken", &self.web_token),
         ];
-        if (expected.iter()).any(|(name, value)| request.parameter(name) != *value) {
+        if expected
+            .iter()
+            .any(|(name, value)| request.parameter(name) != *value)
+        {
             return error(400, "InvalidIdentityToken");
         }
         self.sessions += 1;

@@ -70,7 +70,8 @@ fn a_finish_does_not_wait_for_a_bucket_that_never_answers() {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_round_that_never_ends_leaves_the_last_generation_and_a_peer_has_the_next() {
     let mut site = Site::new(1);
-    (site.cluster).set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "100ms");
+    site.cluster
+        .set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "100ms");
     site.start();
     site.create_topics();
     limit_size(&mut site, TOPICS[1], 3 << 20);

@@ -52,7 +52,8 @@ fn expired_messages_go_although_young_ones_follow_them() {
     const INTERVAL: &str = "IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL";
     let mut site = Site::new(1);
     let backup = site.path("backup");
-    (site.cluster).set_all("IGGY_DATA_MAINTENANCE_MESSAGES_CLEANER_ENABLED", "false");
+    site.cluster
+        .set_all("IGGY_DATA_MAINTENANCE_MESSAGES_CLEANER_ENABLED", "false");
     site.start();
     site.create_topics();
     let body = json!({

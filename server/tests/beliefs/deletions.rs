@@ -34,7 +34,9 @@ fn is_segment(file: &Path) -> bool {
 
 fn has_messages(folder: &Path) -> bool {
     let has_bytes = |file: &PathBuf| file.metadata().is_ok_and(|it| it.len() > 0);
-    (entries(folder).iter()).any(|file| is_segment(file) && has_bytes(file))
+    entries(folder)
+        .iter()
+        .any(|file| is_segment(file) && has_bytes(file))
 }
 
 /// Deletes the topics, creates them again, and kills all nodes when only the segments are left.

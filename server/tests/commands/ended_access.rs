@@ -168,7 +168,10 @@ fn ending_access_takes_manage_users_and_leaves_no_token_of_a_busy_thief() {
     // Over the binary protocol, the status that the HTTP listener uses for this changes nothing.
     let mut raw = RawClient::login_with(site.cluster.address(0), &Credential::Token(admin.clone()));
     let update = b"\x02\x03app\x00\x01\xff";
-    (raw.as_mut().unwrap().write(Operation::UpdateUser, update)).unwrap();
+    raw.as_mut()
+        .unwrap()
+        .write(Operation::UpdateUser, update)
+        .unwrap();
     assert_eq!([&app, &admin].map(|it| status(&site, 0, it)), [200; 2]);
 
     let (issued, is_over) = (site.trade(0, LOGIN, &app), AtomicBool::new(false));

@@ -84,7 +84,9 @@ fn carry(
         return caller.shutdown(Shutdown::Both);
     }
     let lowercase = head.to_lowercase();
-    let length = (lowercase.lines()).find_map(|line| line.strip_prefix("content-length: "));
+    let length = lowercase
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |text| text.parse().unwrap())];
     reader.read_exact(&mut body)?;
     let exchange = || -> io::Result<Vec<u8>> {
@@ -303,7 +305,10 @@ fn every_change_survives(loss: Loss) {
     let commands = commands_below(&scene.site, "");
     assert!(commands.contains("user password"), "{commands:?}");
     for command in commands {
-        let is_tried = (scene.tried.iter()).any(|line| line.starts_with(&format!("{command} ")));
+        let is_tried = scene
+            .tried
+            .iter()
+            .any(|line| line.starts_with(&format!("{command} ")));
         assert!(
             is_tried,
             "try `{command}` here, or add it to WITHOUT_CHANGES"

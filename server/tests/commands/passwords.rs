@@ -183,7 +183,9 @@ fn a_node_that_has_missed_a_checkpoint_resets_root() {
         |site: &Site, node| fs::read(site.cluster.data(node).join("metadata/root.user"));
     let is_unique = |node: &usize| {
         let own = first_root(&site, *node).unwrap();
-        (site.cluster.all()).all(|other| other == *node || first_root(&site, other).unwrap() != own)
+        site.cluster
+            .all()
+            .all(|other| other == *node || first_root(&site, other).unwrap() != own)
     };
     // A node with its own salt is the harder case. But an empty node may adopt a peer's hash at the
     // first boot, so all nodes can have the same one.

@@ -274,7 +274,9 @@ fn every_node_takes_writes_and_issuers_share_no_session() {
     for node in 0..3 {
         let create = |token: &str, name: &str| {
             let body = json!({"name": format!("{name}-{node}")}).to_string();
-            (cluster.json(node, "POST", "/streams", Some(token), &body)).status
+            cluster
+                .json(node, "POST", "/streams", Some(token), &body)
+                .status
         };
         assert_eq!(create(&writer, "a"), 200);
         assert_eq!(create(&reader, "b"), 403);
@@ -301,7 +303,9 @@ fn a_missing_inactive_or_replaced_user_gets_no_login() {
     };
     let write = |body| {
         let token = signer.token("/name");
-        (cluster.json(0, "POST", "/streams", Some(&token), body)).status
+        cluster
+            .json(0, "POST", "/streams", Some(&token), body)
+            .status
     };
     assert_eq!(logins(), [false, false]);
     assert_eq!(create_user(&cluster, &root, "partner", true), 1);

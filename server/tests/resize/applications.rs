@@ -146,7 +146,10 @@ impl Applications {
                 .login(0)
                 .and_then(|mut raw| raw.poll("s", "t", 0, 0, 1));
             let messages = polled.map_err(|error| error.to_string())?.messages;
-            (messages.first().map(|message| message.offset)).ok_or_else(String::new)
+            messages
+                .first()
+                .map(|message| message.offset)
+                .ok_or_else(String::new)
         };
         let before = cluster.wait("a message", first);
         cluster.wait("retention", |cluster| match first(cluster)? {
@@ -291,7 +294,7 @@ fn start_new(address: SocketAddr, traffic: Arc<Mutex<Traffic>>) -> Child {
         for line in lines.map_while(Result::ok) {
             let (verb, numbers) = line.split_once(' ').expect("a verb");
             let numbers: Vec<u64> = numbers.split(' ').flat_map(str::parse).collect();
-            let place = (numbers.get(1..3)).map(|place| (place[0] as u32, place[1]));
+            let place = numbers.get(1..3).map(|place| (place[0] as u32, place[1]));
             match (verb, place) {
                 ("read", Some(place)) => {
                     traffic

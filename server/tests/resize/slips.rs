@@ -92,7 +92,9 @@ fn start_beside_the_old_nodes(resize: &mut Resize) {
             assert_eq!(resize.new.wait_exit(node).code(), Some(1));
             continue;
         }
-        let answer = (resize.new).wait("an answer", |new| new.get(node, "/health/ready", None));
+        let answer = resize
+            .new
+            .wait("an answer", |new| new.get(node, "/health/ready", None));
         assert_eq!(answer.status, 503, "{}", answer.text());
     }
     std::thread::sleep(Duration::from_secs(2));
@@ -110,6 +112,8 @@ fn after_the_switch(resize: &mut Resize, name: &str) {
     let others: Vec<usize> = (resize.new.len()..resize.old.len()).collect();
     resize.old.start_each(&others);
     for node in others {
-        (resize.old).wait("an answer", |old| old.get(node, "/health/live", None));
+        resize
+            .old
+            .wait("an answer", |old| old.get(node, "/health/live", None));
     }
 }

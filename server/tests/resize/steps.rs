@@ -118,7 +118,9 @@ impl Resize {
         let feed = self.feed.as_mut().expect("it has started");
         feed.wait_for("It is generation", 1);
         self.start_standbys();
-        (self.standbys.iter_mut()).for_each(|standby| standby.wait_for(FOLLOWED, 2));
+        self.standbys
+            .iter_mut()
+            .for_each(|standby| standby.wait_for(FOLLOWED, 2));
     }
 
     /// Step 2.
@@ -143,7 +145,9 @@ impl Resize {
         let start = |node| Background::start(&mut self.restore(&self.new, node, &flags));
         let runs: Vec<Background> = self.new.all().map(start).collect();
         let told = runs.into_iter().map(|run| run.ends_with(0)).collect();
-        (self.standbys.drain(..)).for_each(|standby| drop(standby.ends_with(0)));
+        self.standbys
+            .drain(..)
+            .for_each(|standby| drop(standby.ends_with(0)));
         told
     }
 

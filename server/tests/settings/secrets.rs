@@ -155,10 +155,12 @@ fn leaks_of(table: &str, key: &str) -> Vec<String> {
     let fill = |form: &str| {
         let form = form.replace("$V", &variable);
         let form = form.replace("$T", table).replace("$K", key);
-        (form.replace("$S", SECRET)).replace("$B", SECRET.trim_end_matches('='))
+        form.replace("$S", SECRET)
+            .replace("$B", SECRET.trim_end_matches('='))
     };
     let of_variables = VARIABLES.map(|(name, value)| (Some((fill(name), fill(value))), "", ""));
-    let cases = (of_variables.into_iter())
+    let cases = of_variables
+        .into_iter()
         .chain(ENV_FILES.map(|form| (None, "", form)))
         .chain(FILES.map(|form| (None, form, "")));
     // Some rules apply only once a feature is on.

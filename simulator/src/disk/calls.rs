@@ -42,7 +42,8 @@ pub(super) struct Breakpoint {
 
 impl Breakpoint {
     pub(super) fn blocks(&self, queue: QueueId) -> bool {
-        (self.reached).is_some_and(|(stalled, stall)| stall == Stall::Disk || stalled == queue)
+        self.reached
+            .is_some_and(|(stalled, stall)| stall == Stall::Disk || stalled == queue)
     }
 
     /// Whether the breakpoint has stalled the running request of `queue`, which then makes no more

@@ -183,7 +183,11 @@ impl Variation {
             let number = value.parse().ok().filter(|it| (low..=high).contains(it));
             number.ok_or(format!("{key} is {low} to {high}"))
         };
-        let truth = || (value.parse()).map_err(|_| format!("{value} is not true or false"));
+        let truth = || {
+            value
+                .parse()
+                .map_err(|_| format!("{value} is not true or false"))
+        };
         match key {
             "shards" => {
                 self.sharding = match number(0, SHARDS_MAX)? {

@@ -75,7 +75,10 @@ impl Positions {
             self.ahead.entry(place).or_default().push((state, last));
             return Ok(());
         }
-        let is_known = (self.states.get(&place)).is_some_and(|(_, known)| *known == state);
+        let is_known = self
+            .states
+            .get(&place)
+            .is_some_and(|(_, known)| *known == state);
         let mut ahead = self.ahead.get(&place).into_iter().flatten();
         if let Some(&(_, last)) = ahead.find(|(offered, _)| !is_known && *offered == state) {
             self.replays(node, place.0, last);

@@ -47,7 +47,9 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     let memory = shares(variation);
     let mut host = Host::new(memory, [seed, seed, 0, seed]);
     host.page_cache_id = 1 + power_cuts;
-    host.cipher = (variation.has_cipher).then(|| SharedCipher::new(Arc::new(ToyCipher::new(seed))));
+    host.cipher = variation
+        .has_cipher
+        .then(|| SharedCipher::new(Arc::new(ToyCipher::new(seed))));
     host.root_password = Some(password.to_owned());
     host.key_fingerprint = (variation.slip == Some(Slip::Key)).then(|| "another".to_owned());
     let nodes = match variation.slip {

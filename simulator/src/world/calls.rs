@@ -279,14 +279,14 @@ impl World {
                 let key = self.log_key(node, group, &facts);
                 let oracles = &mut self.oracles;
                 let op = header.op();
-                (oracles
+                oracles
                     .acknowledged
-                    .answer(node, key, op, what, &oracles.committed))
-                .and_then(|()| {
-                    oracles
-                        .exactly_once
-                        .answers(key, what.client, what.request, op)
-                })
+                    .answer(node, key, op, what, &oracles.committed)
+                    .and_then(|()| {
+                        oracles
+                            .exactly_once
+                            .answers(key, what.client, what.request, op)
+                    })
             }
             Answer::Polled { status: 0, body } if is_resync(body) => return,
             Answer::Polled { status: 0, body } => {

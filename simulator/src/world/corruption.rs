@@ -81,11 +81,14 @@ impl World {
             self.healed.harm(node);
             if matches!(role, Role::State | Role::Setting) {
                 self.corrupt_state(node);
-                (self.nodes[usize::from(node)].damaged_state).insert(path.clone());
+                self.nodes[usize::from(node)]
+                    .damaged_state
+                    .insert(path.clone());
             }
             let this = &mut self.nodes[usize::from(node)];
             this.disk.damage(&path, position, damage);
-            (this.damaged_partitions).extend(path.parent().filter(|_| role == Role::Segment));
+            this.damaged_partitions
+                .extend(path.parent().filter(|_| role == Role::Segment));
         }
         true
     }

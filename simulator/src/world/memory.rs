@@ -511,8 +511,9 @@ impl World {
             if before.is_none() && head < kept {
                 // Damage behind the recorded end of a segment looks like a torn write.
                 let damaged = &self.nodes[usize::from(node)].damaged_partitions;
-                let is_damaged =
-                    (machine.facts(group)).is_some_and(|it| damaged.contains(&it.superblock));
+                let is_damaged = machine
+                    .facts(group)
+                    .is_some_and(|it| damaged.contains(&it.superblock));
                 if !is_damaged || replica.is_member() {
                     return wrong(format!(
                         "n{node} opens at op {head}; it had applied op {kept}"

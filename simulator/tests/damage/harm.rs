@@ -115,7 +115,10 @@ impl Case {
             (directory, FileKind::of(path).map(|kind| kind.pattern))
         };
         let is_alike = |path: &&String| place(path) == place(&self.path);
-        let index = (first.keys().filter(is_alike)).position(|path| *path == self.path)?;
+        let index = first
+            .keys()
+            .filter(is_alike)
+            .position(|path| *path == self.path)?;
         folder.keys().filter(is_alike).nth(index).cloned()
     }
 

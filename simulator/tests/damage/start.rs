@@ -136,7 +136,8 @@ impl Trial<'_> {
     }
 
     fn is_named(&self, text: &str) -> bool {
-        (self.case).is_named_in(text, &self.scene.folders, self.folders)
+        self.case
+            .is_named_in(text, &self.scene.folders, self.folders)
     }
 
     fn unready(&self) -> String {

@@ -105,7 +105,9 @@ pub(crate) fn best_candidate(candidates: &[Candidate], quorum: u8) -> ReplicaId 
     // of members with positions, which has every committed op.
     let without_position = candidates.iter().filter(|it| !has_position(it));
     let larger = without_position.filter(|it| !has_member_quorum && Some(it.extent) > most);
-    let winner = (candidates.iter().find(|it| it.is_older_and_ahead))
+    let winner = candidates
+        .iter()
+        .find(|it| it.is_older_and_ahead)
         .or(larger.max_by_key(|it| it.extent))
         .or(with_position.max_by_key(|it| it.position));
     winner.expect("a quorum is not empty").replica

@@ -86,7 +86,7 @@ fn scramble(cpu: V4, sums: __m512i) -> __m512i {
     let avx = cpu.avx512f;
     let mixed = avx._mm512_xor_si512(sums, avx._mm512_srli_epi64::<47>(sums));
     let keyed = avx._mm512_xor_si512(mixed, load(&SECRET, SCRAMBLE_AT));
-    (cpu.avx512dq)._mm512_mullo_epi64(keyed, cast([PRIME32_1; 8]))
+    cpu.avx512dq._mm512_mullo_epi64(keyed, cast([PRIME32_1; 8]))
 }
 
 #[inline(always)]

@@ -62,7 +62,9 @@ pub fn decode_request(message: Message) -> Result<Typed<RequestHeader>, Refusal>
     }
     let mut write = *header;
     write.set_operation(Operation::UpdateStream);
-    (write.validate()).map_err(|rule| Refusal::Field { command, rule })?;
+    write
+        .validate()
+        .map_err(|rule| Refusal::Field { command, rule })?;
     Ok(Typed::checked(message))
 }
 

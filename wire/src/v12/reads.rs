@@ -16,7 +16,9 @@ const TARGETS_MAX: u32 = 1000;
 
 fn require(holds: bool, field: &'static str, value: impl Into<u64>) -> Result<(), DecodeError> {
     let value = value.into();
-    (holds.then_some(())).ok_or(DecodeError::Undefined { field, value })
+    holds
+        .then_some(())
+        .ok_or(DecodeError::Undefined { field, value })
 }
 
 record! {
@@ -290,6 +292,8 @@ impl<'a> Codec<'a> for Fetched<'a> {
     fn write(&self, out: &mut Vec<u8>) {
         write_length(self.entries.len(), out);
         self.entries.iter().for_each(|(entry, _)| entry.write(out));
-        (self.entries.iter()).for_each(|(_, records)| out.extend_from_slice(records));
+        self.entries
+            .iter()
+            .for_each(|(_, records)| out.extend_from_slice(records));
     }
 }

@@ -30,7 +30,9 @@ impl FolderOwners {
     pub(crate) fn set_history_id(&mut self, id: Option<u64>) {
         if self.history_id.is_none() && id.is_some() {
             self.awaiting_owner_file = self.creations.keys().copied().collect();
-            self.older_than_id = (self.creations.iter())
+            self.older_than_id = self
+                .creations
+                .iter()
                 .map(|(group, (revision, _))| (*group, *revision))
                 .collect();
         } else if self.history_id != id {
@@ -43,7 +45,8 @@ impl FolderOwners {
     /// Records when a partition was created.
     pub(crate) fn record_creation(&mut self, log: &Log) {
         if let Some(time) = log.created_at {
-            (self.creations).insert(log.group, (log.created_revision, time));
+            self.creations
+                .insert(log.group, (log.created_revision, time));
         }
     }
 

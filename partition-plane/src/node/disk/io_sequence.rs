@@ -98,7 +98,9 @@ impl IoSequence {
         // Two writes are optional, so that a full disk blocks neither a start nor a purge: the
         // `owner` file, which says which incarnation the folder belongs to, and the record that a
         // purge has finished.
-        let may_fail = (self.steps.current())
+        let may_fail = self
+            .steps
+            .current()
             .is_some_and(|op| owner::is_write(op) || purge_record::is_finished_write(op));
         if let Err(error) = &done.result
             && !may_fail

@@ -173,7 +173,8 @@ fn measure(turn: &Turn<'_>, megabytes: u64) -> Report {
 
     let numbers: BTreeSet<&u64> = held.values().collect();
     let is_retained = |place: (u32, u64)| held.range((place.0, 0)..place).next().is_some();
-    let lacking = (acknowledged.iter())
+    let lacking = acknowledged
+        .iter()
         .filter(|(number, (_, place))| !numbers.contains(number) && place.is_some_and(is_retained));
     let times: Vec<SystemTime> = lacking.map(|(_, (at, _))| *at).collect();
     let early = times.iter().filter(|at| **at < start_of(&name)).count();

@@ -227,8 +227,9 @@ impl Freezing {
         match self.record.phase {
             Phase::Closing => {
                 let timeout = CLOSING_TIMEOUTS * u64::from(config.timers.heartbeat);
-                let answered =
-                    (following.clone()).filter(|status| status.rest != FreezeProgress::Answering);
+                let answered = following
+                    .clone()
+                    .filter(|status| status.rest != FreezeProgress::Answering);
                 let is_over = answered.count() == all.len() || now >= self.changed_at + timeout;
                 (is_over && following.count() >= majority(config)).then_some(Phase::Sealed)
             }

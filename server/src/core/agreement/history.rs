@@ -346,14 +346,17 @@ impl ClusterHistory {
             return None;
         }
         let config = replica.config();
-        let members = (peers.iter())
+        let members = peers
+            .iter()
             .filter(|peer| peer.is_foreign() && !peer.is_history_unknown())
             .filter_map(Peer::any_report)
             .filter(|report| report.condition.is_member && report.origin == self.origin)
             .filter(|report| report.settings.nodes == config.replica_count)
             .map(Report::history);
         let has_quorum = |one: History| {
-            let same = (members.clone()).filter(|other| one.compare(*other) == Kinship::Same);
+            let same = members
+                .clone()
+                .filter(|other| one.compare(*other) == Kinship::Same);
             same.count() >= Quorums::new(config.replica_count).view_change.into()
         };
         let since = match self.join_state {

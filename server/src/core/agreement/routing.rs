@@ -475,7 +475,9 @@ impl Core {
     /// Returns the state of the freeze, for `biplane status` and `biplane freeze`.
     pub(in crate::core) fn freeze_report(&self) -> FreezeReport {
         let config = self.metadata.replica().config();
-        (self.agreement.freezing).report(&self.agreement.peers, config)
+        self.agreement
+            .freezing
+            .report(&self.agreement.peers, config)
     }
 
     /// Returns why an operator command would have no effect now, or `None` if it would work. Fails

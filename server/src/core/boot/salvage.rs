@@ -39,7 +39,10 @@ pub(super) fn salvage_redo_files(
     // The `records` write files that say which kept writes must exist. Older releases would leave
     // those files stale, so the feature level must include `FileRecords`.
     let level = LevelRecord::read(folder.view()).unwrap_or_default().level;
-    let records = (kept.records.into_iter()).filter(|_| Feature::FileRecords.is_of_level(level));
+    let records = kept
+        .records
+        .into_iter()
+        .filter(|_| Feature::FileRecords.is_of_level(level));
     for step in kept.steps.into_iter().chain(records) {
         folder::execute(folder, step)?;
     }

@@ -46,8 +46,12 @@ pub(super) fn has_revoked_token(metadata: &MetadataPlane, session: &Session) -> 
     };
     let is_own = |client| client == bound.client;
     user_of(metadata, bound.user).is_ok_and(|user| {
-        (session.token).is_some_and(|token| metadata.is_token_revoked(user.id, token, is_own))
-            || (session.access_generation).is_some_and(|it| it < user.access_generation())
+        session
+            .token
+            .is_some_and(|token| metadata.is_token_revoked(user.id, token, is_own))
+            || session
+                .access_generation
+                .is_some_and(|it| it < user.access_generation())
     })
 }
 
@@ -66,7 +70,10 @@ fn is_issued_since_end_of_access(user: &User, issued_at: u64) -> bool {
 /// Whether the client table still has this session, and its user is the same and active. Ends a
 /// session that has outlived its user.
 pub(super) fn is_session_alive(step: &mut Step<'_>, bound: Bound) -> bool {
-    let exists = (step.metadata.session(bound.client)).is_some_and(|it| it.epoch == bound.epoch);
+    let exists = step
+        .metadata
+        .session(bound.client)
+        .is_some_and(|it| it.epoch == bound.epoch);
     let has_user = user_of(step.metadata, bound.user).is_ok();
     if exists && !has_user {
         step.end_session(bound.client, bound.epoch);
@@ -109,7 +116,9 @@ pub(super) fn check_credential(
         ..
     }) = owner
     {
-        (step.sessions.token_uses).record(account.id, token, step.tick);
+        step.sessions
+            .token_uses
+            .record(account.id, token, step.tick);
     }
     step.out.push(verifier.answer(number, owner));
 }
@@ -124,7 +133,9 @@ pub(super) fn on_verified(
     let verifier = Verifier::new(step.metadata, freshness);
     let owner = match result {
         JobResult::Failed => Err(ErrorCode::TransientNotAccepted),
-        _ => (verifier.verified_user(name, result)).ok_or(ErrorCode::InvalidCredentials),
+        _ => verifier
+            .verified_user(name, result)
+            .ok_or(ErrorCode::InvalidCredentials),
     };
     step.out.push(verifier.answer(number, owner));
 }
@@ -217,7 +228,10 @@ impl<'a> Verifier<'a> {
             user.id != ROOT_USER_ID
                 && self.metadata.created_by(user) / 1_000_000 <= token.issued_at
                 && is_issued_since_end_of_access(user, token.issued_at)
-                && (token.username.as_ref()).is_none_or(|name| *name == user.username)
+                && token
+                    .username
+                    .as_ref()
+                    .is_none_or(|name| *name == user.username)
         };
         let user = self.metadata.state().users().by_id().get(&token.user_id);
         let user = user.filter(is_meant).ok_or(ErrorCode::Unauthenticated)?;

@@ -41,7 +41,9 @@ pub(in crate::core) fn expiring_tokens(
         };
         Some((bound.user.id, token, name))
     });
-    let over_http = (sessions.token_uses.in_use())
+    let over_http = sessions
+        .token_uses
+        .in_use()
         .filter(|(owner, token)| !metadata.is_token_revoked(*owner, *token, |_| false))
         .map(|(owner, token)| (owner, token, None));
     let distinct: BTreeMap<_, _> = connected

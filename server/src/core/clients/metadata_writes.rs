@@ -131,7 +131,9 @@ fn check_and_submit(
     };
     if target_user.is_some() && operation == Operation::UpdateUser {
         let user = state.users().by_id().get(&owner);
-        let update = (step.metadata).end_access_body(user.ok_or(ErrorCode::ResourceNotFound)?);
+        let update = step
+            .metadata
+            .end_access_body(user.ok_or(ErrorCode::ResourceNotFound)?);
         let change = Some(audit_events::change(step, info, operation, body));
         submit_metadata(step, &request, bound, operation, &update, None, change);
         return Ok(());
@@ -240,7 +242,8 @@ fn delete_segments(step: &mut Step<'_>, request: Request, bound: Bound) -> Serve
         (None, _) => 0,
         (Some(group), Some(Answer::SealedEnd(of, end, oldest))) if group == *of => {
             // A repeat that comes before the segments are gone passes, but yields the same offset.
-            let is_outdated = (first_offset.zip(oldest.as_ref()))
+            let is_outdated = first_offset
+                .zip(oldest.as_ref())
                 .is_some_and(|(offset, oldest)| !oldest.contains(&offset));
             match end {
                 _ if is_outdated && may_manage => {

@@ -63,7 +63,9 @@ fn read_named(body: &[u8]) -> Result<(GetConsumerOffset<'_>, &[u8]), DecodeError
 fn is_seek(info: &RequestInfo, named: &GetConsumerOffset<'_>) -> bool {
     info.protocol == Protocol::Http
         && named.consumer.kind == ConsumerKind::Group
-        && (info.context()).is_some_and(|context| context.owner_generation == AS_MANAGER)
+        && info
+            .context()
+            .is_some_and(|context| context.owner_generation == AS_MANAGER)
 }
 
 /// Handles `StoreConsumerOffset` and `DeleteConsumerOffset`.

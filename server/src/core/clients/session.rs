@@ -408,7 +408,9 @@ impl Sessions {
         &self,
         client: ClientId,
     ) -> impl DoubleEndedIterator<Item = ConnectionId> {
-        (self.by_client.range((client, 0)..=(client, u64::MAX))).map(|it| it.1)
+        self.by_client
+            .range((client, 0)..=(client, u64::MAX))
+            .map(|it| it.1)
     }
 
     /// Returns the only connection of a 0.11 client.

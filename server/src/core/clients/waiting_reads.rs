@@ -82,7 +82,9 @@ impl WaitingReads {
     }
 
     fn of(&self, id: ConnectionId) -> impl Iterator<Item = u64> {
-        (self.by_connection.range((id, 0)..=(id, u64::MAX))).map(|it| it.1)
+        self.by_connection
+            .range((id, 0)..=(id, u64::MAX))
+            .map(|it| it.1)
     }
 
     /// Handles `PollMessages`, `FetchMessages` and `PollMessagesDeferred`, which is a poll that may
@@ -404,7 +406,10 @@ impl WaitingReads {
     /// Refuses a read, unless it is polling. A refusal promises that no offset was stored, and a
     /// poll may store one.
     fn give_up(&mut self, step: &mut Step<'_>, number: u64) {
-        let waits = (self.all.get(&number)).is_some_and(|it| it.phase != Phase::Polling);
+        let waits = self
+            .all
+            .get(&number)
+            .is_some_and(|it| it.phase != Phase::Polling);
         if waits && let Some(read) = self.all.remove(&number) {
             step.sessions.cancel_turn(read.info.connection, number);
             self.forget(step, &read);

@@ -461,7 +461,8 @@ impl<'a> Planes<'a> {
     ) -> usize {
         let groups = topic_ref.1.groups();
         // For each reader: the number of retained messages that it has read, and its offsets.
-        let mut readers: BTreeMap<_, (u64, Vec<PartitionLag>)> = (groups.keys())
+        let mut readers: BTreeMap<_, (u64, Vec<PartitionLag>)> = groups
+            .keys()
             .filter_map(|id| Some((ConsumerKey::Group((*id).try_into().ok()?), <_>::default())))
             .collect();
         let mut unread = Vec::new();

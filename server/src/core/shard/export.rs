@@ -180,7 +180,10 @@ impl PrimaryState {
     /// Returns how many of these offsets have a message.
     pub(crate) fn count(&self, offsets: Range<u64>) -> u64 {
         let overlap = |other: &Range<u64>| {
-            (other.end.min(offsets.end)).saturating_sub(other.start.max(offsets.start))
+            other
+                .end
+                .min(offsets.end)
+                .saturating_sub(other.start.max(offsets.start))
         };
         let gaps = self.gaps.as_ref().unwrap_or(&self.skips);
         overlap(&offsets).saturating_sub(gaps.iter().map(overlap).sum())

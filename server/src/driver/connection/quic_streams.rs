@@ -334,7 +334,9 @@ impl<'a> Streams<'a> {
             self.in_flight.len().min(UNACKNOWLEDGED_MAX)
         };
         for limit in [streams + uncounted, streams] {
-            (self.link.connection).set_max_concurrent_bi_streams(number(limit));
+            self.link
+                .connection
+                .set_max_concurrent_bi_streams(number(limit));
         }
     }
 }

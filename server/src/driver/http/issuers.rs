@@ -210,6 +210,8 @@ impl Issuer {
         if owner.freshness == Freshness::Current {
             self.first_user.get_or_init(|| owner.account);
         }
-        (self.first_user.get()).is_none_or(|first| *first == owner.account)
+        self.first_user
+            .get()
+            .is_none_or(|first| *first == owner.account)
     }
 }

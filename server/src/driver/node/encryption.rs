@@ -170,7 +170,8 @@ impl AcceptedKeys {
         let sampled = samples::decrypting(&keys, folder)
             .filter(|found| !(found.is_empty() && has_retired && is_encrypted));
         let is_known = !used.is_empty() || stored.as_ref().is_some_and(is_given);
-        let folders_key = (stored.iter())
+        let folders_key = stored
+            .iter()
             .map(|key| {
                 format!(
                     "; the folder's key has the fingerprint {}",
@@ -194,8 +195,9 @@ impl AcceptedKeys {
         };
         let mut found = fingerprints(sampled.iter().flatten().copied());
         found.extend(stored.filter(is_given));
-        let new_fingerprint =
-            (proven.filter(|_| !is_known)).map(|key| key.fingerprint().to_owned());
+        let new_fingerprint = proven
+            .filter(|_| !is_known)
+            .map(|key| key.fingerprint().to_owned());
         found.extend(new_fingerprint.clone());
         let proof = match sampled {
             Some(_) => Proof::Message,

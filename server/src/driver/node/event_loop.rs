@@ -151,7 +151,8 @@ impl Node {
             self.tick_links();
             self.step(Input::Tick);
             self.questions.status.time.set(self.core.time());
-            (self.balancer).on_tick(self.core.tick(), &self.listener.threads);
+            self.balancer
+                .on_tick(self.core.tick(), &self.listener.threads);
             if self.core.tick().is_multiple_of(TRIM_TICKS) {
                 self.listener.frames.trim();
             }

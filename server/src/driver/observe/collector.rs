@@ -56,7 +56,9 @@ impl Collector {
     }
 
     fn post(&self, request: Request<Bytes>) -> Result<Response<Bytes>, ureq::Error> {
-        let agent = (self.agent).get_or_init(|| fetch::agent(&self.url, EXPORT_TIMEOUT, 0));
+        let agent = self
+            .agent
+            .get_or_init(|| fetch::agent(&self.url, EXPORT_TIMEOUT, 0));
         let (head, body) = request.into_parts();
         let (head, body) = agent
             .run(Request::from_parts(head, &body[..]))?

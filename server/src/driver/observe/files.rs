@@ -238,11 +238,13 @@ impl State {
     }
 
     fn total_max(&self) -> Option<u64> {
-        (self.files).total_max(self.volume.as_ref().map(|volume| volume.total))
+        self.files
+            .total_max(self.volume.as_ref().map(|volume| volume.total))
     }
 
     fn exceeds_total(&self, more: u64) -> bool {
-        (self.total_max()).is_some_and(|max| self.bytes() + more > max)
+        self.total_max()
+            .is_some_and(|max| self.bytes() + more > max)
     }
 
     fn is_check_due(&self, now: SystemTime) -> bool {
@@ -402,7 +404,8 @@ impl State {
     /// smaller than the node's reserve are not worth an operator's time.
     fn is_short(&self) -> bool {
         let bytes = self.bytes();
-        (self.volume).is_some_and(|it| bytes >= it.reserve && it.free < bytes.max(it.for_node))
+        self.volume
+            .is_some_and(|it| bytes >= it.reserve && it.free < bytes.max(it.for_node))
     }
 }
 

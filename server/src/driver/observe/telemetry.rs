@@ -53,7 +53,9 @@ pub(super) fn start(export: Export) -> (Vec<Exporter>, Vec<String>) {
         ])
         .build();
     let logs = export.logs.map(|url| start_logs(url, resource.clone()));
-    let traces = (export.traces).map(|url| start_traces(url, resource, export.service_name));
+    let traces = export
+        .traces
+        .map(|url| start_traces(url, resource, export.service_name));
     let (mut exporters, mut failures) = (Vec::new(), Vec::new());
     for (signal, started) in [("logs", logs), ("traces", traces)] {
         match started {

@@ -29,7 +29,9 @@ struct Manager {
 static MANAGER: LazyLock<Option<Manager>> = LazyLock::new(|| {
     let name = std::env::var_os("NOTIFY_SOCKET").filter(|it| !it.is_empty())?;
     let manager = Manager::new(&name);
-    (manager.inspect_err(|error| warn!(%error, "NOTIFY_SOCKET cannot be used"))).ok()
+    manager
+        .inspect_err(|error| warn!(%error, "NOTIFY_SOCKET cannot be used"))
+        .ok()
 });
 
 impl Manager {

@@ -120,7 +120,10 @@ impl Folder for BootFolder {
                 data,
                 sync: false,
                 ..
-            } => (File::options().write(true).open(path)?).write_all_at(&bytes(data), *offset),
+            } => File::options()
+                .write(true)
+                .open(path)?
+                .write_all_at(&bytes(data), *offset),
             DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => File::open(path)?.sync_all(),
             DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
             DiskOp::Rename { to, .. } => fs::rename(path, self.real(to)),

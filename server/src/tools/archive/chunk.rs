@@ -108,8 +108,9 @@ impl Chunk {
         while !rest.is_empty() {
             let damaged = || Flaw::Damaged(format!("the batch at offset {next} does not verify"));
             let header = batch::verify_first(rest).ok();
-            let header =
-                (header.filter(|header| header.base_offset == next)).ok_or_else(damaged)?;
+            let header = header
+                .filter(|header| header.base_offset == next)
+                .ok_or_else(damaged)?;
             let bytes;
             (bytes, rest) = rest.split_at(header.length as usize);
             if take(&header, bytes).is_break() {

@@ -32,7 +32,8 @@ impl Generation {
             number,
             time: time.to_owned(),
         });
-        (generation.filter(|generation| is_time && generation.to_string() == name))
+        generation
+            .filter(|generation| is_time && generation.to_string() == name)
             .ok_or_else(|| "not a name that `biplane backup --list` shows".to_owned())
     }
 
@@ -52,7 +53,8 @@ impl Generation {
             let name = file.strip_prefix(FOLDER)?.strip_prefix('/')?;
             Self::parse(name.strip_suffix(SUFFIX)?).ok()
         };
-        let mut found: Vec<Self> = (entries.iter())
+        let mut found: Vec<Self> = entries
+            .iter()
             .filter_map(|entry| parse(&entry.name))
             .collect();
         found.sort_by_key(|generation| Reverse(generation.clone()));
@@ -102,7 +104,8 @@ impl Archive {
         snapshot: Option<&[u8]>,
     ) -> Result<(), StoreError> {
         if let Some(snapshot) = snapshot {
-            (self.store).write(&snapshot_name(&manifest.metadata), snapshot)?;
+            self.store
+                .write(&snapshot_name(&manifest.metadata), snapshot)?;
         }
         if let (Some(name), Some(text), 2..) = (&self.latest_name, &self.latest, manifest.keep)
             && !self.is_latest_interim()
@@ -114,6 +117,7 @@ impl Archive {
         {
             self.store.write(&superseded::file(name.number), text)?;
         }
-        (self.store).replace(MANIFEST, self.latest.as_deref(), &manifest.encode())
+        self.store
+            .replace(MANIFEST, self.latest.as_deref(), &manifest.encode())
     }
 }

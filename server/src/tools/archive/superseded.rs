@@ -27,7 +27,9 @@ pub(super) fn file(number: u64) -> String {
 
 impl Archive {
     pub(super) fn superseded(&self) -> Superseded {
-        (self.head.as_ref()).map_or_else(Superseded::new, |head| head.superseded.clone())
+        self.head
+            .as_ref()
+            .map_or_else(Superseded::new, |head| head.superseded.clone())
     }
 
     /// The generations that stay readable after a run that ends `now`.

@@ -104,8 +104,9 @@ impl Archive {
         for generation in &kept {
             spare(&self.earlier_manifest(generation)?, &mut unused);
         }
-        let (manifests, files): (Vec<_>, Vec<_>) =
-            (unused.into_iter()).partition(|name| name.starts_with(superseded::FOLDER));
+        let (manifests, files): (Vec<_>, Vec<_>) = unused
+            .into_iter()
+            .partition(|name| name.starts_with(superseded::FOLDER));
         self.store.remove(&manifests)?;
         Ok(self.store.remove(&files)?)
     }

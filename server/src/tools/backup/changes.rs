@@ -78,7 +78,9 @@ fn ends(parts: &BTreeMap<u64, Part>) -> impl Iterator<Item = (u64, u64)> {
 }
 
 fn consumer_offsets(parts: &BTreeMap<u64, Part>) -> impl Iterator<Item = impl PartialEq> {
-    let stored = (parts.iter()).map(|(group, part)| (*group, part.offsets.by_key()));
+    let stored = parts
+        .iter()
+        .map(|(group, part)| (*group, part.offsets.by_key()));
     stored.filter(|(_, offsets)| !offsets.is_empty())
 }
 

@@ -179,7 +179,10 @@ impl Client {
         let nodes = &self.list.nodes;
         let silence = |node: &Node| Err(Failure::NoAnswer(node.name.clone()));
         let mut surveys: Vec<_> = nodes.iter().map(silence).collect();
-        let ask = |index| (self.survey_of(index, &query, count)).map(move |found| (index, found));
+        let ask = |index| {
+            self.survey_of(index, &query, count)
+                .map(move |found| (index, found))
+        };
         let mut answers: FuturesUnordered<_> = (0..nodes.len()).map(ask).collect();
         while !suffice(&surveys)
             && let Some((index, survey)) = runtime::block_on(answers.next())

@@ -117,7 +117,8 @@ impl<'a> Copier<'a> {
         let client = self.client;
         let first = client.primaries(snapshot, wanted)?;
         let mut second = client.primaries(snapshot, &first.keys().copied().collect::<Vec<_>>())?;
-        let changed = (second.iter())
+        let changed = second
+            .iter()
             .filter(|(partition, primary)| self.earlier.differs(partition, &primary.lead))
             .map(|(partition, _)| *partition)
             .collect();
@@ -408,14 +409,20 @@ impl<'a> Job<'a> {
         {
             return Ok(self.primary.may_have_end_of(chunk));
         }
-        let found = (self.copier.client).has_end_of(chunk, self.partition, &self.primary);
+        let found = self
+            .copier
+            .client
+            .has_end_of(chunk, self.partition, &self.primary);
         found.map_err(|failure| failed_at(chunk.last_batch.0, &failure))
     }
 
     /// Whether the partition is assumed unchanged because its end offset is the same.
     fn is_trusted(&self) -> bool {
         let earlier = self.copier.earlier;
-        let end = (earlier.parts.get(&self.partition.group)).map(|part| part.end);
+        let end = earlier
+            .parts
+            .get(&self.partition.group)
+            .map(|part| part.end);
         self.copier.plan.effort == Effort::Light
             && !self.copier.is_frozen
             && earlier.continued.contains(&self.partition)
@@ -467,7 +474,8 @@ impl<'a> Job<'a> {
         let Some((chunk, content)) = builder.finish() else {
             return outcome.and(Err(unreadable(from)));
         };
-        (self.uploads).add(GroupId(self.partition.group), &chunk, content);
+        self.uploads
+            .add(GroupId(self.partition.group), &chunk, content);
         self.stored.insert(chunk);
         self.intact.insert(chunk);
         part.push(chunk);
@@ -488,7 +496,9 @@ impl<'a> Job<'a> {
             let bytes;
             (bytes, rest) = rest.split_at(header.length as usize);
             builder.append(&header, bytes);
-            (self.copier.copied_bytes).fetch_add(header.length, Ordering::Relaxed);
+            self.copier
+                .copied_bytes
+                .fetch_add(header.length, Ordering::Relaxed);
             if rest.is_empty() || builder.end() >= until || builder.remaining_capacity() == 0 {
                 return Ok(());
             }

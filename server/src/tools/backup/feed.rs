@@ -77,7 +77,11 @@ fn repeat(args: &BackupArgs, location: &Location, interval: Duration) -> Result<
         let began = Instant::now();
         let client = connected.take().map_or_else(|| Client::connect(args), Ok);
         let turn = client.and_then(|client| feed.turn(&client).map(|()| client));
-        if (feed.last.as_ref()).is_some_and(|last| last.manifest.is_final()) {
+        if feed
+            .last
+            .as_ref()
+            .is_some_and(|last| last.manifest.is_final())
+        {
             return Ok(());
         }
         let mut pause = interval.min(PAUSE_MIN);
@@ -187,7 +191,11 @@ impl Feed<'_> {
     fn confirm_last(&self, client: &Client) -> Result<bool, BackupError> {
         let now = clock::wall_micros();
         let (_, snapshot) = client.metadata()?;
-        let Some(last) = (self.last.as_ref()).filter(|last| last.state == snapshot.state) else {
+        let Some(last) = self
+            .last
+            .as_ref()
+            .filter(|last| last.state == snapshot.state)
+        else {
             return Ok(false);
         };
         let wanted = incarnations(&snapshot.state);

@@ -209,7 +209,8 @@ pub(in crate::tools) fn is_one_history(kinship: Kinship, now: &Snapshot, then: &
         let streams = state.streams().by_id().values();
         let users = state.users().by_id().iter();
         let added_users = users.filter(|(id, _)| **id != ROOT_USER_ID);
-        (streams.map(|stream| stream.created_at))
+        streams
+            .map(|stream| stream.created_at)
             .chain(added_users.map(|(_, user)| user.created_at))
             .collect()
     };
@@ -224,7 +225,10 @@ pub(in crate::tools) fn is_one_history(kinship: Kinship, now: &Snapshot, then: &
 /// which it was created.
 pub(in crate::tools) fn follows(now: &Snapshot, then: &Snapshot) -> bool {
     let (old, new) = (then.state.streams(), now.state.streams());
-    let mut older = (now.state.topology()).filter(|spec| spec.created_revision <= old.revision());
+    let mut older = now
+        .state
+        .topology()
+        .filter(|spec| spec.created_revision <= old.revision());
     now.op >= then.op
         && new.revision() >= old.revision()
         && older.all(|spec| {

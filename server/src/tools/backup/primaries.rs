@@ -48,7 +48,10 @@ impl Primary {
     /// Whether the primary's range of offsets can include the last batch of `chunk`.
     pub(super) fn may_have_end_of(&self, chunk: &Chunk) -> bool {
         let lead = &self.lead;
-        let is_skipped = (lead.skips.iter()).any(|skip| skip.contains(&chunk.last_batch.0));
+        let is_skipped = lead
+            .skips
+            .iter()
+            .any(|skip| skip.contains(&chunk.last_batch.0));
         lead.first < chunk.end && chunk.end <= lead.end && !is_skipped
     }
 }
@@ -226,8 +229,9 @@ impl Client {
                 for (at, partition) in page.iter().enumerate() {
                     let statuses = statuses(&surveys, |it| &it.partitions[at]);
                     let primary = open.entry(*partition).or_default().find_primary(&statuses);
-                    let is_gone =
-                        (statuses.iter()).any(|it| matches!(it, SurveyStatus::Superseded));
+                    let is_gone = statuses
+                        .iter()
+                        .any(|it| matches!(it, SurveyStatus::Superseded));
                     if is_gone || primary.is_some() {
                         found.extend(primary.filter(|_| !is_gone).map(|it| (*partition, it)));
                         open.remove(partition);

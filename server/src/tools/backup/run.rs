@@ -153,7 +153,8 @@ fn attempt(
     let current = incarnations(&snapshot.state);
     let has_all = current.iter().all(|wanted| parts.contains_key(wanted));
     let freeze = freeze.filter(|id| has_all && client.freeze().as_ref() == Some(id));
-    let partitions = (current.iter())
+    let partitions = current
+        .iter()
         .filter_map(|wanted| Some((wanted.group, parts.remove(wanted)?)))
         .filter(|(_, part)| part.end > 0 || !part.offsets.by_key().is_empty());
     // A snapshot includes the time when it was taken. The earlier one is reused if the metadata is
@@ -263,7 +264,9 @@ fn dropped(earlier: &Earlier, new: &Manifest) -> usize {
         let gone = old.chunks.iter().filter(|chunk| !named.contains(chunk));
         gone.count()
     };
-    let has_other_snapshot =
-        (earlier.snapshot.as_ref()).is_some_and(|(hash, _)| *hash != new.metadata);
+    let has_other_snapshot = earlier
+        .snapshot
+        .as_ref()
+        .is_some_and(|(hash, _)| *hash != new.metadata);
     earlier.parts.iter().map(in_partition).sum::<usize>() + usize::from(has_other_snapshot)
 }

@@ -21,7 +21,10 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
     let mut reusable = BTreeSet::new();
     for (partition, primary) in client.primaries(&snapshot, &incarnations(&snapshot.state))? {
         let group = GroupId(partition.group);
-        let last = (earlier.parts.get(&group.0)).and_then(|part| part.chunks.last());
+        let last = earlier
+            .parts
+            .get(&group.0)
+            .and_then(|part| part.chunks.last());
         // A damaged batch cannot be compared, and the backup may have its only good copy.
         let is_on_primary = |chunk: &Chunk| {
             if primary.is_damaged_at(chunk.last_batch.0) {

@@ -123,7 +123,10 @@ impl Cluster {
     }
 
     fn fold(&self, add: fn(f64, Sample) -> f64) -> Result<f64, BenchError> {
-        let all = (self.nodes.iter()).try_fold(0.0, |all, pid| Ok(add(all, Sample::of(*pid)?)));
+        let all = self
+            .nodes
+            .iter()
+            .try_fold(0.0, |all, pid| Ok(add(all, Sample::of(*pid)?)));
         all.map_err(local("cannot read the statistics of a node"))
     }
 

@@ -84,7 +84,9 @@ impl Connection {
         prefix: &[u8],
         body: &[u8],
     ) -> Result<Message, BenchError> {
-        (self.link.replicate(operation, self.context, prefix, body)).map_err(failure)
+        self.link
+            .replicate(operation, self.context, prefix, body)
+            .map_err(failure)
     }
 
     /// Writes the request of [`Self::replicate`], and leaves its reply to [`Self::wait_for_reply`].
@@ -94,7 +96,9 @@ impl Connection {
         prefix: &[u8],
         body: &[u8],
     ) -> Result<RequestNumber, BenchError> {
-        (self.link.post(operation, self.context, prefix, body)).map_err(failure)
+        self.link
+            .post(operation, self.context, prefix, body)
+            .map_err(failure)
     }
 
     pub(super) fn wait_for_reply(&mut self, asked: RequestNumber) -> Result<Message, BenchError> {

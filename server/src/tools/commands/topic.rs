@@ -180,9 +180,17 @@ impl Limits {
 impl Shape {
     fn options(&self) -> Map<String, Value> {
         let mut options = Map::new();
-        options.extend((self.option.iter()).map(|(key, value)| (key.clone(), json!(value))));
+        options.extend(
+            self.option
+                .iter()
+                .map(|(key, value)| (key.clone(), json!(value))),
+        );
         options.extend(self.limits.options());
-        options.extend((self.durability.as_ref()).map(|it| ("durability".into(), json!(it))));
+        options.extend(
+            self.durability
+                .as_ref()
+                .map(|it| ("durability".into(), json!(it))),
+        );
         let share = self.limits.max_size.map(|size| size / SEGMENTS_MIN);
         let share =
             share.filter(|it| *it < SEGMENT_BYTES_MAX && !options.contains_key("segment_size"));
@@ -243,7 +251,9 @@ pub(super) fn ensure(
     let topics = topic_address.topics_path();
     // After a lost answer, a topic counts as created only if it was missing before.
     let is_missing = |error: &Error| error.has_status(404) || error.has_status(403);
-    let was_missing = (cluster.read(&topic_address.path())).is_err_and(|error| is_missing(&error));
+    let was_missing = cluster
+        .read(&topic_address.path())
+        .is_err_and(|error| is_missing(&error));
     let check = |_: &Error| match cluster.read(&topic_address.path()) {
         Err(error) if is_missing(&error) => Ok(None),
         found => found.map(|topic| was_missing.then_some(topic)),
@@ -308,7 +318,9 @@ pub(super) fn details(cluster: &Cluster, topic_address: &TopicAddress) -> Outcom
 
 /// Reads the topic without its counts, so that an unavailable partition does not prevent a change.
 fn record(cluster: &Cluster, topic_address: &TopicAddress) -> Outcome<Value> {
-    (cluster.read(&topic_address.path())).map_err(|error| topic_address.explain(error, "manage"))
+    cluster
+        .read(&topic_address.path())
+        .map_err(|error| topic_address.explain(error, "manage"))
 }
 
 /// Returns the topic's path by id, which a rename does not change.
@@ -369,7 +381,7 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
         return Err("--max-size must be at least 1 MiB".into());
     }
     let mut patch = args.limits.options();
-    patch.extend((args.name.as_ref()).map(|name| ("name".into(), json!(name))));
+    patch.extend(args.name.as_ref().map(|name| ("name".into(), json!(name))));
     if patch.is_empty() && args.partitions.is_none() {
         return Err("say what to change: --retention, --max-size, --partitions or --name".into());
     }

@@ -354,7 +354,9 @@ fn replace_password(cluster: &Cluster, path: &str, present: &str, new: &str) -> 
             (Err(error), Credential::Password { username, password })
                 if error.refuses_credential() && password == present =>
             {
-                (cluster.connect_as(username, new)).and_then(|renewed| replace(&renewed, new))
+                cluster
+                    .connect_as(username, new)
+                    .and_then(|renewed| replace(&renewed, new))
             }
             (confirmed, _) => confirmed,
         };
@@ -402,7 +404,9 @@ fn change_password(PasswordArgs { reset, user: args }: &PasswordArgs) -> Outcome
 
 /// Whether the command has logged in as this user, with a credential that is valid now.
 fn is_caller(cluster: &Cluster, user: &Value) -> bool {
-    (cluster.read("/users/me")).is_ok_and(|me| me["id"] == user["id"])
+    cluster
+        .read("/users/me")
+        .is_ok_and(|me| me["id"] == user["id"])
 }
 
 fn end_access(args: &DeleteArgs) -> Outcome<()> {

@@ -229,7 +229,9 @@ fn parsed(texts: &[String]) -> Outcome<Vec<Address>> {
 }
 
 fn is_among(given: &[Address], known: &[Address]) -> bool {
-    (given.iter()).all(|address| known.iter().any(|it| it.is_at(address)))
+    given
+        .iter()
+        .all(|address| known.iter().any(|it| it.is_at(address)))
 }
 
 /// The addresses of the one running `biplane dev`, or none.

@@ -115,7 +115,9 @@ impl Cluster {
         };
         let check = |refusal: &Error| {
             let is_gone = match self.read(path) {
-                Ok(now) => (now.get("created_at")).is_some_and(|time| *time != seen["created_at"]),
+                Ok(now) => now
+                    .get("created_at")
+                    .is_some_and(|time| *time != seen["created_at"]),
                 Err(error) if proves_deletion(&error) => true,
                 Err(error) if error.has_status(404) => self.has_parent(path)?,
                 // The user's rights on the record end with it.

@@ -23,7 +23,8 @@ pub(super) fn variable(name: &str) -> Option<String> {
 
 fn folder() -> Outcome<PathBuf> {
     let below = |name, path| Some(PathBuf::from(variable(name)?).join(path));
-    (variable("BIPLANE_HOME").map(PathBuf::from))
+    variable("BIPLANE_HOME")
+        .map(PathBuf::from)
         .or_else(|| below("XDG_CONFIG_HOME", "biplane"))
         .or_else(|| below("HOME", ".config/biplane"))
         .ok_or_else(|| "there is no folder for profiles: set BIPLANE_HOME or HOME".into())

@@ -193,7 +193,10 @@ impl HttpClient {
 
     /// `--cert-file`, else the authorities of this machine.
     pub(super) fn trust(&self) -> Arc<ClientConfig> {
-        Arc::clone((self.trust).get_or_init(|| Arc::new(tls::trusting_the_system())))
+        Arc::clone(
+            self.trust
+                .get_or_init(|| Arc::new(tls::trusting_the_system())),
+        )
     }
 
     /// Picks an address that answers, so that a command does not wait for a hung node that happens
@@ -475,10 +478,10 @@ pub(super) fn refusal(address: SocketAddr, status: u16, body: &[u8]) -> Error {
     let reason = match json["reason"].as_str() {
         Some(reason) => reason.to_owned(),
         None if body.is_empty() => "no reason given".to_owned(),
-        None => (String::from_utf8_lossy(body)
+        None => String::from_utf8_lossy(body)
             .chars()
-            .take(REASON_LENGTH_MAX))
-        .collect(),
+            .take(REASON_LENGTH_MAX)
+            .collect(),
     };
     let id = json["id"].as_u64().and_then(|id| id.try_into().ok());
     Error::Refused {

@@ -382,7 +382,9 @@ impl Cluster {
 
     pub(super) fn is_primary_relayed(&self) -> bool {
         let known = self.known.lock();
-        (known.list.primary)
+        known
+            .list
+            .primary
             .is_some_and(|primary| known.paths.get(&primary) == Some(&NodePath::Relayed))
     }
 
@@ -397,7 +399,10 @@ impl Cluster {
         let can_check = node.http != 0 && self.web.identity.get().is_some();
         let hosts = node.hosts.iter().filter(|_| can_check);
         let named = hosts.map(|host| (host.clone(), node.http));
-        let given = (self.seeds().into_iter()).map(|seed| (seed.ip().to_string(), seed.port()));
+        let given = self
+            .seeds()
+            .into_iter()
+            .map(|seed| (seed.ip().to_string(), seed.port()));
         let probe = |(host, port): (String, u16)| {
             Box::pin(async move {
                 let address = look_up(&host, port).await.map_err(drop)?;

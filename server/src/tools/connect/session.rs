@@ -106,7 +106,8 @@ impl<'a> Session<'a> {
         let alive = if used.elapsed() < IDLE_MAX {
             Ok(())
         } else {
-            (link.read(ClientCode::Ping.as_u32(), Context::default(), &[])).map(drop)
+            link.read(ClientCode::Ping.as_u32(), Context::default(), &[])
+                .map(drop)
         };
         let reply = alive.and_then(|()| request(link));
         *used = Instant::now();

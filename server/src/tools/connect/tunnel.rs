@@ -59,11 +59,12 @@ impl Cluster {
                 direct,
             ) => {
                 let cause = format!("the proxy at {address} passes no `Upgrade: iggy` ({status})");
-                (self.dial_past_proxy(node, direct, &cause))
+                self.dial_past_proxy(node, direct, &cause)
                     .and_then(|stream| Link::log_in(stream, client, &credentials))
             }
             // The node has reached its limit of tunnels.
-            (Err(Error::Refused { status: 503, .. }), Some(address)) => (self.dial_tcp(address))
+            (Err(Error::Refused { status: 503, .. }), Some(address)) => self
+                .dial_tcp(address)
                 .and_then(|stream| Link::log_in(stream, client, &credentials)),
             (Err(error), _) => Err(error),
         };
@@ -126,9 +127,9 @@ impl Cluster {
     fn credentials(&self) -> Outcome<Vec<u8>> {
         let context = Text32("");
         let encoded = match &self.settings.credential {
-            Credential::Token(token) => {
-                (Text8::new(token).ok()).map(|token| LoginToken { token, context }.encode())
-            }
+            Credential::Token(token) => Text8::new(token)
+                .ok()
+                .map(|token| LoginToken { token, context }.encode()),
             Credential::Password { username, password } => {
                 let pair = Name::new(username).ok().zip(Text8::new(password).ok());
                 pair.map(|(username, password)| {

@@ -39,7 +39,7 @@ impl CompleteGeneration {
     /// the freeze was undone.
     pub(super) fn is_final(&self) -> bool {
         let freeze = &self.manifest.freeze;
-        self.manifest.is_final() && (self.later.iter()).all(|(_, later)| later == freeze)
+        self.manifest.is_final() && self.later.iter().all(|(_, later)| later == freeze)
     }
 
     /// Whether `manifest` is of this generation. Names are not enough, since two clusters may
@@ -81,7 +81,7 @@ impl Record {
         let is_intact = |partition: &PartitionRecord| {
             !partition.lacks_messages && partition.pieces.iter().all(|segment| !segment.is_damaged)
         };
-        (self.whole.as_ref()).filter(|_| {
+        self.whole.as_ref().filter(|_| {
             self.complete_or_current_partitions()
                 .values()
                 .all(is_intact)
@@ -112,7 +112,11 @@ impl Record {
 
     /// Forgets the round that is under way, if `manifest` is that of the complete generation.
     pub(super) fn roll_back_to_complete_if_wanted(&mut self, manifest: Option<&Manifest>) {
-        if (self.whole.as_ref().zip(manifest)).is_some_and(|(complete, wanted)| complete.is(wanted))
+        if self
+            .whole
+            .as_ref()
+            .zip(manifest)
+            .is_some_and(|(complete, wanted)| complete.is(wanted))
         {
             self.roll_back_to_complete();
         }
@@ -132,8 +136,11 @@ impl Record {
                     || folder(kept) != folder(partition)
             })
         });
-        for (group, partition) in
-            (self.saved_partitions_mut().into_iter().flatten()).chain(&mut partitions)
+        for (group, partition) in self
+            .saved_partitions_mut()
+            .into_iter()
+            .flatten()
+            .chain(&mut partitions)
         {
             let folder = Folder::of(root, GroupId(*group), partition);
             for segment in &mut partition.pieces {
@@ -168,7 +175,9 @@ impl Record {
 /// `new` no longer refers to.
 pub(super) fn surplus(old: &PartitionRecords, new: &PartitionRecords) -> Vec<(u64, u64)> {
     let of_partition = |(group, old): (&u64, &PartitionRecord)| {
-        let new = (new.get(group)).filter(|new| new.incarnation() == old.incarnation());
+        let new = new
+            .get(group)
+            .filter(|new| new.incarnation() == old.incarnation());
         let of_segment = |segment: &SegmentRecord| {
             let named = new.and_then(|new| Some(new.pieces[new.position(segment.start)?].size));
             segment.size.saturating_sub(named.unwrap_or(0))

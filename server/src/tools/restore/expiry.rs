@@ -55,7 +55,10 @@ impl ExpiryForecast {
         contents: &Contents,
     ) -> Result<(), FileError> {
         let streams = state.streams();
-        let stream = (spec.group.unpack()).and_then(|key| streams.by_id().get(&key.stream));
+        let stream = spec
+            .group
+            .unpack()
+            .and_then(|key| streams.by_id().get(&key.stream));
         let Some((stream, (topic, _))) = stream.zip(streams.partition(spec.group)) else {
             return Ok(());
         };
@@ -65,8 +68,10 @@ impl ExpiryForecast {
         };
         let names = (stream.name.to_string(), topic.name.to_string());
         let counts = self.topics.entry(names).or_default();
-        let retained_from =
-            (contents.offsets.iter()).filter_map(|(key, offset)| key.holds_from(*offset));
+        let retained_from = contents
+            .offsets
+            .iter()
+            .filter_map(|(key, offset)| key.holds_from(*offset));
         let unread_from = retained_from.min().unwrap_or(u64::MAX);
         let expired = segments.partition_point(|segment| segment.max_timestamp < cutoff);
         for (index, segment) in segments.iter().enumerate() {

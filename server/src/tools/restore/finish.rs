@@ -62,7 +62,9 @@ pub(super) fn finish(
         }
         spec.created_view = spec.created_view.max(view);
         let segments = record.segments(spec.group.0);
-        let sum = (segments.iter()).fold(0, |sum: u64, segment| sum.wrapping_add(segment.sum));
+        let sum = segments
+            .iter()
+            .fold(0, |sum: u64, segment| sum.wrapping_add(segment.sum));
         for word in [spec.group.0, contents.end, sum] {
             digest.update(&word.to_le_bytes());
         }

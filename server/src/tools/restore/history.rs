@@ -130,10 +130,12 @@ fn has_end_of(
         return Ok(chunk.last_batch.1 == last.checksum);
     }
     let mut is_found = false;
-    let read = (source.partitions).read(spec, offsets, &mut |_| false, &mut |header, _| {
-        is_found = header.checksum == last.checksum;
-        ControlFlow::Break(())
-    });
+    let read = source
+        .partitions
+        .read(spec, offsets, &mut |_| false, &mut |header, _| {
+            is_found = header.checksum == last.checksum;
+            ControlFlow::Break(())
+        });
     match read {
         Ok(_) => Ok(is_found),
         Err(finding) if finding.severity == Severity::Data => Ok(true),

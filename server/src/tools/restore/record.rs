@@ -92,10 +92,9 @@ impl PartitionRecord {
 
     /// The index of the segment that begins at this offset.
     pub(super) fn position(&self, start: u64) -> Option<usize> {
-        (self
-            .pieces
-            .binary_search_by_key(&start, |segment| segment.start))
-        .ok()
+        self.pieces
+            .binary_search_by_key(&start, |segment| segment.start)
+            .ok()
     }
 }
 
@@ -141,7 +140,9 @@ impl Record {
     }
 
     pub(super) fn all_segments(&self) -> impl Iterator<Item = &SegmentRecord> {
-        (self.partitions.values()).flat_map(|partition| &partition.pieces)
+        self.partitions
+            .values()
+            .flat_map(|partition| &partition.pieces)
     }
 }
 

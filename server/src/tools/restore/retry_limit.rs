@@ -15,7 +15,10 @@ impl RetryLimit {
     /// Records an attempt that ended with `lacking_bytes` still to copy. Returns whether to try
     /// again.
     pub(super) fn allows_retry(&mut self, lacking_bytes: u64) -> bool {
-        if (self.least_lacking_bytes).is_none_or(|least| lacking_bytes < least) {
+        if self
+            .least_lacking_bytes
+            .is_none_or(|least| lacking_bytes < least)
+        {
             self.least_lacking_bytes = Some(lacking_bytes);
             self.futile_attempts = 0;
         } else {

@@ -116,7 +116,9 @@ impl Standby {
         let wants = self.wants(source, &specs);
         let progress = start_progress(wants.iter().map(|want| want.bytes(source)).sum());
         let plan = |wants: &[MissingRange<'_>]| {
-            let mut reads = (wants.iter()).map(|want| (want.spec.group, want.offsets.clone()));
+            let mut reads = wants
+                .iter()
+                .map(|want| (want.spec.group, want.offsets.clone()));
             source.partitions.plan(&mut reads);
         };
         plan(&wants);
@@ -138,7 +140,9 @@ impl Standby {
             if let Origin::Backup { manifest, later } = &source.origin {
                 self.record.whole = Some(CompleteGeneration {
                     manifest: Manifest::clone(manifest),
-                    later: (later.clone()).map(|(name, freeze)| (name.to_string(), freeze)),
+                    later: later
+                        .clone()
+                        .map(|(name, freeze)| (name.to_string(), freeze)),
                     kept: None,
                 });
             }
@@ -254,9 +258,10 @@ impl Standby {
         match run {
             _ if self.pending_sweep.is_empty() => Ok(()),
             Run::Finish(_) => self.sweep(),
-            Run::Follower(_) => {
-                (self.target.exclude_readers()?).map_or(Ok(()), |_lock| self.sweep())
-            }
+            Run::Follower(_) => self
+                .target
+                .exclude_readers()?
+                .map_or(Ok(()), |_lock| self.sweep()),
         }
     }
 
@@ -361,8 +366,9 @@ impl Standby {
         let mut written = Ok(());
         let mut fits = Ok(());
         let offsets = want.offsets.clone();
-        let read =
-            (source.partitions).read(want.spec, offsets, &mut accept, &mut |header, bytes| {
+        let read = source
+            .partitions
+            .read(want.spec, offsets, &mut accept, &mut |header, bytes| {
                 fits = self.budget.spend(header.length);
                 if fits.is_err() {
                     return ControlFlow::Break(());
@@ -431,7 +437,9 @@ impl Run<'_> {
 /// Returns the offsets that the source has of a partition. If the source is the copy of a node,
 /// they are not known beforehand, and the range covers all offsets.
 fn offsets(source: &Source<'_>, spec: &GroupSpec) -> Range<u64> {
-    let part = (source.manifest()).map(|manifest| history::part(manifest, spec));
+    let part = source
+        .manifest()
+        .map(|manifest| history::part(manifest, spec));
     part.map_or(0..u64::MAX, |part| part.first..part.end)
 }
 
@@ -466,7 +474,8 @@ impl PartitionRecord {
 
     /// Drops the segments before these offsets, and the batches after them.
     fn keep_only(&mut self, offsets: &Range<u64>, folder: &Folder) -> Result<(), FileError> {
-        (self.pieces).retain(|segment| offsets.start < segment.next && segment.start < offsets.end);
+        self.pieces
+            .retain(|segment| offsets.start < segment.next && segment.start < offsets.end);
         self.first = self.first.max(offsets.start);
         self.end = self.end.min(offsets.end);
         if let Some(long) = self.pieces.pop_if(|segment| segment.next > offsets.end) {

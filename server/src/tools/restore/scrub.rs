@@ -55,7 +55,8 @@ impl Scrub {
                 .complete_or_current_partitions()
                 .range(self.position.0..);
             let next = partitions.find_map(|(group, partition)| {
-                let passed = (partition.pieces)
+                let passed = partition
+                    .pieces
                     .partition_point(|segment| (*group, segment.start) < self.position);
                 Some((*group, partition, partition.pieces.get(passed)?))
             });

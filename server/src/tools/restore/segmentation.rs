@@ -123,7 +123,10 @@ impl SegmentRecord {
     pub(super) fn append(&mut self, batch: &BatchHeader) -> Option<IndexEntry> {
         let mut segment = self.segment();
         segment.append(&batch.meta());
-        let entry = (segment.index.pop()).filter(|entry| entry.position == self.size);
+        let entry = segment
+            .index
+            .pop()
+            .filter(|entry| entry.position == self.size);
         if let Some(entry) = entry {
             self.last_entry = Some([entry.offset, entry.timestamp, entry.position]);
             self.index_size += INDEX_ENTRY_BYTES as u64;

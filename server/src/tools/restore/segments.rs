@@ -68,7 +68,8 @@ impl Folder {
 
     /// Whether the files are as long as `segment` says.
     pub(super) fn has(&self, segment: &SegmentRecord) -> bool {
-        (lengths(segment).into_iter())
+        lengths(segment)
+            .into_iter()
             .all(|(name, len)| fs::metadata(self.0.join(name)).is_ok_and(|file| file.len() >= len))
     }
 
@@ -249,7 +250,10 @@ impl<'a> Writer<'a> {
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<(), FileError> {
-        if !(segments.last()).is_some_and(|segment| self.cuts.continues(segment, header)) {
+        if !segments
+            .last()
+            .is_some_and(|segment| self.cuts.continues(segment, header))
+        {
             self.close()?;
             segments.push(SegmentRecord::empty(header.base_offset));
         }

@@ -123,7 +123,9 @@ impl StandbyReader {
         Ok(Self {
             root: root.to_owned(),
             aside: aside.map(|(group, _)| *group).collect(),
-            complete: (record.whole.take())
+            complete: record
+                .whole
+                .take()
                 .ok_or_else(|| StandbyReadError::Incomplete(root.to_owned()))?,
             record,
             _lock: lock,
@@ -142,7 +144,10 @@ impl StandbyReader {
         let manifest = self.manifest();
         let basis = self.record.basis.as_ref();
         let metadata = basis.and_then(|basis| decode_snapshot(&basis.snapshot).ok());
-        let later = (self.complete.later.clone())
+        let later = self
+            .complete
+            .later
+            .clone()
             .and_then(|(name, freeze)| Some((Generation::parse(&name).ok()?, freeze)));
         Ok(Source {
             title: format!(
@@ -170,7 +175,9 @@ impl StandbyReader {
     /// bad segment is damage only if the folder's record still names it.
     fn finding(&self, spec: &GroupSpec, segment: &SegmentRecord, damage: Damage) -> Finding {
         let is_dropped = target::read_record(&self.root).is_ok_and(|now| {
-            let partition = (now.complete_or_current_partitions().get(&spec.group.0))
+            let partition = now
+                .complete_or_current_partitions()
+                .get(&spec.group.0)
                 .filter(|partition| partition.is_of(spec));
             partition.is_none_or(|partition| partition.position(segment.start).is_none())
         });
@@ -288,7 +295,10 @@ impl Partitions for StandbyReader {
         let is_wanted =
             |segment: &&SegmentRecord| offsets.start < segment.next && segment.start < offsets.end;
         for segment in self.record.segments(spec.group.0).iter().filter(is_wanted) {
-            if (self.read_segment((spec, segment), &offsets, accept, sink)?).is_break() {
+            if self
+                .read_segment((spec, segment), &offsets, accept, sink)?
+                .is_break()
+            {
                 break;
             }
         }

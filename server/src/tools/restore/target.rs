@@ -145,9 +145,14 @@ impl Target {
         // The state is also checked before the lock, so that a refusal leaves no file behind.
         free_state()?;
         let absolute = std::path::absolute(root).at(root)?;
-        let existing = (absolute.ancestors()).find_map(|folder| folder.canonicalize().ok());
+        let existing = absolute
+            .ancestors()
+            .find_map(|folder| folder.canonicalize().ok());
         let source = source.and_then(|path| path.canonicalize().ok());
-        if (existing.zip(source)).is_some_and(|(existing, source)| existing.starts_with(source)) {
+        if existing
+            .zip(source)
+            .is_some_and(|(existing, source)| existing.starts_with(source))
+        {
             return Err(RestoreError::InsideSource(root.clone()));
         }
         let is_new = !root.exists();
@@ -207,7 +212,8 @@ impl Target {
         files::replace(&superblock, &superblock_without_snapshot(node.identity))?;
         let stale = files::list(metadata)?.into_iter();
         let stale = stale.map(|name| metadata.join(name));
-        (stale.chain(MARKS.map(|name| self.root.join(name))))
+        stale
+            .chain(MARKS.map(|name| self.root.join(name)))
             .chain(START_FILES.map(|name| self.root.join(name)))
             .chain([self.root.join(&node.config.runtime.path)])
             .filter(|path| *path != superblock)
@@ -275,7 +281,11 @@ impl Target {
 }
 
 pub(super) fn create_dirs_unsynced(path: &Path) -> Result<(), FileError> {
-    (DirBuilder::new().recursive(true).mode(0o700).create(path)).at(path)
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .at(path)
 }
 
 /// Replaces a file atomically, without a sync. Other users may read it whatever the umask.
@@ -309,7 +319,9 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
 fn give_to_owner(root: &Path, names: &[&str]) -> Result<(), FileError> {
     match Owner::of(root)? {
         Owner::Process => Ok(()),
-        owner => (names.iter()).try_for_each(|name| give(&root.join(name), owner)),
+        owner => names
+            .iter()
+            .try_for_each(|name| give(&root.join(name), owner)),
     }
 }
 

@@ -48,7 +48,8 @@ pub(super) fn with<T>(
         title = format!("{title} (generation {})", manifest.generation());
     }
     let specs = group_specs(&metadata.state);
-    let planned = (specs.iter())
+    let planned = specs
+        .iter()
         .filter_map(|spec| Some((spec.group, manifest.partitions.get(&spec.group.0)?)))
         .flat_map(|(group, part)| part.chunks.iter().map(move |chunk| (group, *chunk)))
         .filter(|chunk| !checked.borrow().contains(chunk));
@@ -135,7 +136,10 @@ impl Partitions for Backup<'_> {
                     Err(finding) => findings.push(finding),
                 }
             }
-            if (findings.last()).is_some_and(|finding| finding.severity == Severity::Unread) {
+            if findings
+                .last()
+                .is_some_and(|finding| finding.severity == Severity::Unread)
+            {
                 break;
             }
             progress.add(chunk.bytes);
@@ -149,7 +153,8 @@ impl Partitions for Backup<'_> {
             let chunks = part.map_or(&[][..], |part| part.chunks_at(&offsets));
             chunks.iter().map(move |chunk| (group, *chunk))
         });
-        (self.downloads).replace(Downloads::new(self.archive, planned.collect()));
+        self.downloads
+            .replace(Downloads::new(self.archive, planned.collect()));
     }
 
     fn read(

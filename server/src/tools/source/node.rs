@@ -150,7 +150,11 @@ fn check_writes(replay: &Replay, files: &dyn DiskView, findings: &mut Vec<Findin
     match kept_writes(replay, files) {
         Ok(kept) => {
             let text = |path| format!("{path} is damaged or missing");
-            findings.extend((kept.damaged.iter()).map(|path| Finding::new(Data, None, text(path))));
+            findings.extend(
+                kept.damaged
+                    .iter()
+                    .map(|path| Finding::new(Data, None, text(path))),
+            );
             Overlay::of(&kept.steps)
         }
         Err(error) => {
@@ -368,7 +372,9 @@ impl Partitions for Node<'_> {
         };
         match findings.find(is_fatal) {
             Some(finding) => Err(finding),
-            None => (self.partitions.read(spec, sink))
+            None => self
+                .partitions
+                .read(spec, sink)
                 .map_err(|text| Finding::new(Data, Some(spec.group), text)),
         }
     }

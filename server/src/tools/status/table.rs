@@ -160,7 +160,10 @@ fn is_frozen(freeze: &Value) -> bool {
 
 /// Writes the state of a freeze, as the primary reports it, or else any frozen node.
 fn freeze(out: &mut String, status: &ClusterStatus) {
-    let frozen = (status.nodes.iter()).filter(|node| is_frozen(node.field("/freeze")));
+    let frozen = status
+        .nodes
+        .iter()
+        .filter(|node| is_frozen(node.field("/freeze")));
     let Some(node) = frozen.max_by_key(|node| status.primary.as_ref() == Some(&node.name)) else {
         return;
     };

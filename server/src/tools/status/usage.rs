@@ -64,7 +64,9 @@ pub fn commands() -> Vec<clap::Command> {
 
 /// Runs the subcommand of the whole command line, if it is one of these.
 pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
-    (matches.subcommand_name()).filter(|it| Command::has_subcommand(it))?;
+    matches
+        .subcommand_name()
+        .filter(|it| Command::has_subcommand(it))?;
     let outcome = match Command::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
         Command::Lag {
             listing,
@@ -204,7 +206,9 @@ fn lag(args: Listing, with_partitions: bool) -> Outcome<()> {
     let cluster = Cluster::connect(&args.access)?;
     let reader = args.reader(&cluster)?;
     let mut figures = reader.consumers(with_partitions)?;
-    (figures.rows).sort_by_key(|row| std::cmp::Reverse(number(&row["lag"])));
+    figures
+        .rows
+        .sort_by_key(|row| std::cmp::Reverse(number(&row["lag"])));
     if args.json {
         println!("{}", terminal::json(&json!({ "consumers": figures.rows })));
         return figures.check_complete();

@@ -127,7 +127,8 @@ impl Store for Bucket {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
-        (self.objects).put(name, bytes, Condition::None, self.retry_policy())?;
+        self.objects
+            .put(name, bytes, Condition::None, self.retry_policy())?;
         Ok(())
     }
 
@@ -171,7 +172,9 @@ impl Store for Bucket {
             let workers: Vec<_> = shares
                 .map(|share| scope.spawn(move || share.iter().try_for_each(remove)))
                 .collect();
-            (workers.into_iter()).try_for_each(|worker| worker.join().expect("no panic"))
+            workers
+                .into_iter()
+                .try_for_each(|worker| worker.join().expect("no panic"))
         })
     }
 }

@@ -139,7 +139,8 @@ impl Cluster {
             Step::CreateStream => {
                 let (name, options) = (Name::new("s").expect("a name"), Options::EMPTY);
                 let body = CreateStream { name, options }.encode();
-                (self.client).request(GroupId::METADATA, Operation::CreateStream, &body)?;
+                self.client
+                    .request(GroupId::METADATA, Operation::CreateStream, &body)?;
             }
             Step::Create(topic) => self.create(topic)?,
             Step::Send(topic) => _ = self.acknowledged.insert(self.client.send(topic)?),
@@ -204,7 +205,8 @@ impl Cluster {
             options: Options::parse(options.bytes()).expect("options"),
         };
         let body = create.encode();
-        (self.client).request(GroupId::METADATA, Operation::CreateTopic, &body)?;
+        self.client
+            .request(GroupId::METADATA, Operation::CreateTopic, &body)?;
         self.topics.insert(topic);
         Some(())
     }

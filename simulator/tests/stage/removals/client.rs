@@ -205,7 +205,9 @@ impl Request {
                     *group = self.group();
                 }
                 let token = stage.play.call(node, call);
-                (stage.play).run_while_not(timeout, |play| play.answer(token).is_some());
+                stage
+                    .play
+                    .run_while_not(timeout, |play| play.answer(token).is_some());
                 match stage.play.answer(token) {
                     Some(Answer::Replied { code: 0, .. }) => return true,
                     None | Some(Answer::Transient { maybe: true, .. }) => return false,

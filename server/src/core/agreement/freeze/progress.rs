@@ -28,7 +28,10 @@ pub(super) fn measure(previous: FreezeProgress, planes: Planes<'_>) -> FreezePro
     let is_only_damaged = |group| planes.partitions.of(group).is_only_damaged(group);
     let mut is_applied = metadata.unready().is_none()
         && metadata.is_topology_settled()
-        && (planes.partitions.unready()).all(|(group, _)| is_only_damaged(group));
+        && planes
+            .partitions
+            .unready()
+            .all(|(group, _)| is_only_damaged(group));
     let mut digest = 0_u64;
     for (group, replica) in partitions.chain([(GroupId::METADATA, Some(metadata.replica()))]) {
         match replica {

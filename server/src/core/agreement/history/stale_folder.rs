@@ -218,7 +218,11 @@ impl OldCopyCheck {
         if self.counters.must_rejoin {
             // `must_rejoin` makes the node amnesic at its next start, so the restart waits until it
             // is durable.
-            return (self.file.stored().must_rejoin).then_some(OldCopyAction::Restart);
+            return self
+                .file
+                .stored()
+                .must_rejoin
+                .then_some(OldCopyAction::Restart);
         }
         (present == config.replica_count).then(|| {
             self.newer = up_to_date;

@@ -15,7 +15,9 @@ const ADVICE: &str = "check each node's --data and volume, and put the right fol
 
 /// Returns the warning, if any peer has shown on its current link that it is foreign.
 pub(super) fn foreign_peers(peers: &Peers) -> Option<OperatorWarning> {
-    let foreign = (peers.iter()).filter(|peer| peer.is_foreign() && !peer.is_history_unknown());
+    let foreign = peers
+        .iter()
+        .filter(|peer| peer.is_foreign() && !peer.is_history_unknown());
     let of_peer = |peer: &Peer| match peer.any_report() {
         Some(report) if report.build_level() >= HISTORY_LEVEL => {
             format!("replica {} {}", peer.id, describe(report))

@@ -112,8 +112,10 @@ impl Keys {
         let (Some(own_key), Some(their_key)) = (&own.key, &theirs.key) else {
             return own.key != theirs.key;
         };
-        let is_theirs_used =
-            (peer.used_keys.as_ref()).is_none_or(|used| used.is_current(their_key));
+        let is_theirs_used = peer
+            .used_keys
+            .as_ref()
+            .is_none_or(|used| used.is_current(their_key));
         is_theirs_used && !own.has_key(their_key)
             || self.used.is_current(own_key) && !theirs.has_key(own_key)
             || self.lacks_required(own, peer)
@@ -122,7 +124,9 @@ impl Keys {
     /// Whether the peer shows that this node's own cluster has used a key which the node lacks.
     pub(super) fn has_missed_change(&self, own: &Settings, peer: &Report) -> bool {
         // Two records are related if they share a key, or neither has any.
-        (peer.used_keys.as_ref()).is_some_and(|used| used.is_related(&self.used))
+        peer.used_keys
+            .as_ref()
+            .is_some_and(|used| used.is_related(&self.used))
             && self.lacks_required(own, peer)
     }
 
@@ -311,7 +315,9 @@ impl Keys {
         // this node lacks is a difference in the settings, which has its own warning.
         let is_other = |other: &String| other != key && own.has_key(other);
         let others = peers.matching(|peer| {
-            let theirs = (peer.same_history_report()).and_then(|it| it.settings.key.as_ref());
+            let theirs = peer
+                .same_history_report()
+                .and_then(|it| it.settings.key.as_ref());
             theirs.is_some_and(|theirs| is_other(theirs) && self.used.is_current(theirs))
         });
         let ids = Vec::from_iter(others.iter().map(|id| id.to_string())).join(", ");
@@ -345,7 +351,11 @@ impl Keys {
                 "retired"
             },
             was_used: self.used.0.contains_key(key),
-            may_be_needed: (self.used.0.get(key)).is_some_and(|usage| !usage.period.is_unneeded),
+            may_be_needed: self
+                .used
+                .0
+                .get(key)
+                .is_some_and(|usage| !usage.period.is_unneeded),
         };
         all.into_iter().map(describe).collect()
     }

@@ -30,7 +30,9 @@ pub(super) struct RootReset {
 
 /// Whether a peer has reported `hash` as that of its first root user.
 fn is_first_of(peer: &Peer, hash: &str) -> bool {
-    (peer.report.as_ref()).is_some_and(|report| report.settings.root_hash == hash)
+    peer.report
+        .as_ref()
+        .is_some_and(|report| report.settings.root_hash == hash)
 }
 
 /// Whether a node may run a build that refuses a user's HTTP tokens only while the user is

@@ -28,7 +28,9 @@ impl Web {
     pub(super) async fn record_backup(&self, call: &Call, caller: &Caller) -> Served {
         let survey = SurveyQuery::default();
         let answer = self.export(call, caller, Query::Survey(survey)).await?;
-        (self.status.backed_up_at).store(clock::wall_micros(), Ordering::Relaxed);
+        self.status
+            .backed_up_at
+            .store(clock::wall_micros(), Ordering::Relaxed);
         Ok(answer)
     }
 

@@ -52,8 +52,10 @@ impl Web {
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
         });
-        let explain =
-            |refusal| (body.options).explain(OptionScope::Stream, Purpose::Creation, refusal);
+        let explain = |refusal| {
+            body.options
+                .explain(OptionScope::Stream, Purpose::Creation, refusal)
+        };
         let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let stream: StreamDetails<'_> = decode(&payload)?;
         let nodes = self.identity.replica_count();
@@ -71,8 +73,10 @@ impl Web {
             name: name(&body.name, ErrorCode::InvalidStreamName)?,
             options: options(&block)?,
         });
-        let explain =
-            |refusal| (body.options).explain(OptionScope::Stream, Purpose::Update, refusal);
+        let explain = |refusal| {
+            body.options
+                .explain(OptionScope::Stream, Purpose::Update, refusal)
+        };
         self.commit(call, caller, request).await.map_err(explain)
     }
 }

@@ -184,7 +184,9 @@ impl Web {
             return Err(Answer::error(ErrorCode::TooManyPartitions));
         }
         // Here `none` and 0 say nothing.
-        let gzip = (body.compression_algorithm).filter(|it| matches!(it, CompressionBody::Gzip));
+        let gzip = body
+            .compression_algorithm
+            .filter(|it| matches!(it, CompressionBody::Gzip));
         let sizes = [body.message_expiry, body.max_topic_size]
             .map(|size| size.filter(|size| !matches!(size, OptionValue::Number(0))));
         let mut given = topic_options(gzip, sizes, body.options);

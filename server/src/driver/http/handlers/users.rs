@@ -258,8 +258,10 @@ impl Web {
             permissions: permissions_block(permissions.as_deref())?,
             options: options(&block)?,
         });
-        let explain =
-            |refusal| (body.options).explain(OptionScope::User, Purpose::Creation, refusal);
+        let explain = |refusal| {
+            body.options
+                .explain(OptionScope::User, Purpose::Creation, refusal)
+        };
         let payload = self.write(call, caller, &request).await.map_err(explain)?;
         let user: UserDetails<'_> = decode(&payload)?;
         Ok(Answer::json(&UserJson::from(user)))
@@ -279,7 +281,10 @@ impl Web {
             status: body.status.map(StatusBody::byte),
             options: options(&block)?,
         });
-        let explain = |refusal| (body.options).explain(OptionScope::User, Purpose::Update, refusal);
+        let explain = |refusal| {
+            body.options
+                .explain(OptionScope::User, Purpose::Update, refusal)
+        };
         self.commit(call, caller, request).await.map_err(explain)
     }
 

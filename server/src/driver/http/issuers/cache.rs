@@ -122,7 +122,10 @@ impl Cache {
 
     fn download(&self) -> Result<KeySet, String> {
         let agent = fetch::agent(&self.url, FETCH_TIMEOUT, REDIRECTS_MAX);
-        let mut response = (agent.get(&self.url).call()).map_err(|error| error.to_string())?;
+        let mut response = agent
+            .get(&self.url)
+            .call()
+            .map_err(|error| error.to_string())?;
         if !response.status().is_success() {
             return Err(format!("HTTP status {}", response.status()));
         }

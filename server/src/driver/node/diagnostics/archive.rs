@@ -121,7 +121,8 @@ fn last_lines(path: &Path) -> String {
     };
     match read() {
         // A user who may only read the server's state must not learn root's password.
-        Ok(bytes) => (String::from_utf8_lossy(&bytes).split_inclusive('\n'))
+        Ok(bytes) => String::from_utf8_lossy(&bytes)
+            .split_inclusive('\n')
             .filter(|line| !line.contains(GENERATED_PASSWORD))
             .collect(),
         Err(error) => format!("{}: {error}\n", path.display()),

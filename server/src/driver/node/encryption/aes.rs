@@ -63,13 +63,17 @@ impl Cipher for Key {
     fn encrypt(&self, text: &mut [u8]) -> Option<([u8; NONCE_BYTES], [u8; TAG_BYTES])> {
         let nonce = next_nonce()?;
         let unique = Nonce::assume_unique_for_key(nonce);
-        let tag = (self.aead).seal_in_place_separate_tag(unique, Aad::empty(), text);
+        let tag = self
+            .aead
+            .seal_in_place_separate_tag(unique, Aad::empty(), text);
         Some((nonce, tag.ok()?.as_ref().try_into().ok()?))
     }
 
     fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
         let (nonce, tag) = (Nonce::assume_unique_for_key(*nonce), Tag::from(*tag));
-        let opened = (self.aead).open_in_place_separate_tag(nonce, Aad::empty(), tag, text, 0..);
+        let opened = self
+            .aead
+            .open_in_place_separate_tag(nonce, Aad::empty(), tag, text, 0..);
         opened.is_ok()
     }
 

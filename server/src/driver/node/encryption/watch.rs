@@ -223,7 +223,10 @@ impl Evidence {
         let state = &self.state;
         let mut has_warned = false;
         // Without a message the node is ready, so its cluster has accepted its own key.
-        let fingerprint = (state.proven.get()).map_or(state.keys[0].fingerprint(), String::as_str);
+        let fingerprint = state
+            .proven
+            .get()
+            .map_or(state.keys[0].fingerprint(), String::as_str);
         // The cipher and the watch hold the state for as long as the node runs.
         while !state.is_trusted.load(SeqCst) && Arc::strong_count(state) > 1 {
             match write_fingerprint(fingerprint, folder) {

@@ -288,7 +288,9 @@ impl Worker {
             Portion::Whole
         };
         if self.direct.is_worth_reading(file, offset, len) {
-            return (self.direct).read(file, offset, len, portion, &self.files.memory);
+            return self
+                .direct
+                .read(file, offset, len, portion, &self.files.memory);
         }
         platform::set_read_ahead(file, portion == Portion::Whole);
         let mut buffer = ReadBuffer::recycled(len, &self.files.memory);

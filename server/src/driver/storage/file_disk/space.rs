@@ -131,7 +131,9 @@ impl Headroom {
             free: usage.free,
             total: usage.total,
             reserve: usage.reserve(),
-            for_node: (usage.min_free(min_free)).saturating_add(usage.min_free(None)),
+            for_node: usage
+                .min_free(min_free)
+                .saturating_add(usage.min_free(None)),
         })
     }
 }

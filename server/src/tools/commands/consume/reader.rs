@@ -253,7 +253,7 @@ impl<'a> Reader<'a> {
             ..poll(&self.session, 0, first)
         };
         let body = Fetch::new(poll, limits(planned.wait), targets).encode();
-        (self.session).at(planned.primary, |link| {
+        self.session.at(planned.primary, |link| {
             link.read(code::FETCH, Context::default(), &body)
         })
     }
@@ -268,7 +268,9 @@ impl<'a> Reader<'a> {
         let mut page = Page::default();
         let refused = fetched.entries.iter().find(|(entry, _)| entry.status != 0);
         if let Some((entry, _)) = refused
-            && (self.session).may_be_of_another_topic(&Error::Status(entry.status))
+            && self
+                .session
+                .may_be_of_another_topic(&Error::Status(entry.status))
         {
             page.trouble = Some(AGAIN);
             return Ok(page);

@@ -138,7 +138,9 @@ impl Issued {
         let (key, secret) = (text("AccessKeyId")?, text("SecretAccessKey")?);
         Ok(Self {
             keys: Credentials::new_with_token(key, secret, text(token)?),
-            expiry: (text("Expiration")?.parse()).map_err(|_| lacks("Expiration"))?,
+            expiry: text("Expiration")?
+                .parse()
+                .map_err(|_| lacks("Expiration"))?,
         })
     }
 }

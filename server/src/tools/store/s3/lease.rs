@@ -107,7 +107,9 @@ impl Permit for Lease {
             self.claim.renew(RetryPolicy::Full)?;
         }
         let why = "the store answers too slowly to keep a lease".to_owned();
-        (self.claim.is_valid().then_some(()))
+        self.claim
+            .is_valid()
+            .then_some(())
             .ok_or_else(|| StoreError::Unavailable(self.claim.objects.place(), why))
     }
 }
@@ -179,7 +181,8 @@ impl Claim {
                 let claim = format!("{id}{CLAIM}");
                 let is_claimed = listed.iter().any(|object| object.entry.name == claim);
                 if !is_claimed {
-                    (self.objects).delete(&format!("{id}{ALIVE}"), RetryPolicy::Full)?;
+                    self.objects
+                        .delete(&format!("{id}{ALIVE}"), RetryPolicy::Full)?;
                 } else if removed.contains(&claim) {
                     let why = "the store lists an object that was deleted".to_owned();
                     return Err(StoreError::Request(self.objects.place(), why));
@@ -204,11 +207,14 @@ impl Claim {
 
     fn renew(&self, retry_policy: RetryPolicy<'_>) -> Result<(), StoreError> {
         let began = (Instant::now(), SystemTime::now());
-        (self.objects).put(&self.name(ALIVE), &[], Condition::None, retry_policy)?;
+        self.objects
+            .put(&self.name(ALIVE), &[], Condition::None, retry_policy)?;
         let is_held = self.objects.get(&self.name(CLAIM), retry_policy)?.is_some();
         let mut renewed_at = self.renewed_at.lock();
         *renewed_at = renewed_at.and(is_held.then_some(began));
-        (renewed_at.map(drop)).ok_or_else(|| StoreError::Overtaken(self.objects.place()))
+        renewed_at
+            .map(drop)
+            .ok_or_else(|| StoreError::Overtaken(self.objects.place()))
     }
 }
 

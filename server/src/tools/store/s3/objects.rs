@@ -322,12 +322,16 @@ impl Objects {
         retry_policy: RetryPolicy<'_>,
         attempt: impl FnMut() -> Result<T, AttemptError>,
     ) -> Result<T, StoreError> {
-        (self.retries).run(&format!("{}/{name}", self.address), retry_policy, attempt)
+        self.retries
+            .run(&format!("{}/{name}", self.address), retry_policy, attempt)
     }
 
     /// One attempt.
     fn send(&self, request: Request<'_>) -> Result<Answer, AttemptError> {
-        let object = |name| (self.bucket).object_url(&format!("{}{name}", self.address.prefix));
+        let object = |name| {
+            self.bucket
+                .object_url(&format!("{}{name}", self.address.prefix))
+        };
         let (method, url, query) = match request {
             Request::Get(name) | Request::GetChanged(name, _) | Request::Hash(name, _) => {
                 (Method::Get, object(name), &[][..])

@@ -94,7 +94,8 @@ impl Answer {
     /// A store that fails after it has sent the status puts the error into the body.
     pub(super) fn is_success(&self) -> bool {
         let is_error = self.body.trim_ascii_start().starts_with(b"<")
-            && (self.document())
+            && self
+                .document()
                 .is_ok_and(|document| document.root_element().tag_name().name() == "Error");
         (200..300).contains(&self.status) && !is_error
     }
@@ -158,7 +159,9 @@ impl Answer {
 /// The text of the first element of this name below `node`. Stores differ in their namespaces.
 pub(super) fn field<'a>(node: Node<'a, '_>, name: &str) -> Option<&'a str> {
     let mut elements = node.descendants();
-    (elements.find(|element| element.tag_name().name() == name)?).text()
+    elements
+        .find(|element| element.tag_name().name() == name)?
+        .text()
 }
 
 /// The attempts at the requests to one server.
@@ -271,7 +274,9 @@ impl Retries {
         let read = match sink {
             Some(sink) if answer.status == 200 => io::copy(&mut reader, sink).map(drop),
             _ => {
-                (answer.body).reserve_exact(length.min(ANSWER_BYTES_MAX) as usize);
+                answer
+                    .body
+                    .reserve_exact(length.min(ANSWER_BYTES_MAX) as usize);
                 reader.read_to_end(&mut answer.body).map(drop)
             }
         };

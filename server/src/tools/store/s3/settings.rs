@@ -82,7 +82,10 @@ impl Settings {
         };
         let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-        if !(region.chars()).all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter)) {
+        if !region
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter))
+        {
             return Err(wrong(format!("AWS_REGION {region:?} is not a region")));
         }
         let endpoint = |own: &str| {
@@ -141,12 +144,17 @@ impl Settings {
 
     pub(super) fn bucket(&self, name: &str) -> Result<rusty_s3::Bucket, StoreError> {
         // Amazon's certificate covers one label in front of its own name.
-        let is_label = (name.chars()).all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '-'));
+        let is_label = name
+            .chars()
+            .all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '-'));
         let style = self.style.unwrap_or(match self.endpoint {
             None if is_label => UrlStyle::VirtualHost,
             _ => UrlStyle::Path,
         });
-        let endpoint = (self.endpoint.clone()).unwrap_or_else(|| amazon("s3", &self.region));
+        let endpoint = self
+            .endpoint
+            .clone()
+            .unwrap_or_else(|| amazon("s3", &self.region));
         let unusable = |why: String| wrong(format!("bucket {name} at {endpoint}: {why}"));
         let url = endpoint.parse().map_err(|_| unusable("not a URL".into()))?;
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), self.region.clone());
@@ -181,7 +189,9 @@ fn container_origin(url: &str) -> Result<String, StoreError> {
     let uri: Uri = url.parse().unwrap_or_default();
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host.eq_ignore_ascii_case("localhost")
-        || (host.parse()).is_ok_and(|ip: IpAddr| ip.is_loopback() || AGENT_ADDRESSES.contains(&ip));
+        || host
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_loopback() || AGENT_ADDRESSES.contains(&ip));
     let authority = uri.authority().filter(|it| !it.as_str().contains('@'));
     match (uri.scheme_str(), authority) {
         (Some("https"), Some(authority)) if !host.is_empty() => Ok(format!("https://{authority}")),
