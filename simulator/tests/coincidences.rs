@@ -22,11 +22,11 @@ fn purge_during_an_election(durability: &str) {
         stage.purge();
         stage.play.start(0);
         stage.write(50);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
         stage.stop(1);
         stage.play.start(1);
-        stage.expect_ledger();
-        stage.expect(stage.ledger[0].0 == 0, "offsets begin anew");
+        stage.expect_acknowledged();
+        stage.expect(stage.acknowledged[0].0 == 0, "offsets begin anew");
     });
 }
 
@@ -59,7 +59,7 @@ fn nodes_that_are_stopped_in_turn_lose_nothing_when_the_last_starts_late() {
         stage.play.start(2);
         stage.write(10);
         stage.play.start(0);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
         stage.expect(
             stage.play.counted("losses reported") == 0,
             "no loss is reported",
@@ -81,7 +81,7 @@ fn consumer_offset_that_a_stopped_node_missed_does_not_go_back() {
         stage.stop(1);
         stage.stop(0);
         (0..3).for_each(|node| stage.play.start(node));
-        stage.expect_ledger();
+        stage.expect_acknowledged();
         for node in 0..3 {
             let stored = stage
                 .play
@@ -126,7 +126,7 @@ fn one_crash_and_two_link_cuts_keep_what_two_nodes_have_written() {
         let is_writable = leader.is_some_and(|it| it.is_caught_up_primary());
         stage.expect(is_writable, "the partition has a primary");
         stage.write(1);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -141,7 +141,7 @@ fn idle_primary_that_is_wiped_becomes_ready_without_a_write() {
             let primary = stage.play.primary(partition());
             assert!(stage.play.wipe(primary));
             stage.play.start(primary);
-            stage.expect_ledger();
+            stage.expect_acknowledged();
         });
     }
 }
@@ -167,7 +167,7 @@ fn start_from_copies(meanwhile: impl Fn(&mut Stage)) {
             (0..3).for_each(|node| stage.play.start(node));
             meanwhile(stage);
             stage.write(10);
-            stage.expect_ledger();
+            stage.expect_acknowledged();
         });
     }
 }
@@ -213,7 +213,7 @@ fn a_node_on_an_old_copy_elects_nobody_beside_a_lagging_one_and_refills_by_itsel
             stage.play.start(0);
             stage.settle();
             stage.write(5);
-            stage.expect_ledger();
+            stage.expect_acknowledged();
         });
     }
 }
@@ -233,7 +233,7 @@ fn stop_on_full_disks_saves_messages_in_the_reserve() {
             stage.play.fill_disk(node, false);
             stage.play.start(node);
         }
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -254,9 +254,9 @@ fn stop_on_full_disks_saves_every_message_or_fails() {
         stage.settle();
         let served = stage.read_all(0);
         if exits.contains(&false) && served.is_some_and(|it| it.len() == 5) {
-            stage.ledger.pop();
+            stage.acknowledged.pop();
         }
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -277,10 +277,10 @@ fn single_node_confirms_a_duplicate_only_once_the_first_is_written() {
                 tokens.into_iter().any(confirms)
             });
             stage.expect(is_confirmed, "one of the two is confirmed");
-            stage.ledger.push((1, id));
+            stage.acknowledged.push((1, id));
             stage.play.crash(0, mode);
             stage.play.start(0);
-            stage.expect_ledger();
+            stage.expect_acknowledged();
         });
     }
 }

@@ -4,7 +4,7 @@ use biplane_simulator::disk::CrashMode;
 use biplane_simulator::planes::{Mishap, Slip};
 use biplane_wire::GroupId;
 
-use crate::stage::{PATIENCE, Stage, partition, perform};
+use crate::stage::{Stage, WAIT_TIMEOUT, partition, perform};
 
 /// Milliseconds of a heartbeat timeout in plays.
 pub(super) const TIMEOUT: u64 = 400;
@@ -12,7 +12,7 @@ pub(super) const TIMEOUT: u64 = 400;
 /// Waits until one node, and none of `others`, leads both groups.
 #[track_caller]
 pub(super) fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
-    for _ in 0..PATIENCE / 10 {
+    for _ in 0..WAIT_TIMEOUT / 10 {
         let leader = stage
             .leader(GroupId::METADATA)
             .filter(|it| !others.contains(it));
@@ -112,7 +112,7 @@ fn a_primary_with_another_key_than_the_majority_hands_over_and_serves_no_message
         stage.expect(read.is_none(), "node 2 refuses polls");
         stage.stop(2);
         stage.play.start(2);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -128,7 +128,7 @@ fn a_hung_disk_stops_metadata_writes_for_two_heartbeat_timeouts_at_most() {
         stage.expect(leader.is_some_and(|it| it != 0), "another node leads");
         one_leader_but(stage, &[0]);
         stage.write(3);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -146,7 +146,7 @@ fn a_stopping_primary_passes_over_a_frozen_node() {
         );
         stage.play.resume(1);
         stage.play.start(0);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -171,7 +171,7 @@ fn all_groups_follow_a_drain_and_an_order_to_lead_also_with_two_of_three() {
         one_leader_but(stage, &[1]);
         stage.write(3);
         stage.play.start(2);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -195,6 +195,6 @@ fn free_space_that_comes_and_goes_moves_the_groups_once() {
             views.iter().zip(once).all(|(view, once)| *view <= once),
             &format!("few views, not {views:?}"),
         );
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }

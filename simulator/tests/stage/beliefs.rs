@@ -7,7 +7,7 @@ use biplane_vsr::mutation::{Bug, COMPILED_IN};
 use biplane_wire::request::{DeleteSegments, StreamRequest, TopicRequest, UpdateTopic};
 use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, TlvBuilder, TlvKind};
 
-use super::{FIRST, PATIENCE, Stage, partition, perform_seeds};
+use super::{FIRST, Stage, WAIT_TIMEOUT, partition, perform_seeds};
 
 const TINY: &[&str] = &["tiny=true"];
 /// With tiny limits it holds seven messages.
@@ -39,7 +39,7 @@ fn delete_stream(stage: &mut Stage) {
         Operation::DeleteStream,
         &StreamRequest { stream: FIRST }.encode(),
     );
-    stage.ledger.clear();
+    stage.acknowledged.clear();
 }
 
 fn set_expiry(stage: &mut Stage, seconds: u64) {
@@ -87,7 +87,7 @@ fn a_deleted_topic_does_not_take_over_its_successor() {
         stage.write(5);
         stage.play.suffer(2, Mishap::HungDisk, 200);
         stage.play.heal_network();
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -113,7 +113,7 @@ fn healed_damage_does_not_count_for_a_later_topic() {
             stage.play.run(10);
         }
         stage.play.heal_network();
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -156,9 +156,9 @@ fn a_deletion_of_segments_behind_a_purge_spares_later_messages() {
         for token in [purge, deletion].map(|call| stage.play.call(primary, call.unwrap())) {
             stage.wait(token);
         }
-        stage.ledger.clear();
+        stage.acknowledged.clear();
         stage.write(30);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -170,7 +170,7 @@ fn a_send_that_follows_an_answered_purge_stays() {
         stage.create_topic_with(&[("primaries", "spread")]);
         stage.stop(0);
         stage.play.start(0);
-        stage.play.run_while_not(PATIENCE, |play| {
+        stage.play.run_while_not(WAIT_TIMEOUT, |play| {
             play.replica(0, partition())
                 .is_some_and(|replica| replica.is_primary())
         });
@@ -178,7 +178,7 @@ fn a_send_that_follows_an_answered_purge_stays() {
         stage.play.suffer(0, Mishap::HungDisk, 300);
         stage.purge();
         stage.write(1);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -194,7 +194,7 @@ fn a_node_that_is_cut_off_does_not_go_by_an_expiry_that_was_raised() {
         set_expiry(stage, 1_000_000);
         stage.play.run(7_000);
         stage.play.heal_network();
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -209,7 +209,7 @@ fn restart_with_folder_mistake(stage: &mut Stage, slip: FolderSlip) {
     );
     stage.play.restart_all_with(None);
     stage.write(1);
-    stage.expect_ledger();
+    stage.expect_acknowledged();
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn a_node_behind_one_broken_link_is_not_given_up() {
         stage.play.start(0);
         stage.write(1);
         stage.play.heal_network();
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -262,8 +262,8 @@ fn every_replica_drops_what_has_expired_although_it_was_down_or_its_disk_is_full
             stage.stop(2);
             stage.play.run(3_000);
             stage.play.start(2);
-            stage.ledger.clear();
-            stage.expect_ledger();
+            stage.acknowledged.clear();
+            stage.expect_acknowledged();
 
             set_expiry(stage, 7);
             stage.write(3);
@@ -274,10 +274,10 @@ fn every_replica_drops_what_has_expired_although_it_was_down_or_its_disk_is_full
             let removed = stage.play.counted("segments removed") - before;
             stage.expect(removed >= 3, "full disks are freed");
             (0..3).for_each(|node| stage.play.fill_disk(node, false));
-            stage.ledger.clear();
+            stage.acknowledged.clear();
             stage.write(1);
-            stage.expect_ledger();
-            stage.expect(stage.ledger[0].0 == 6, "offsets go on");
+            stage.expect_acknowledged();
+            stage.expect(stage.acknowledged[0].0 == 6, "offsets go on");
         });
     }
 }

@@ -69,7 +69,7 @@ fn when_all_disks_hang_sends_wait_at_the_bound_and_no_view_changes() {
                 "a late answer of the same view",
             );
             stage.write(3);
-            stage.expect_ledger();
+            stage.expect_acknowledged();
         });
     }
 }
@@ -89,7 +89,7 @@ fn a_crash_of_all_nodes_on_hung_disks_takes_no_more_than_the_bound() {
                 nodes.iter().for_each(|node| stage.play.crash(*node, mode));
                 nodes.iter().for_each(|node| stage.play.start(*node));
                 stage.write(1);
-                stage.expect_ledger();
+                stage.expect_acknowledged();
             });
         }
     }
@@ -111,7 +111,7 @@ fn a_primary_whose_file_system_freezes_is_replaced() {
         one_leader_but(stage, &[0]);
         stage.write(3);
         stage.play.run(20 * TIMEOUT);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -129,7 +129,7 @@ fn one_frozen_backup_holds_up_no_send() {
                 let is_confirmed = is_confirmed(stage, token);
                 stage.expect(is_confirmed, "a confirmation within 50 ms");
             }
-            stage.expect_ledger();
+            stage.expect_acknowledged();
         });
     }
 }

@@ -8,7 +8,7 @@ use biplane_wire::response::SendConfirmations;
 use biplane_wire::{Codec as _, GroupId};
 
 use super::agreement::TIMEOUT;
-use crate::stage::{PATIENCE, Stage, partition, perform_seeds};
+use crate::stage::{Stage, WAIT_TIMEOUT, partition, perform_seeds};
 
 /// Milliseconds between two sends to a node.
 const PACE: u64 = 10;
@@ -48,20 +48,20 @@ impl Producer {
         }
     }
 
-    /// Enters the outcomes in the ledger.
+    /// Records the sends that were acknowledged.
     fn finish(self, stage: &mut Stage) {
         for Sent { token, id, is_late } in self.sent {
             match stage.play.answer(token).cloned() {
                 Some(Answer::Replied { code: 0, message }) => {
                     stage.expect(!is_late, "no confirmation behind a complete freeze");
                     let confirmed = SendConfirmations::decode(message.body()).expect("an offset");
-                    stage.ledger.push((confirmed.0[0].base_offset, id));
+                    stage.acknowledged.push((confirmed.0[0].base_offset, id));
                 }
                 Some(Answer::Transient { maybe: false, .. }) => {}
                 _ => stage.uncertain.push(id),
             }
         }
-        stage.ledger.sort_unstable();
+        stage.acknowledged.sort_unstable();
     }
 }
 
@@ -118,7 +118,7 @@ fn cut_all_power(stage: &mut Stage) {
 
 /// Repeats the order as the command does, under load, until a node knows the freeze's id.
 fn freeze(stage: &mut Stage, producer: &mut Producer) -> String {
-    for _ in 0..PATIENCE / PACE {
+    for _ in 0..WAIT_TIMEOUT / PACE {
         if let Some(id) = freezes(stage).pop() {
             producer.is_late = true;
             return id;
@@ -130,11 +130,11 @@ fn freeze(stage: &mut Stage, producer: &mut Producer) -> String {
 }
 
 fn thaw(stage: &mut Stage) {
-    for _ in 0..PATIENCE / 100 {
+    for _ in 0..WAIT_TIMEOUT / 100 {
         order(stage, Mishap::Thaw);
         stage.play.run(100);
         if freezes(stage).is_empty() {
-            return stage.expect_ledger();
+            return stage.expect_acknowledged();
         }
     }
     panic!("{}\nthe freeze is never undone", stage.play.describe());

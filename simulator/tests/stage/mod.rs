@@ -1,5 +1,5 @@
-//! A play whose only client is the script: one topic with one partition, and a ledger of the
-//! messages that were confirmed.
+//! A play whose only client is the script: one topic with one partition, and a list of the messages
+//! that were confirmed.
 
 mod agreement;
 mod balance;
@@ -28,8 +28,8 @@ use biplane_wire::{
 };
 
 /// Milliseconds after which a script gives up waiting.
-pub(crate) const PATIENCE: u64 = 20_000;
-const ATTEMPTS: u64 = PATIENCE / 10;
+pub(crate) const WAIT_TIMEOUT: u64 = 20_000;
+const ATTEMPTS: u64 = WAIT_TIMEOUT / 10;
 /// The only consumer.
 pub(crate) const CONSUMER: u32 = 1;
 /// The id of the first stream, and of its first topic.
@@ -48,7 +48,7 @@ pub(crate) struct Stage {
     /// The last client id, request number or message id.
     serial: u64,
     /// Ids of confirmed messages by offset.
-    pub(crate) ledger: Vec<(u64, u128)>,
+    pub(crate) acknowledged: Vec<(u64, u128)>,
     /// Ids of messages whose outcome is unknown.
     uncertain: Vec<u128>,
 }
@@ -84,7 +84,7 @@ fn perform_with(
             replicas,
             logins: BTreeMap::new(),
             serial: 0,
-            ledger: Vec::new(),
+            acknowledged: Vec::new(),
             uncertain: Vec::new(),
         };
         stage.play.run(500);
@@ -238,7 +238,7 @@ impl Stage {
             Operation::PurgeTopic,
             &TopicRequest { stream, topic }.encode(),
         );
-        self.ledger.clear();
+        self.acknowledged.clear();
     }
 
     /// The id of a new message, and the body that sends it.
@@ -271,7 +271,7 @@ impl Stage {
         )
     }
 
-    /// Writes messages one by one, and enters them in the ledger.
+    /// Writes messages one by one, and records them as acknowledged.
     #[track_caller]
     pub(crate) fn write(&mut self, count: u32) {
         for _ in 0..count {
@@ -283,7 +283,7 @@ impl Stage {
             });
             let (id, reply) = sent.expect("a known outcome");
             let confirmed = SendConfirmations::decode(&reply).expect("a confirmation");
-            self.ledger.push((confirmed.0[0].base_offset, id));
+            self.acknowledged.push((confirmed.0[0].base_offset, id));
         }
     }
 
@@ -364,7 +364,7 @@ impl Stage {
         self.play.stop(node);
         let has_ended = |play: &Play| !play.is_running(node);
         let before = self.play.counted("stops that failed");
-        let has_ended = self.play.run_while_not(PATIENCE, has_ended);
+        let has_ended = self.play.run_while_not(WAIT_TIMEOUT, has_ended);
         self.expect(has_ended, "the node stops");
         self.logins.remove(&node);
         self.play.counted("stops that failed") == before
@@ -381,7 +381,7 @@ impl Stage {
     pub(crate) fn settle(&mut self) {
         self.play.run(500);
         let nodes = 0..self.replicas;
-        let is_settled = self.play.run_while_not(PATIENCE, |play| {
+        let is_settled = self.play.run_while_not(WAIT_TIMEOUT, |play| {
             let is_ready = |node| play.machine(node).is_some_and(|it| it.is_ready());
             nodes
                 .clone()
@@ -390,17 +390,17 @@ impl Stage {
         self.expect(is_settled, "all nodes become ready");
     }
 
-    /// Every node serves the messages of the ledger at their offsets, and no others.
+    /// Every node serves the acknowledged messages at their offsets, and no others.
     #[track_caller]
-    pub(crate) fn expect_ledger(&mut self) {
+    pub(crate) fn expect_acknowledged(&mut self) {
         self.settle();
         for node in 0..self.replicas {
             let mut read = self.read_all(node);
             if let Some(read) = &mut read {
                 read.retain(|(_, id)| !self.uncertain.contains(id));
             }
-            let what = format!("n{node} serves {:?}, and not {read:?}", self.ledger);
-            self.expect(read.as_ref() == Some(&self.ledger), &what);
+            let what = format!("n{node} serves {:?}, and not {read:?}", self.acknowledged);
+            self.expect(read.as_ref() == Some(&self.acknowledged), &what);
         }
     }
 }

@@ -14,7 +14,7 @@ use biplane_simulator::play::Play;
 
 use self::client::{Request, SURVIVOR, VICTIMS};
 use self::expected::Expected;
-use super::{PATIENCE, Stage, perform_seeds};
+use super::{Stage, WAIT_TIMEOUT, perform_seeds};
 
 const SETTINGS: &[&str] = &["tiny=true", "diskslow=0", "heldfor=12000"];
 /// Milliseconds after which the guarantees say that a power cut takes nothing.
@@ -258,7 +258,7 @@ fn a_deletion_frees_full_disks_also_across_a_crash() {
                 if let Some(request) = expected.learn_outcomes(stage, unanswered) {
                     expected.carry_out(stage, request);
                 }
-                let is_freed = (0..PATIENCE / 100).any(|_| {
+                let is_freed = (0..WAIT_TIMEOUT / 100).any(|_| {
                     stage.play.run(100);
                     let mut files = nodes.clone().flat_map(|node| stage.play.files(node));
                     !files.any(|(name, _)| name.starts_with("streams/0/"))

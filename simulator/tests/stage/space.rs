@@ -6,7 +6,7 @@ use biplane_wire::request::PartitionsRequest;
 use biplane_wire::{Codec as _, GroupId, Operation, Partitioning};
 
 use super::tail::{bytes_of, hold, restart_all};
-use super::{FIRST, PATIENCE, Stage, partition, perform_seeds};
+use super::{FIRST, Stage, WAIT_TIMEOUT, partition, perform_seeds};
 
 /// Holds that outlast a script.
 const LONG: &[&str] = &["heldfor=12000"];
@@ -30,10 +30,10 @@ fn an_offset_behind_held_messages_is_written_in_time_on_full_disks() {
             stage.play.run(250);
             restart_all(stage, CrashMode::KeepAll);
             fill_all(stage, false);
-            stage.expect_ledger();
+            stage.expect_acknowledged();
             let primary = stage.play.primary(partition());
             let next = stage.poll(primary, PollFrom::Next, 1);
-            let is_kept = next.as_deref() == Some(&stage.ledger[5..6]);
+            let is_kept = next.as_deref() == Some(&stage.acknowledged[5..6]);
             stage.expect(is_kept, "the consumer goes on behind offset 4");
         });
     }
@@ -58,14 +58,14 @@ fn a_persisted_topic_is_purged_after_a_kill_on_full_disks() {
         stage.expect(is_freed, "the segments are gone");
         fill_all(stage, false);
         stage.write(1);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
 /// Sends one message to a partition of the topic.
 fn write_to(stage: &mut Stage, id: u32) {
     let wanted = GroupId::partition(0, 0, id).expect("small ids");
-    for _ in 0..PATIENCE / 10 {
+    for _ in 0..WAIT_TIMEOUT / 10 {
         let (_, body) = stage.message_by(Partitioning::PartitionId(id));
         if let Some(node) = stage.leader(wanted)
             && let Some(mut call) = stage.call(node, Operation::SendMessages, body)

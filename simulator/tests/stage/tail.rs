@@ -56,7 +56,7 @@ fn a_start_replays_more_ops_than_a_pipeline_has_across_views_and_shards() {
         stage.settle();
         stage.play.run(SYNCED);
         restart_all(stage, CrashMode::LoseAll);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -72,7 +72,7 @@ fn a_power_cut_as_soon_as_the_log_is_gone_takes_nothing() {
         stage.expect(is_gone, "the log is retired");
         stage.play.run(50);
         restart_all(stage, CrashMode::LoseAll);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -86,7 +86,7 @@ fn a_second_power_cut_at_any_time_after_the_replay_takes_nothing() {
             restart_all(stage, CrashMode::Torn);
             stage.play.run(milliseconds);
         }
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -101,7 +101,7 @@ fn the_records_of_a_partition_that_stays_closed_wait_for_it() {
             stage.play.run(4_000);
         }
         stage.play.restart_all_with(None);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -113,16 +113,16 @@ fn ops_that_the_group_has_lost_do_not_return_after_an_install() {
         stage.play.crash(2, CrashMode::KeepAll);
         (0..2).for_each(|node| stage.play.crash(node, CrashMode::LoseAll));
         (0..2).for_each(|node| stage.play.start(node));
-        stage.ledger.truncate(1);
+        stage.acknowledged.truncate(1);
         stage.write(1);
         stage.play.start(2);
-        let is_installed = stage.play.run_while_not(super::PATIENCE, |play| {
+        let is_installed = stage.play.run_while_not(super::WAIT_TIMEOUT, |play| {
             play.counted("transfers installed: partition") > 0 && play.is_caught_up(2)
         });
         stage.expect(is_installed, "the diverged replica takes the state");
         stage.play.crash(2, CrashMode::KeepAll);
         stage.play.start(2);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }
 
@@ -138,12 +138,12 @@ fn a_start_on_full_disks_replays_and_a_stop_leaves_no_log() {
             stage.play.run(4_000);
         }
         (0..3).for_each(|node| stage.play.fill_disk(node, false));
-        stage.expect_ledger();
+        stage.expect_acknowledged();
         stage.write(5);
         stage.stop(1);
         let left = bytes_of(stage, 1, ".tail");
         stage.expect(left == 0, "a clean stop leaves no log");
         stage.play.start(1);
-        stage.expect_ledger();
+        stage.expect_acknowledged();
     });
 }

@@ -7,7 +7,7 @@ use biplane_partition_plane::ConsumerKey;
 use biplane_wire::{GroupId, xxh3};
 
 use super::client::{self, PAYLOAD, Partition, Request, STALL_TIMEOUT, TIMEOUT, VICTIMS, group_of};
-use crate::stage::{PATIENCE, Stage};
+use crate::stage::{Stage, WAIT_TIMEOUT};
 
 /// Messages in a full segment, with tiny limits.
 const SEGMENT_MESSAGES: usize = 7;
@@ -182,7 +182,7 @@ impl Expected {
     #[track_caller]
     pub(super) fn check(&self, stage: &mut Stage) {
         let mut verdict = Ok(());
-        for _ in 0..PATIENCE / PAUSE {
+        for _ in 0..WAIT_TIMEOUT / PAUSE {
             verdict = (0..stage.replicas).try_for_each(|node| self.compare(stage, node));
             if verdict.is_ok() {
                 return;
