@@ -48,6 +48,7 @@ use self::logins::Logins;
 use self::nodes::{LIST, NodePath};
 use self::other_nodes::OtherNodes;
 pub(super) use self::session::{Attempts, Session};
+pub(super) use self::tunnel::Ports;
 pub(super) use crate::driver::http::{NodeEntry as Node, NodeList};
 use crate::driver::os::runtime::block_on;
 

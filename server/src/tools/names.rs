@@ -69,6 +69,8 @@ pub(super) enum Intent {
     /// Shows the figures of topics, for which `read_servers` is enough.
     Monitor,
     Use,
+    /// Needs the client protocol anyway, so the lookup may use the nodes' TCP ports too.
+    SendOrPoll,
     /// A script that deletes id 5 twice must not hit the object named "5" the second time.
     DeleteOrGrant,
 }
@@ -256,7 +258,7 @@ impl<'a> Resolver<'a> {
                 format!("this user has no right to look up the {kind} named {word:?}")
             }
             (None, Match::Absent, Match::Visible(entry)) => match self.intent {
-                Intent::Monitor | Intent::Use => return Ok(found(entry.id)),
+                Intent::Monitor | Intent::Use | Intent::SendOrPoll => return Ok(found(entry.id)),
                 Intent::DeleteOrGrant => format!(
                     "no {kind} has the id {number}, but {word:?} is {}; add --by-name={kind} if \
                      you mean that {kind}",

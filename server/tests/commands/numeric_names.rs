@@ -1,5 +1,6 @@
 //! Names that are numbers, and `shop/orders` as one word, in every command that takes them.
 
+use std::net::TcpListener;
 use std::process::Output;
 
 use biplane_wire::request::StoreConsumerOffset;
@@ -8,6 +9,7 @@ use biplane_wire::{
 };
 use serde_json::{Value, json};
 
+use super::reach::forward;
 use super::site::{Site, assert_fails, feed, printed};
 use crate::support::deployment::{Deployment, LIMIT, Setup};
 use crate::support::dev_cluster::text;
@@ -366,6 +368,31 @@ fn a_user_with_narrow_rights_is_refused_only_what_is_ambiguous() {
             .output()
             .unwrap(),
     );
+}
+
+#[test]
+fn a_command_of_the_http_api_does_not_wait_for_a_silent_tcp_port() {
+    let site = Site::start(1);
+    site.run("topic create s t");
+    let token = site.secret("user create reader --consume s/t --with-token");
+    // The proxy drops the upgrade, and advertises a TCP port that never answers.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let advertised = |port: u16| format!("\"tcp\":{port}");
+    let swaps = vec![
+        ("upgrade: iggy".to_owned(), "dropped: iggy".to_owned()),
+        (
+            advertised(site.cluster.address(0).port()),
+            advertised(silent.local_addr().unwrap().port()),
+        ),
+    ];
+    let node = site.cluster.ports(0).http.address;
+    let proxy = forward(move || node, swaps);
+    for words in ["topic list 0", "topic describe 0 0", "lag 0 0"] {
+        let mut command = site.bare(&format!("{words} --address {proxy}"));
+        printed(command.env("BIPLANE_TOKEN", &token).output().unwrap());
+        assert!(silent.accept().is_err(), "{words} has dialed the TCP port");
+    }
 }
 
 #[test]

@@ -80,8 +80,11 @@ pub(super) struct ConsumeArgs {
 
 impl ConsumeArgs {
     fn resolve(&self, cluster: &Cluster) -> Outcome<(TopicAddress, Option<Target>)> {
-        let topic_address = self.topic_address.resolve(cluster, Intent::Use)?;
-        let resolver = self.topic_address.numbers.resolver(cluster, Intent::Use);
+        let topic_address = self.topic_address.resolve(cluster, Intent::SendOrPoll)?;
+        let resolver = self
+            .topic_address
+            .numbers
+            .resolver(cluster, Intent::SendOrPoll);
         let resolve = |word| resolver.group(&topic_address.stream, &topic_address.topic, word);
         let group = self.group.as_deref().map(resolve).transpose()?;
         Ok((topic_address, group))

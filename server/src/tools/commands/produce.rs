@@ -148,7 +148,7 @@ pub(super) fn run(args: &ProduceArgs) -> Outcome<()> {
     let input = Input::open(args.file.as_deref())?;
     let cluster = args.common.connect()?;
     let topic_address = cluster.with_retries(FAILOVER_TIMEOUT, || {
-        args.topic_address.resolve(&cluster, Intent::Use)
+        args.topic_address.resolve(&cluster, Intent::SendOrPoll)
     })?;
     let explain = |error| topic_address.explain(error, "send to");
     let mut session = Session::new(&cluster, topic_address.identifiers())?;

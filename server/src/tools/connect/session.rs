@@ -11,6 +11,7 @@ use biplane_wire::{ClientCode, Codec as _, ErrorCode, Identifier, Message, Opera
 
 use super::link::{Client, Link, payload};
 use super::name_tracker::NameTracker;
+use super::tunnel::Ports;
 use super::{Cluster, Error, Outcome, frozen};
 
 /// How long a session goes on without any progress.
@@ -27,6 +28,7 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 pub(in crate::tools) struct Session<'a> {
     cluster: &'a Cluster,
     client: Arc<Client>,
+    pub(in crate::tools) ports: Ports,
     pub(in crate::tools) stream: Identifier<'a>,
     pub(in crate::tools) topic: Identifier<'a>,
     /// By replica id, with the time of the last use.
@@ -69,6 +71,7 @@ impl<'a> Session<'a> {
         Ok(Self {
             cluster,
             client: Client::new("biplane", v12::VERSION)?,
+            ports: Ports::HttpOrTcp,
             stream,
             topic,
             links: HashMap::new(),
@@ -97,9 +100,9 @@ impl<'a> Session<'a> {
                 let list = self.cluster.list();
                 let node = list.nodes.iter().find(|node| node.replica_id == replica_id);
                 let unknown = || Error::Protocol(format!("no node has the id {replica_id}"));
-                let link = self
-                    .cluster
-                    .link_to(node.ok_or_else(unknown)?, &self.client)?;
+                let link =
+                    self.cluster
+                        .link_to(node.ok_or_else(unknown)?, &self.client, self.ports)?;
                 entry.insert((link, Instant::now()))
             }
         };

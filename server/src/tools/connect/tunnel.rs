@@ -32,8 +32,17 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// Largest head of the answer to an upgrade.
 const HEAD_MAX: usize = 8 << 10;
 
+/// The ports that a link may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::tools) enum Ports {
+    /// A firewall may silently drop connections to the TCP port. A command that otherwise needs
+    /// only HTTP must not wait for that.
+    HttpOnly,
+    HttpOrTcp,
+}
+
 impl Cluster {
-    pub(super) fn link_to(&self, node: &Node, client: &Arc<Client>) -> Outcome<Link> {
+    pub(super) fn link_to(&self, node: &Node, client: &Arc<Client>, ports: Ports) -> Outcome<Link> {
         if node.tcp == 0 {
             let why = "serves no TCP clients (tcp.enabled), or runs an earlier release";
             return Err(format!("node {:?} {why}", node.name).into());
@@ -44,6 +53,9 @@ impl Cluster {
             self.tunnel(node, node_path),
             self.tcp_address(node, node_path),
         ) {
+            (tunnel, _) if ports == Ports::HttpOnly => {
+                tunnel.and_then(|tunnel| Link::log_in(tunnel, client, &credentials))
+            }
             (Ok(tunnel), direct) => Link::log_in(tunnel, client, &credentials).map(|link| {
                 let bound = direct.map(|address| link.bind(self.dial_tcp(address)?));
                 bound.and_then(Result::ok).unwrap_or(link)

@@ -10,7 +10,7 @@ use biplane_wire::{ClientCode, Codec as _, ErrorCode, Identifier};
 use serde_json::Value;
 
 use super::{Entry, Intent, Kind, Target};
-use crate::tools::connect::{Cluster, Outcome, Session};
+use crate::tools::connect::{Cluster, Outcome, Ports, Session};
 use crate::tools::status::table::{items, number};
 use crate::tools::status::usage::Reader;
 
@@ -87,12 +87,16 @@ impl Lookup<'_> {
             if intent == Intent::Monitor && has(&["read_servers", "manage_servers"]) {
                 return Ok(Candidates::among(&self.monitored(cluster)?, id, name));
             }
+            let ports = match intent {
+                Intent::SendOrPoll => Ports::HttpOrTcp,
+                _ => Ports::HttpOnly,
+            };
             // A frozen cluster opens no session, and a proxy may not pass the client protocol. Only
             // the objects that the user may see are compared then.
             if !cluster.list().frozen
-                && let Ok(by_name) = self.by_name(cluster, name)
+                && let Ok(by_name) = self.by_name(cluster, ports, name)
             {
-                return self.with_id(cluster, id, name, by_name);
+                return self.with_id(cluster, ports, id, name, by_name);
             }
         }
         let records = self.visible(cluster, user)?;
@@ -155,6 +159,7 @@ impl Lookup<'_> {
     fn with_id(
         self,
         cluster: &Cluster,
+        ports: Ports,
         id: u32,
         name: &str,
         by_name: Match,
@@ -173,7 +178,7 @@ impl Lookup<'_> {
         if let (Self::Stream, Match::Hidden, Match::Hidden) = (self, &by_id, &by_name) {
             let first_topic = |stream| {
                 let body = StreamRequest { stream }.encode();
-                let topics = ask(cluster, ClientCode::GetTopics, &body).ok()?;
+                let topics = ask(cluster, ports, ClientCode::GetTopics, &body).ok()?;
                 // The list begins with its length, and a topic with its id and creation time.
                 topics.first_chunk::<16>().copied()
             };
@@ -187,7 +192,7 @@ impl Lookup<'_> {
         Ok(Candidates { by_id, by_name })
     }
 
-    fn by_name(self, cluster: &Cluster, name: &str) -> Outcome<Match> {
+    fn by_name(self, cluster: &Cluster, ports: Ports, name: &str) -> Outcome<Match> {
         let Ok(named) = Identifier::named(name) else {
             return Ok(Match::Absent);
         };
@@ -206,7 +211,7 @@ impl Lookup<'_> {
             Self::User => (ClientCode::GetUser, UserRequest { user: named }.encode()),
             Self::Group(..) => unreachable!("groups are listed"),
         };
-        match ask(cluster, code, &body) {
+        match ask(cluster, ports, code, &body) {
             Err(error) if error.code() == Some(ErrorCode::Unauthorized) => Ok(Match::Hidden),
             // Each record begins with its id, and the reply for a missing object is empty.
             record => Ok(record?.first_chunk().map_or(Match::Absent, |id| {
@@ -220,10 +225,12 @@ impl Lookup<'_> {
 }
 
 /// One read of the metadata in the client protocol.
-fn ask(cluster: &Cluster, code: ClientCode, body: &[u8]) -> Outcome<Vec<u8>> {
+fn ask(cluster: &Cluster, ports: Ports, code: ClientCode, body: &[u8]) -> Outcome<Vec<u8>> {
     // The session asks for no route, so it never uses its own stream and topic.
     let unused = Identifier::Numeric(0);
-    let reply = Session::new(cluster, (unused, unused))?.with_retries(|session| {
+    let mut session = Session::new(cluster, (unused, unused))?;
+    session.ports = ports;
+    let reply = session.with_retries(|session| {
         session.at(session.leader(), |link| {
             link.read(code.as_u32(), Context::default(), body)
         })
