@@ -129,7 +129,13 @@ impl Report<'_> {
                 manifest.generation(),
                 words::time(manifest.began_at)
             ),
-            None => format!("The copy lacks what its node had not received. {RESTART}"),
+            None if self.skipped_offsets().is_empty() => {
+                format!("The copy lacks what its node had not received. {RESTART}")
+            }
+            None => "The copy lacks what its node had not received. Only the skipped offsets are \
+                     not used again, so restart every consumer that has read beyond the copy, \
+                     before producers send."
+                .to_owned(),
         });
         lines.push(match self.node.identity.replica_count {
             1 => "It is the data folder of a single node. Start it.".to_owned(),
