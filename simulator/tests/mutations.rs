@@ -140,10 +140,12 @@ fn scenarios() -> String {
     let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let list =
         |folder: std::path::PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let files = list(root).flat_map(|folder| list(folder.path().join("tests")));
-    let text: String = files
-        .flat_map(|file| std::fs::read_to_string(file.path()))
-        .collect();
+    let mut unread = Vec::from_iter(list(root).map(|folder| folder.path().join("tests")));
+    let mut text = String::new();
+    while let Some(path) = unread.pop() {
+        text += &std::fs::read_to_string(&path).unwrap_or_default();
+        unread.extend(list(path).map(|entry| entry.path()));
+    }
     text.split_whitespace().collect()
 }
 
