@@ -1,6 +1,6 @@
 //! Defines the paths of the metadata plane's folder and snapshot, and the disk error that counts as
 //! damage to a file. They are in one place so that the code that loads the files agrees with the
-//! code that writes them. A `DiskPath` is relative to the node's data folder.
+//! code that writes them.
 
 use biplane_journal::{DiskErrorKind, DiskPath};
 
