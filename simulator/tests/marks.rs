@@ -7,6 +7,7 @@
 use biplane_simulator::Profile;
 use biplane_simulator::coverage::Counters;
 
+use crate::stage::lost_files;
 use crate::sweep::Sweep;
 
 /// Seeds of a profile, with settings that make more happen in less time.
@@ -315,6 +316,8 @@ fn every_input_of_the_core_occurs_and_every_mark_reaches_its_floor() {
             counters.merge(&sweep.run(seed, part.profile, part.settings).counters);
         }
     }
+    // A node that has lost a file needs an operator, so a script brings that input about.
+    counters.add(lost_files::MARK, lost_files::on_a_single_node());
     let inputs = inputs_of_the_core();
     let inputs = inputs.iter().map(|name| (name.as_str(), 1));
     for (name, floor) in FLOORS.iter().copied().chain(inputs) {

@@ -1,5 +1,5 @@
-//! Faults of a single running node: a clock that jumps, a disk that hangs, and an operator's
-//! commands.
+//! Faults of a single running node: a clock that jumps, a disk that hangs, a deleted file, and an
+//! operator's commands.
 
 use biplane_journal::{DiskOp, DiskRequest};
 use biplane_server::core::{Input, Steering};
@@ -23,6 +23,9 @@ pub enum Mishap {
     Freeze,
     /// The same with `--undo`.
     Thaw,
+    /// Its driver reports that another program has deleted a data file. The script itself decides
+    /// what the next start finds on the disk.
+    FileLost,
 }
 
 #[derive(Default)]
@@ -94,6 +97,10 @@ impl NodeFaults {
         } else {
             std::mem::take(&mut self.hanging)
         };
-        (self.orders.drain(..).map(Input::Steer).collect(), released)
+        let mut inputs = Vec::from_iter(self.orders.drain(..).map(Input::Steer));
+        if self.has(Mishap::FileLost) {
+            inputs.push(Input::FileLost("a data file was deleted".to_owned()));
+        }
+        (inputs, released)
     }
 }

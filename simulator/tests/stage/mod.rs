@@ -8,6 +8,7 @@ mod creation;
 mod disks;
 mod freeze;
 mod groups;
+pub(crate) mod lost_files;
 mod pipelines;
 mod removals;
 mod space;
