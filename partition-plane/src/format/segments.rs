@@ -264,7 +264,7 @@ impl Segments {
                 self.segment_size
             }
         };
-        let mut parts = Vec::new();
+        let mut parts = Vec::with_capacity(1);
         let mut cursor = WritePosition::at(self.active());
         // A recovered active segment may already be full: it is sealed before the append.
         let mut creates = cursor.roll(full_at(0));

@@ -238,7 +238,7 @@ impl Flusher {
             .unwrap_or(usize::MAX)
             .min(limits.flush_batches_max);
         let mut bytes = 0;
-        let mut batches = Vec::new();
+        let mut batches = Vec::with_capacity(4);
         for entry in part.unwritten_batches() {
             if batches.len() >= most || bytes >= limits.flush_bytes_max {
                 break;
@@ -283,7 +283,7 @@ impl Flusher {
         self.rest_since = self.since.filter(|_| end < part.state.committed_next);
         // A topic with a prepare log syncs every flush.
         let sync = part.spec.options.needs_prepare_log();
-        let mut requests = Requests::default();
+        let mut requests = Requests::new();
         let needs_end_sync = part.syncs_end_file_on_flush(cx);
         // A flush may be a single small batch, so `thin_index` drops the index entries of most
         // small flushes. `segments.end` or a checkpoint records each flush anyway. After a lack of

@@ -336,6 +336,7 @@ impl Agreement {
 
     /// Records that all shards have reached this topology revision. Returns whether it is new, in
     /// which case the core must send barriers.
+    #[inline]
     pub(super) fn on_revision(&mut self, revision: u64, out: &mut Vec<Output>) -> bool {
         self.incarnations.on_revision(revision, out)
     }

@@ -13,7 +13,7 @@ use crate::node::context::Context;
 use crate::node::disk::queues;
 
 /// The requests of a flush that have not completed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Requests {
     /// The tokens of the requests in flight.
     in_flight: Vec<u64>,
@@ -22,6 +22,14 @@ pub(super) struct Requests {
 }
 
 impl Requests {
+    pub(super) fn new() -> Self {
+        Self {
+            // Every flush has a request, and growing an empty vector costs more than this.
+            in_flight: Vec::with_capacity(4),
+            later_steps: VecDeque::new(),
+        }
+    }
+
     /// Adds a request to the last step, and submits it if that step is running.
     pub(super) fn push(&mut self, op: DiskOp, part: &Partition, cx: &mut Context) {
         match self.later_steps.back_mut() {

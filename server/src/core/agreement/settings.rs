@@ -166,6 +166,7 @@ impl SharedSettings {
 
     /// Returns whether `done` has stored the cluster's root user. The metadata plane and this
     /// node's report then get that user too.
+    #[inline]
     pub(super) fn on_completion(
         &mut self,
         done: &DiskCompletion,

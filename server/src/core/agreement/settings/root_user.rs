@@ -172,6 +172,7 @@ impl RootCredentials {
     }
 
     /// Returns the root user that `done` has stored, if any.
+    #[inline]
     pub(super) fn on_completion(&mut self, done: &DiskCompletion, now: u64) -> Option<RootUser> {
         self.file.on_completion(done, now)?.clone()
     }
