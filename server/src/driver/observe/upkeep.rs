@@ -63,8 +63,8 @@ impl LogSpace {
             OperatorWarning::new("log_files_large", message, advice)
         });
         let unwritable = self.failure.clone().map(|message| {
-            let advice = "let the node's user write that file and its folder, or undo a move of the \
-                          data folder; until then the node logs only to standard error";
+            let advice = "let the node's user write that file and its folder, or undo a move of \
+                          the data folder; until then the node logs only to standard error";
             OperatorWarning::new("log_file_unwritable", message, advice)
         });
         large.into_iter().chain(unwritable).collect()
