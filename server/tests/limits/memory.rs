@@ -214,10 +214,11 @@ fn a_cluster_under_all_loads_keeps_its_budget_and_every_message() {
         freeze: Duration::from_secs(1),
     }
     .run(64 * MIB);
-    // These are the margins of docs/limits.md. The last node was frozen, and has caught up.
-    for (node, margin) in outcome.iter().zip([128, 128, 256]) {
-        assert!(node.peak < (64 + margin) * MIB, "{outcome:?}");
-    }
+    // Beside the budget: the program, two password hashes, and each partition's last batch.
+    assert!(
+        outcome.iter().all(|node| node.peak < 160 * MIB),
+        "{outcome:?}"
+    );
 }
 
 #[test]
