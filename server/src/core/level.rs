@@ -24,7 +24,7 @@ impl Level {
     /// The level of release 0.2.0. No configuration key can keep a cluster below it.
     pub(super) const FIRST: Self = Self(1);
     /// The highest level that this build knows.
-    pub(super) const HIGHEST_KNOWN: Self = Self(4);
+    pub(super) const HIGHEST_KNOWN: Self = Self(5);
 }
 
 impl std::fmt::Display for Level {

@@ -15,7 +15,7 @@ use crate::support::dev_cluster::text;
 use crate::support::server::{old_level, old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
-const BUILD_LEVEL: u8 = 4;
+const BUILD_LEVEL: u8 = 5;
 
 /// Waits until `biplane status` at the first node that runs says all of this.
 fn wait_told(cluster: &mut Deployment, phrases: &[&str]) {
@@ -54,12 +54,12 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     wait_level(&mut cluster, 1);
     wait_told(
         &mut cluster,
-        &["level 1 of 4", "replica 2 has yet to report"],
+        &["level 1 of 5", "replica 2 has yet to report"],
     );
 
     cluster.set(2, HOLD, "1");
     cluster.start(2);
-    wait_told(&mut cluster, &["level 1 of 4", "replica 2 holds it"]);
+    wait_told(&mut cluster, &["level 1 of 5", "replica 2 holds it"]);
     // An empty node does not take its cluster for a new one.
     cluster.stop(&[1]);
     cluster.wipe(1);
@@ -73,7 +73,7 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     flip(&cluster.data(1).join("roster.level"), 20);
     cluster.set_all(HOLD, "1");
     cluster.start_each(&[0, 1]);
-    wait_told(&mut cluster, &["level 4 of 4", "feature_level_not_held"]);
+    wait_told(&mut cluster, &["level 5 of 5", "feature_level_not_held"]);
     cluster.start(2);
     wait_level(&mut cluster, BUILD_LEVEL);
 }
