@@ -1,6 +1,7 @@
 //! The list of measurements. docs/performance.md and docs/guarantees.md have their tables.
 
 mod catch_up;
+mod commits;
 mod device_writes;
 mod failover;
 mod first_send;
@@ -24,6 +25,8 @@ pub(crate) enum Measurement {
     Rates(rates::Rates),
     /// Single small sends to the partitions in turn, beside NATS
     SmallSends(small_sends::SmallSends),
+    /// `persisted` sends on the local disk and on a cloud volume, beside NATS
+    Commits(commits::Commits),
     /// A replay, the workers of a group and independent readers, beside NATS
     Reads(reads::Reads),
     /// What a steady stream of single messages costs the block device
@@ -53,6 +56,7 @@ impl Measurement {
         match self {
             Self::Rates(options) => options.run(bench),
             Self::SmallSends(options) => options.run(bench),
+            Self::Commits(options) => options.run(bench),
             Self::Reads(options) => options.run(bench),
             Self::DeviceWrites(options) => options.run(bench),
             Self::Neighbours(options) => options.run(bench),

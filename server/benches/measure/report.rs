@@ -6,16 +6,23 @@ use std::time::Duration;
 pub(crate) enum Target {
     AtLeast(f64),
     AtMost(f64),
+    /// The median is at least this multiple of the old binary's. Without one, any value passes.
+    AtLeastOld(f64),
+    AtMostOld(f64),
     None,
 }
 
 impl Target {
     pub(crate) const ZERO: Self = Self::AtMost(0.0);
 
-    fn is_met_by(self, value: f64) -> bool {
+    /// Takes the sorted values of both binaries.
+    fn is_met_by(self, new: &[f64], old: &[f64]) -> bool {
+        let medians = median(new).zip(median(old));
         match self {
-            Self::AtLeast(bound) => value >= bound,
-            Self::AtMost(bound) => value <= bound,
+            Self::AtLeast(bound) => new.iter().all(|value| *value >= bound),
+            Self::AtMost(bound) => new.iter().all(|value| *value <= bound),
+            Self::AtLeastOld(factor) => medians.is_none_or(|(new, old)| new >= factor * old),
+            Self::AtMostOld(factor) => medians.is_none_or(|(new, old)| new <= factor * old),
             Self::None => true,
         }
     }
@@ -85,8 +92,9 @@ pub(crate) fn per(amount: u64, unit: u64) -> f64 {
 }
 
 /// Prints the turns of the old binary, the new one and the rival as one table. Returns whether no
-/// turn failed, and every turn of the new binary met its targets.
+/// turn failed, and the new binary met its targets.
 pub(crate) fn print(turns: &[Vec<Report>; 3], rival: &str) -> bool {
+    const OLD: usize = 0;
     const NEW: usize = 1;
     let names = ["old", "new", rival];
     let ran: Vec<usize> = (0..3).filter(|at| !turns[*at].is_empty()).collect();
@@ -107,7 +115,7 @@ pub(crate) fn print(turns: &[Vec<Report>; 3], rival: &str) -> bool {
             let ratio = median(&values[NEW])? / median(&values[*at])?;
             ratio.is_finite().then(|| format!("{ratio:.2}"))
         };
-        let holds = values[NEW].iter().all(|it| figure.target.is_met_by(*it));
+        let holds = figure.target.is_met_by(&values[NEW], &values[OLD]);
         is_met &= holds;
         let outcome = if holds { "" } else { ": MISSED" };
         let mut line = vec![figure.name.clone()];
@@ -116,6 +124,8 @@ pub(crate) fn print(turns: &[Vec<Report>; 3], rival: &str) -> bool {
         line.push(match figure.target {
             Target::AtLeast(bound) => format!("at least {bound}{outcome}"),
             Target::AtMost(bound) => format!("at most {bound}{outcome}"),
+            Target::AtLeastOld(factor) => format!("at least {factor} of old{outcome}"),
+            Target::AtMostOld(factor) => format!("at most {factor} of old{outcome}"),
             Target::None => String::new(),
         });
         lines.push(line);

@@ -6,13 +6,16 @@ pub(crate) mod v12;
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
+use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::response::StreamRecord;
 use biplane_wire::{
-    BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, EvictionHeader,
-    EvictionReason, HEADER_SIZE, Header as _, Identifier, Message, Operation, Partitioning,
-    ProtocolVersion, ReplyHeader, RequestHeader, RequestNumber, ResultSection, SendMetadata, xxh3,
+    AckLevel, BatchBuilder, Checksum, ClientCode, ClientId, Codec as _, Command, Consumer,
+    ConsumerKind, EvictionHeader, EvictionReason, HEADER_SIZE, Header as _, Identifier, Message,
+    Operation, OptionalPartition, Partitioning, ProtocolVersion, ReplyHeader, RequestHeader,
+    RequestNumber, ResultSection, SendMetadata, xxh3,
 };
 
 use super::polled::{Fields, RawPolled};
@@ -130,6 +133,11 @@ impl RawClient {
             Credential::Password => raw.register(&[USER, PASSWORD])?,
         }
         Ok(raw)
+    }
+
+    #[allow(dead_code, reason = "for the benchmarks")]
+    pub(crate) fn socket(&self) -> RawFd {
+        self.stream.as_raw_fd()
     }
 
     /// How long it waits for an answer from now on.
@@ -263,6 +271,30 @@ impl RawClient {
         // The partition and its current offset come first.
         let stored = fields.take(12).and_then(|_| fields.u64());
         stored.map(Some).map_err(RawError::Broken)
+    }
+
+    /// Stores an offset for consumer 1, as a new request.
+    pub(crate) fn store_offset(
+        &mut self,
+        stream: &str,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+    ) -> Result<(), RawError> {
+        let request = StoreConsumerOffset {
+            consumer: Consumer {
+                kind: ConsumerKind::Consumer,
+                id: Identifier::Numeric(1),
+            },
+            stream: Identifier::named(stream).expect("a name"),
+            topic: Identifier::named(topic).expect("a name"),
+            partition: OptionalPartition(Some(partition)),
+            offset,
+            ack: AckLevel::Quorum,
+        };
+        self.next_request();
+        self.write(Operation::StoreConsumerOffset, &request.encode())
+            .map(drop)
     }
 
     /// The id of every stream by name, as this node holds them.

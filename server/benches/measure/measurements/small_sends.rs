@@ -113,7 +113,7 @@ impl SmallSends {
         nats.create_stream("load", "load.*");
         // The subjects have one length, so a producer changes its frame in place.
         let subjects = Vec::from_iter((0..row.partitions).map(|at| format!("load.{at:03}")));
-        let connect = |_| Publisher::new(nats.connect(nats.primary()), &subjects);
+        let connect = |_| Publisher::new(nats.connect(nats.primary()), &subjects, PAYLOAD_BYTES);
         let publishers: io::Result<_> = (0..row.producers).map(connect).collect();
         let mut load = Multiplexer::start(publishers?, row.partitions)?;
         load.run(Instant::now() + self.warmup, Duration::ZERO, |_, _| ())?;
@@ -162,15 +162,20 @@ fn report(turn: &Turn<'_>, sends: f64, micros: [f64; 3], cpu_seconds: [f64; 2]) 
         .figure("CPU of the client for a send, µs", client)
 }
 
-struct Publisher<'a> {
+/// A producer of NATS. All its subjects have one length.
+pub(super) struct Publisher<'a> {
     client: NatsClient,
     frame: Vec<u8>,
     subjects: &'a [String],
 }
 
 impl<'a> Publisher<'a> {
-    fn new(mut client: NatsClient, subjects: &'a [String]) -> io::Result<Self> {
-        let payload = Random::new(1).bytes(PAYLOAD_BYTES);
+    pub(super) fn new(
+        mut client: NatsClient,
+        subjects: &'a [String],
+        bytes: usize,
+    ) -> io::Result<Self> {
+        let payload = Random::new(1).bytes(bytes);
         // This also reads the server's INFO line, which the loop would take for an answer.
         client.request(&subjects[0], &payload)?;
         Ok(Self {

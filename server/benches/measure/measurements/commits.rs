@@ -1,0 +1,326 @@
+//! `commits`: sends that wait for a sync, on the local disk and on a simulated cloud volume.
+
+mod clients;
+mod syncs;
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum, value_parser};
+use serde_json::json;
+
+use super::small_sends::Publisher;
+use crate::fixture::cluster::Cluster;
+use crate::fixture::disk::Disk;
+use crate::fixture::nats::Nats;
+use crate::fixture::producer::{Batch, Producers};
+use crate::fixture::usage::{Usage, device_of, device_writes};
+use crate::fixture::{Setting, System as _, TOPIC};
+use crate::load::Waits;
+use crate::multiplexer::{Multiplexer, Producer};
+use crate::report::{Report, Target, millis, per};
+use crate::turns::{Bench, Rival, Turn, refuse, seconds, titled};
+use clients::{Consumer, Requests, Sender};
+
+/// The default `partition.sync_delay`, so the measured time includes a whole round of write-back.
+const SECONDS: u64 = 5;
+/// The time in which a node finishes the write-back of its last sends.
+const WRITE_BACK: Duration = Duration::from_secs(6);
+/// The share of the old binary's rate below which a load counts as slower.
+const UNCHANGED: f64 = 0.97;
+
+#[derive(Args)]
+pub(crate) struct Commits {
+    rows: Vec<Row>,
+    /// Where the nodes keep their data
+    #[arg(long, value_delimiter = ',', default_value = "cloud,local")]
+    disks: Vec<Storage>,
+    /// Cluster sizes
+    #[arg(long, value_delimiter = ',', default_value = "1")]
+    #[arg(value_parser = value_parser!(u8).range(1..=5))]
+    nodes: Vec<u8>,
+    /// Seconds of load before the measured time
+    #[arg(long, default_value = "1", value_parser = seconds)]
+    warmup: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Row {
+    /// one producer sends 100 B to 64 partitions in turn
+    #[value(name = "1x64")]
+    OneToMany,
+    /// 64 producers send 100 B to 64 partitions in turn
+    #[value(name = "64x64")]
+    ManyToMany,
+    /// 1x64 beside a consumer that stores its offset after each message
+    #[value(name = "1x64-consumer")]
+    OneBesideConsumer,
+    /// 64x64 beside a consumer that stores its offset after each message
+    #[value(name = "64x64-consumer")]
+    ManyBesideConsumer,
+    /// one producer sends 100 B to one partition
+    #[value(name = "1x1")]
+    OneToOne,
+    /// 64 producers send 100 B to one partition
+    #[value(name = "64x1")]
+    ManyToOne,
+    /// four producers send batches of 1 MB to four partitions
+    Large,
+    /// the nodes have no clients, after the warm-up of 64x64
+    Idle,
+}
+
+impl Row {
+    fn producers(self) -> Producers {
+        let (count, partitions, batch) = match self {
+            Self::OneToMany | Self::OneBesideConsumer => (1, 64, Batch::SMALL),
+            Self::ManyToMany | Self::ManyBesideConsumer | Self::Idle => (64, 64, Batch::SMALL),
+            Self::OneToOne => (1, 1, Batch::SMALL),
+            Self::ManyToOne => (64, 1, Batch::SMALL),
+            Self::Large => (4, 4, Batch::kilobytes(1_000)),
+        };
+        Producers::eager(count, partitions, batch)
+    }
+
+    fn has_consumer(self) -> bool {
+        matches!(self, Self::OneBesideConsumer | Self::ManyBesideConsumer)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Storage {
+    /// a cloud volume for each node, with 1 ms and 3,000 operations a second; needs root
+    Cloud,
+    /// the disk of TMPDIR
+    Local,
+}
+
+impl Commits {
+    pub(super) fn run(&self, bench: &mut Bench) {
+        if self.disks.contains(&Storage::Cloud) && !rustix::process::geteuid().is_root() {
+            refuse("cloud volumes need root; `--disks local` leaves them out");
+        }
+        if self.disks.contains(&Storage::Local) && device_of(&std::env::temp_dir()).is_none() {
+            refuse("TMPDIR is not on a block device");
+        }
+        self.disks.iter().for_each(|storage| syncs::print(*storage));
+        for &nodes in &self.nodes {
+            for &storage in &self.disks {
+                for (row, title) in titled(&self.rows) {
+                    let case = Case {
+                        row,
+                        storage,
+                        nodes: nodes.into(),
+                        warmup: self.warmup,
+                    };
+                    let title = format!("{title}; {}; {nodes} node(s)", storage.name());
+                    let rival = match row {
+                        Row::Idle => Rival::None,
+                        _ => Rival::Nats,
+                    };
+                    bench.row(&title, 1, rival, |turn| match turn.is_rivals() {
+                        true => case.on_nats(turn).expect("a load on NATS"),
+                        false => case.on_biplane(turn).expect("a load"),
+                    });
+                }
+            }
+        }
+    }
+}
+
+impl Storage {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cloud => "cloud volume",
+            Self::Local => "local disk",
+        }
+    }
+}
+
+/// A row on one kind of storage.
+struct Case {
+    row: Row,
+    storage: Storage,
+    nodes: usize,
+    warmup: Duration,
+}
+
+/// The servers of a turn, as the operating system sees them.
+struct Servers<'a> {
+    pids: Vec<u32>,
+    folders: Vec<PathBuf>,
+    /// Empty on the local disk.
+    volumes: &'a [Disk],
+}
+
+impl Servers<'_> {
+    /// The write requests and bytes so far, on the devices of all servers.
+    fn device_writes(&self) -> (u64, u64) {
+        let devices = self.folders.iter().take(self.volumes.len().max(1));
+        let add = |sum: (u64, u64), one: (u64, u64)| (sum.0 + one.0, sum.1 + one.1);
+        devices.map(|it| device_writes(it)).fold((0, 0), add)
+    }
+
+    /// The write requests and bytes of one server since `before`.
+    fn device_writes_since(&self, before: (u64, u64)) -> (f64, f64) {
+        let (now, count) = (self.device_writes(), self.folders.len() as u64);
+        (per(now.0 - before.0, count), per(now.1 - before.1, count))
+    }
+
+    /// Writes out what is dirty in the page cache, so that it does not count for what follows.
+    fn sync(&self) -> io::Result<()> {
+        let sync = |folder| Ok(rustix::fs::syncfs(File::open(folder)?)?);
+        self.folders.iter().try_for_each(sync)
+    }
+}
+
+impl Case {
+    fn setting(&self) -> Setting {
+        Setting {
+            disk_rate: (self.storage == Storage::Cloud).then_some(0),
+            ..Setting::of(self.nodes)
+        }
+    }
+
+    fn on_biplane(&self, turn: &Turn<'_>) -> io::Result<Report> {
+        let producers = self.row.producers();
+        let mut cluster = Cluster::launch(turn, &self.setting());
+        let options = json!({ "options": {
+            "durability": "persisted",
+            "consumer_offset_durability": "persisted",
+        } });
+        cluster.create_topic_with(TOPIC, producers.partitions, &options);
+        let requests = Requests::new(producers);
+        let connect = |_| Sender::new(cluster.client(), &requests);
+        let senders = (0..producers.count).map(connect).collect();
+        let load = Multiplexer::start(senders, producers.partitions as usize)?;
+        let consume = || Consumer::of_biplane(cluster.client(), producers.partitions);
+        let consumer = self.row.has_consumer().then(consume);
+        let servers = Servers {
+            pids: cluster.pids(),
+            folders: Vec::from_iter((0..self.nodes).map(|node| cluster.nodes.data(node))),
+            volumes: &cluster.disks,
+        };
+        self.measure(turn, &servers, load, consumer)
+    }
+
+    /// One stream has a subject in place of each partition.
+    fn on_nats(&self, turn: &Turn<'_>) -> io::Result<Report> {
+        let producers = self.row.producers();
+        let mut nats = Nats::launch_durable(&self.setting());
+        nats.create_stream(TOPIC, &format!("{TOPIC}.*"));
+        let subjects =
+            Vec::from_iter((0..producers.partitions).map(|at| format!("{TOPIC}.{at:03}")));
+        let bytes = match self.row {
+            Row::Large => producers.batch.bytes() as usize,
+            _ => producers.batch.payload_bytes,
+        };
+        let connect = |_| Publisher::new(nats.connect(nats.primary()), &subjects, bytes);
+        let publishers: io::Result<_> = (0..producers.count).map(connect).collect();
+        let load = Multiplexer::start(publishers?, subjects.len())?;
+        let consumer = self
+            .row
+            .has_consumer()
+            .then(|| Consumer::of_nats(&mut nats));
+        let servers = Servers {
+            pids: nats.pids(),
+            folders: Vec::from_iter((0..self.nodes).map(|node| nats.data(node))),
+            volumes: &nats.disks,
+        };
+        self.measure(turn, &servers, load, consumer)
+    }
+
+    fn measure(
+        &self,
+        turn: &Turn<'_>,
+        servers: &Servers<'_>,
+        mut load: Multiplexer<impl Producer>,
+        consumer: Option<Consumer>,
+    ) -> io::Result<Report> {
+        servers.sync()?;
+        servers.volumes.iter().for_each(Disk::limit_as_cloud_volume);
+        load.run(Instant::now() + self.warmup, Duration::ZERO, |_, _| ())?;
+        if self.row == Row::Idle {
+            drop(load);
+            return self.measure_idle(turn, servers);
+        }
+        let consumed = || consumer.as_ref().map(Consumer::messages);
+        let (usage, device) = (Usage::of(&servers.pids), servers.device_writes());
+        let (consumed_before, start) = (consumed(), Instant::now());
+        let mut latencies = Vec::new();
+        let end = start + turn.window(SECONDS);
+        let client_cpu = load.run(end, Duration::ZERO, |sent, done| {
+            latencies.push(done - sent.begun);
+        })?;
+        let seconds = start.elapsed().as_secs_f64();
+        let (writes, bytes) = servers.device_writes_since(device);
+        let consumed = consumed().zip(consumed_before);
+        let consumer_rate = consumed.map(|(now, before)| (now - before) as f64 / seconds);
+        let usage = Usage::of(&servers.pids).since(&usage);
+        if let Some(consumer) = consumer {
+            consumer.finish();
+        }
+
+        let sends = latencies.len() as f64;
+        let waits = Waits::from_iter(latencies);
+        let batch_bytes = self.row.producers().batch.bytes() as f64;
+        let amplification = (self.row == Row::Large).then_some(bytes / sends / batch_bytes);
+        let as_before = Target::AtMostOld(1.03);
+        let micros = |cpu_seconds: f64| cpu_seconds * 1e6 / sends;
+        Ok(Report::default()
+            .check(
+                "sends a second",
+                sends / seconds,
+                Target::AtLeastOld(self.gain()),
+            )
+            .figure("device writes for a send", writes / sends)
+            .check("bytes written / acknowledged", amplification, as_before)
+            .check("messages consumed a second", consumer_rate, Target::None)
+            .figure("p50, ms", millis(waits.percentile(50)))
+            .figure("p99, ms", millis(waits.percentile(99)))
+            .figure(
+                "CPU of the nodes for a send, µs",
+                micros(usage.cpu_seconds()),
+            )
+            .figure(
+                "CPU of the client for a send, µs",
+                micros(client_cpu.as_secs_f64()),
+            ))
+    }
+
+    fn measure_idle(&self, turn: &Turn<'_>, servers: &Servers<'_>) -> io::Result<Report> {
+        let before = servers.device_writes();
+        thread::sleep(WRITE_BACK);
+        servers.sync()?;
+        let (write_back, _) = servers.device_writes_since(before);
+
+        let (usage, before) = (Usage::of(&servers.pids), servers.device_writes());
+        thread::sleep(turn.window(SECONDS));
+        let (writes, _) = servers.device_writes_since(before);
+        let dirtied = Usage::of(&servers.pids).since(&usage).written as f64;
+        // Other programs write to the local disk too.
+        let target = match self.storage {
+            Storage::Cloud => Target::AtMostOld(1.0),
+            Storage::Local => Target::None,
+        };
+        Ok(Report::default()
+            .figure("device writes after the last send", write_back)
+            .check("device writes while idle", writes, target)
+            .check("bytes written while idle", dirtied, Target::AtMostOld(1.0)))
+    }
+
+    /// The rate that is wanted, in multiples of that of 0.6.0, where each partition of a single
+    /// node has syncs of its own.
+    fn gain(&self) -> f64 {
+        match (self.storage, self.row) {
+            _ if self.nodes > 1 => UNCHANGED,
+            (Storage::Cloud, Row::OneToMany | Row::OneBesideConsumer) => 2.5,
+            (Storage::Cloud, Row::ManyToMany | Row::ManyBesideConsumer) => 5.0,
+            (Storage::Local, Row::ManyToMany) => 1.5,
+            _ => UNCHANGED,
+        }
+    }
+}
