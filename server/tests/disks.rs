@@ -4,6 +4,7 @@ mod failing_ops;
 mod images;
 mod power_cuts;
 mod reserve;
+mod single_node;
 mod slow_stops;
 
 use std::fs;

@@ -1,16 +1,18 @@
 //! Nodes on images of their own, which freeze, hang, lose power and run out of space or inodes.
 
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use biplane_wire::{ErrorCode, Operation};
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::{PLACE, impatient, send_until_held};
 use crate::agreement::{one_leader_among, wait_reason};
 use crate::backup::site::{STREAM, Site};
-use crate::support::deployment::LIMIT;
+use crate::support::deployment::{Deployment, LIMIT};
 use crate::support::raw_client::{RawError, send_body};
 
 pub(super) const KINDS: [&str; 2] = ["ext4", "xfs"];
@@ -54,7 +56,7 @@ pub(super) struct Image {
 }
 
 impl Image {
-    fn mount(kind: &str, megabytes: u64, site: &Site, node: usize) -> Self {
+    pub(super) fn mount(kind: &str, megabytes: u64, site: &Site, node: usize) -> Self {
         let beneath = site.path(&format!("{node}.device"));
         let image = Self {
             file: beneath.join("image"),
@@ -91,6 +93,25 @@ impl Image {
         run("cp", &["--sparse=always"], &[&self.file, &copy]);
         run("umount", &[], &[&self.folder]);
         fs::rename(&copy, &self.file).unwrap();
+        run("mount", &["-o", "loop"], &[&self.file, &self.folder]);
+    }
+
+    /// Cuts the power under a running node, so also in the middle of a sync. The device hangs from
+    /// before the kill until its content is copied.
+    pub(super) fn cut_power_under(&self, cluster: &mut Deployment, node: usize) {
+        cluster.supervise();
+        self.freeze(Layer::Device, true);
+        let copy = self.beneath.with_extension("copy");
+        run("cp", &["--sparse=always"], &[&self.file, &copy]);
+        // The process cannot exit while it waits for the device.
+        cluster.signal(node, Signal::KILL);
+        self.freeze(Layer::Device, false);
+        let status = cluster.wait_exit(node);
+        assert_eq!(status.signal(), Some(Signal::KILL.as_raw()), "{status}");
+        run("umount", &[], &[&self.folder]);
+        fs::remove_file(&self.file).unwrap();
+        run("cp", &["--sparse=always"], &[&copy, &self.file]);
+        fs::remove_file(&copy).unwrap();
         run("mount", &["-o", "loop"], &[&self.file, &self.folder]);
     }
 }

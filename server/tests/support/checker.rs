@@ -50,7 +50,7 @@ pub(crate) enum Required {
     RetainedAndSentBy(Instant),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Message {
     /// `None` if the client library chooses the partition.
     partition: Option<u32>,
@@ -82,7 +82,7 @@ struct Batch {
     skipped: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Partition {
     /// By the position of their first message.
     batches: BTreeMap<u64, Batch>,
@@ -99,7 +99,7 @@ impl Partition {
 }
 
 /// The history of one topic. Each method that returns an error describes the broken rule in it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Checker {
     duplicates: Duplicates,
     jumps: Jumps,
