@@ -4,6 +4,7 @@
 mod bench;
 mod cancels;
 mod commit_modes;
+mod conditional_writes;
 mod consumers;
 mod failover;
 mod fresh;

@@ -112,5 +112,8 @@ pub mod status {
         OPTION_NOT_RESETTABLE = 4104 "option_not_resettable",
         /// Only the server sets this option.
         READ_ONLY_OPTION = 4105 "read_only_option",
+        /// The partition does not end where a [conditional write](super::Context::expecting_end)
+        /// expects. Only Biplane has this code.
+        END_MISMATCH = 60000 "end_mismatch",
     }
 }

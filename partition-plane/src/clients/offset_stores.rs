@@ -7,20 +7,21 @@
 use biplane_wire::{FrameBuffer, RoutedRequestHeader};
 
 use crate::format::consumer_offsets::{ConsumerKey, ConsumerOffsets};
+use crate::format::status;
 use crate::log::admission;
 use crate::node::requests::preconditions::StoreMode;
 
+/// What becomes of a new write, given the state of the partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StoreDecision {
+pub(crate) enum WriteDecision {
     /// The request becomes an op.
     Write,
     /// The store of this key succeeds without an op.
     Skip(ConsumerKey),
-    /// The outcome depends on a store that has not committed yet.
+    /// The outcome depends on a write that has not committed yet.
     Wait,
-    /// The store would advance the offset, which only the consumer group's member that owns the
-    /// partition may do.
-    NotOwned,
+    /// The request is refused with this status.
+    Refuse(u32),
 }
 
 /// Decides on a request. Any request other than an offset store gets `Write`.
@@ -28,14 +29,14 @@ pub(crate) fn decide(
     request: &FrameBuffer,
     mode: StoreMode,
     offsets: &ConsumerOffsets,
-) -> StoreDecision {
+) -> WriteDecision {
     if mode == StoreMode::Overwrite {
-        return StoreDecision::Write;
+        return WriteDecision::Write;
     }
     let operation = request.header::<RoutedRequestHeader>().operation();
     match admission::stored(operation, request.body()) {
         Some((key, offset)) => compare(key, offset, mode, offsets),
-        None => StoreDecision::Write,
+        None => WriteDecision::Write,
     }
 }
 
@@ -44,29 +45,31 @@ fn compare(
     offset: u64,
     mode: StoreMode,
     offsets: &ConsumerOffsets,
-) -> StoreDecision {
+) -> WriteDecision {
     // The highest value that the offset can reach through the stores in flight, if there are any.
     let ceiling = offsets.max_offset_after_pending(key);
     match mode {
-        StoreMode::Overwrite => StoreDecision::Write,
-        StoreMode::Discard => StoreDecision::Skip(key),
+        StoreMode::Overwrite => WriteDecision::Write,
+        StoreMode::Discard => WriteDecision::Skip(key),
         // Write even if this equals the committed offset, which a store in flight may be lowering.
-        StoreMode::Raise if ceiling == Some(offset) => StoreDecision::Write,
-        _ if Some(offset) <= offsets.committed(key) => StoreDecision::Skip(key),
-        _ if Some(offset) <= ceiling => StoreDecision::Wait,
-        StoreMode::Raise => StoreDecision::Write,
-        StoreMode::Confirm => StoreDecision::NotOwned,
+        StoreMode::Raise if ceiling == Some(offset) => WriteDecision::Write,
+        _ if Some(offset) <= offsets.committed(key) => WriteDecision::Skip(key),
+        _ if Some(offset) <= ceiling => WriteDecision::Wait,
+        StoreMode::Raise => WriteDecision::Write,
+        // Only the consumer group's member that owns the partition may advance the offset.
+        StoreMode::Confirm => WriteDecision::Refuse(status::NOT_OWNED),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::StoreDecision::{NotOwned, Wait, Write};
     use super::StoreMode::{Confirm, Discard, Raise};
+    use super::WriteDecision::{Refuse, Wait, Write};
     use super::*;
 
     const KEY: ConsumerKey = ConsumerKey::Group(1);
-    const SKIP: StoreDecision = StoreDecision::Skip(KEY);
+    const SKIP: WriteDecision = WriteDecision::Skip(KEY);
+    const REFUSE: WriteDecision = Refuse(status::NOT_OWNED);
 
     #[test]
     fn a_store_is_compared_with_the_committed_offset_and_with_stores_in_flight() {
@@ -74,8 +77,8 @@ mod tests {
             (Raise, None, [SKIP, SKIP, Write, Write, Write]),
             (Raise, Some(2), [SKIP, Write, Write, Write, Write]),
             (Raise, Some(7), [SKIP, SKIP, Wait, Write, Write]),
-            (Confirm, None, [SKIP, SKIP, NotOwned, NotOwned, NotOwned]),
-            (Confirm, Some(7), [SKIP, SKIP, Wait, Wait, NotOwned]),
+            (Confirm, None, [SKIP, SKIP, REFUSE, REFUSE, REFUSE]),
+            (Confirm, Some(7), [SKIP, SKIP, Wait, Wait, REFUSE]),
             (Discard, Some(7), [SKIP; 5]),
         ] {
             let mut offsets = ConsumerOffsets::new(1);

@@ -18,7 +18,7 @@ use biplane_wire::{
 pub(crate) use self::replies::reject;
 use self::replies::{reject_as_uncertain, replica_fields};
 use super::confirmations::{AwaitedWrite, PendingReplies, PendingReply};
-use super::offset_stores::StoreDecision;
+use super::offset_stores::WriteDecision;
 use super::possible_duplicate::PossibleDuplicate;
 use super::retries::{self, RetryDecision};
 use super::segment_roll::RollState;
@@ -60,8 +60,8 @@ pub(crate) struct AdmissionInputs {
     pub(crate) refusal: Option<u32>,
     /// The limits of the prepare log, if there is one.
     pub(crate) space: Option<LogSpace>,
-    /// Whether a store becomes an op, succeeds without one, must wait for another, or is refused.
-    pub(crate) store: StoreDecision,
+    /// Whether a new write becomes an op, succeeds without one, has to wait, or is refused.
+    pub(crate) decision: WriteDecision,
     /// A tick before which no node can have seen the request, if the host knows one.
     pub(crate) created_after: Option<u64>,
     /// Whether the host knows that no node has admitted an attempt of the request.
@@ -94,6 +94,10 @@ impl Clients {
     pub(crate) fn has_capacity(&self, kind: WriteKind, part: &Partition) -> bool {
         let depth = usize::from(part.replica.config().limits.prepare_queue);
         self.admitted_counts[kind as usize] < ADMITTED_DEPTHS * depth
+    }
+
+    pub(crate) fn has_admitted_sends(&self) -> bool {
+        self.admitted_counts[WriteKind::Sends as usize] > 0
     }
 
     /// Counts the admitted writes of each [`WriteKind`] from scratch, to check `admitted_counts`.
@@ -172,12 +176,12 @@ impl Clients {
             AdmissionCheck::Admit
                 | AdmissionCheck::Refuse(status::INVALID_OFFSET | status::TOO_MANY_OFFSETS)
         );
-        let check = match inputs.store {
-            StoreDecision::Skip(key) if is_new => {
+        let check = match inputs.decision {
+            WriteDecision::Skip(key) if is_new => {
                 return self.skip_store(token, header, key, part, cx);
             }
-            StoreDecision::Wait if is_new => AdmissionCheck::Refuse(status::NOT_ACCEPTED),
-            StoreDecision::NotOwned if is_new => AdmissionCheck::Refuse(status::NOT_OWNED),
+            WriteDecision::Wait if is_new => AdmissionCheck::Refuse(status::NOT_ACCEPTED),
+            WriteDecision::Refuse(status) if is_new => AdmissionCheck::Refuse(status),
             _ => check,
         };
         match check {

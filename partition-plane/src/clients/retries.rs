@@ -286,7 +286,7 @@ mod tests {
             let inputs = AdmissionInputs {
                 refusal: None,
                 space: None,
-                store: crate::clients::offset_stores::StoreDecision::Write,
+                decision: crate::clients::offset_stores::WriteDecision::Write,
                 created_after: None,
                 was_never_admitted: false,
             };

@@ -1,11 +1,12 @@
 //! Checks the preconditions that the host attaches to a request ([`Terms`]): the partition's
-//! incarnation and purge generation, and whether this node must be the primary. It also computes
-//! what a long poll would find, so that the host knows when to run it.
+//! incarnation, purge generation and end, and whether this node must be the primary. It also
+//! computes what a long poll would find, so that the host knows when to run it.
 
-use biplane_wire::v12::status::{HISTORY_UNAVAILABLE, NOT_PRIMARY};
+use biplane_wire::v12::status::{END_MISMATCH, HISTORY_UNAVAILABLE, NOT_PRIMARY};
 use biplane_wire::{ReplicaId, View};
 
 use super::Group;
+use crate::clients::offset_stores::WriteDecision;
 use crate::format::poll::Strategy;
 use crate::format::status::NOT_ACCEPTED;
 use crate::node::context::Context;
@@ -53,6 +54,31 @@ impl Group {
             Some(wanted) if wanted > own || is_ahead => Err(NOT_ACCEPTED),
             _ if self.needs_other_node(preconditions, cx) => Err(NOT_ACCEPTED),
             _ => Ok(()),
+        }
+    }
+
+    /// Checks a conditional write against the end that a poll would report. The replica keeps the
+    /// order of the requests that it admits, so no batch can get between this check and the write.
+    #[cold]
+    pub(super) fn check_end(&self, expected: u64, cx: &Context) -> Result<(), WriteDecision> {
+        let part = &self.part;
+        let has_sends_in_flight = self.clients.has_admitted_sends()
+            // These include the sends of earlier views, and those whose clients no longer wait.
+            || part.state.unapplied.last_next().is_some()
+            // A single node shows a committed batch only once it is written.
+            || !cx.has_peers() && part.unwritten_ops().any(|op| op.count() > 0);
+        let end = part.last_visible(cx).map_or(0, |last| last + 1);
+        // A new primary may not have applied all that its predecessor has confirmed.
+        let is_end_known = part.replica.has_applied_view()
+            && !self.purge.has_unapplied()
+            && !self.has_unreliable_data();
+        if is_end_known && end != expected {
+            // This does not wait for the sends in flight, since under load there always are some.
+            Err(WriteDecision::Refuse(END_MISMATCH))
+        } else if is_end_known && !has_sends_in_flight {
+            Ok(())
+        } else {
+            Err(WriteDecision::Wait)
         }
     }
 

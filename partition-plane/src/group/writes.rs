@@ -6,7 +6,7 @@
 use biplane_wire::FrameBuffer;
 
 use super::Group;
-use crate::clients::offset_stores::{self, StoreDecision};
+use crate::clients::offset_stores::{self, WriteDecision};
 use crate::clients::requests::{AdmissionInputs, Submitted, reject};
 use crate::clients::write_queues::{QueuedWrite, WriteKind};
 use crate::format::status::NOT_ACCEPTED;
@@ -125,7 +125,14 @@ impl Group {
         );
     }
 
-    fn decide_store(&self, write: &QueuedWrite) -> StoreDecision {
+    /// Decides on a write by the partition's end and its consumer offsets.
+    #[inline]
+    fn decision(&self, write: &QueuedWrite, cx: &Context) -> WriteDecision {
+        if let Some(end) = write.terms.expected_end
+            && let Err(decision) = self.check_end(end, cx)
+        {
+            return decision;
+        }
         offset_stores::decide(&write.request, write.terms.store, &self.part.state.offsets)
     }
 
@@ -139,7 +146,7 @@ impl Group {
             || space.is_some_and(|log| size <= log.frame_bytes_max && size as u64 > log.free_bytes);
         let is_busy = !self.clients.has_capacity(kind, &self.part)
             || self.offers.is_queueing_writes()
-            || self.decide_store(write) == StoreDecision::Wait
+            || self.decision(write, cx) == WriteDecision::Wait
             || awaits_flush && flusher.failures() == 0;
         is_busy
             && cx.now < write.deadline
@@ -186,7 +193,7 @@ impl Group {
         let inputs = AdmissionInputs {
             refusal: self.refusal(&write.terms, cx).or(overfull),
             space: self.storage.log.space(cx),
-            store: self.decide_store(&write),
+            decision: self.decision(&write, cx),
             created_after: write.terms.created_after,
             was_never_admitted: write.terms.is_unadmitted,
         };

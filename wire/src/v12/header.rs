@@ -13,6 +13,9 @@ const CONTEXT_AT: usize = 200;
 const REPLY_OPERATION_AT: usize = 208;
 const MARKER_AT: usize = 220;
 const INCARNATION_AT: usize = 224;
+/// The bit of an incarnation that marks a conditional write. It is the highest bit of the revision
+/// that created the partition, so no partition has it.
+const CONDITIONAL: u64 = 1 << 39;
 
 record! {
     /// What a request assumes of its partition.
@@ -39,6 +42,27 @@ impl Context {
         let fields = [self.incarnation, self.owner_generation, self.metadata_op];
         let bytes = fields.map(u64::to_le_bytes);
         request.as_mut_bytes()[CONTEXT_AT..][..24].copy_from_slice(bytes.as_flattened());
+    }
+
+    /// Makes a send, or a write of an external offset, *conditional*: it is executed only if `end`
+    /// is the offset after the partition's last message, and otherwise gets
+    /// [`END_MISMATCH`](super::status::END_MISMATCH).
+    ///
+    /// This is an extension of Biplane (chapter 12 section 12.5). A server without it sees an
+    /// unknown incarnation, and refuses the write.
+    #[must_use]
+    pub const fn expecting_end(self, end: u64) -> Self {
+        Self::new(self.incarnation | CONDITIONAL, end, self.metadata_op)
+    }
+
+    /// Undoes [`Self::expecting_end`], and returns the end. Any other context stays as it is.
+    #[inline]
+    pub const fn take_expected_end(&mut self) -> Option<u64> {
+        if self.incarnation & CONDITIONAL == 0 {
+            return None;
+        }
+        self.incarnation &= !CONDITIONAL;
+        Some(std::mem::replace(&mut self.owner_generation, 0))
     }
 }
 

@@ -15,7 +15,7 @@ fn inputs(accepts: bool) -> AdmissionInputs {
         // There is no prepare log whose size could limit writes.
         space: None,
         // A store of a consumer offset would become an op.
-        store: StoreDecision::Write,
+        decision: WriteDecision::Write,
         // The host knows neither when the request was created, nor that it is a first attempt.
         created_after: None,
         was_never_admitted: false,

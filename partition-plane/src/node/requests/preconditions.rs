@@ -40,6 +40,10 @@ pub struct Terms {
     pub poll_ticks: Option<u64>,
     /// What a request to store a consumer offset may change.
     pub store: StoreMode,
+    /// Makes a write conditional: it is executed only if this is the offset after the partition's
+    /// last message, and otherwise gets [`END_MISMATCH`](biplane_wire::v12::status::END_MISMATCH).
+    /// The write waits while other sends are in flight. A retry gets the first attempt's answer.
+    pub expected_end: Option<u64>,
 }
 
 /// How the primary treats a *store*, a request that sets a consumer offset. The *committed offset*

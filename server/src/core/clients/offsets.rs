@@ -119,10 +119,17 @@ pub(super) fn write_offset(
         }
     };
     let frame = frame.into_unique();
-    let token = sends::submit_partition(step, request.info, target.group, frame, |preconditions| {
-        preconditions.wait_ticks = request.info.wait_ticks();
-        preconditions.store = mode.unwrap_or_default();
-    });
+    let info = request.info;
+    let mut context = info.context();
+    // Any other offset keeps the mark of a condition, and is refused for its incarnation.
+    let external = context.as_mut().filter(|_| meaning == Meaning::External);
+    let expected_end = external.and_then(v12::Context::take_expected_end);
+    let token =
+        sends::submit_partition(step, info, context, target.group, frame, |preconditions| {
+            preconditions.expected_end = expected_end;
+            preconditions.wait_ticks = info.wait_ticks();
+            preconditions.store = mode.unwrap_or_default();
+        });
     if let Some((token, offset)) = token.zip(offset)
         && mode != Some(StoreMode::Discard)
     {

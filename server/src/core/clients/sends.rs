@@ -9,7 +9,7 @@ use biplane_metadata_plane::state::permissions::Action;
 use biplane_metadata_plane::state::streams::Topic;
 use biplane_partition_plane::{Input, Terms};
 use biplane_vsr::constants::ticks_from_secs;
-use biplane_wire::v12::{Producer, status};
+use biplane_wire::v12::{Context, Producer, status};
 use biplane_wire::{ErrorCode, FrameBuffer, GroupId, Identifier, Op, Partitioning, SendMessages};
 
 use super::pending::Wait;
@@ -105,7 +105,10 @@ impl Sends {
         }
         frame.set_header(&header);
         let wait_ticks = deadline.saturating_sub(step.tick);
-        let token = submit_partition(step, *info, group, frame, |preconditions| {
+        let mut context = info.context();
+        let expected_end = context.as_mut().and_then(Context::take_expected_end);
+        let token = submit_partition(step, *info, context, group, frame, |preconditions| {
+            preconditions.expected_end = expected_end;
             preconditions.open_ticks = OPEN_TICKS;
             preconditions.wait_ticks = wait_ticks;
             preconditions.follows = follows;
@@ -222,12 +225,13 @@ fn let_connection_proceed(step: &mut Step<'_>, info: &mut RequestInfo) {
 pub(super) fn submit_partition(
     step: &mut Step<'_>,
     mut info: RequestInfo,
+    context: Option<Context>,
     group: GroupId,
     request: FrameBuffer,
     adjust: impl FnOnce(&mut Terms),
 ) -> Option<u64> {
     let_connection_proceed(step, &mut info);
-    let preconditions = resolve::preconditions(step, &info, group, info.context(), 0);
+    let preconditions = resolve::preconditions(step, &info, group, context, 0);
     let mut preconditions = preconditions
         .map_err(|status| step.refuse_with(&info, status))
         .ok()?;

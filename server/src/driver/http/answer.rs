@@ -187,7 +187,7 @@ const fn status_of(number: u32) -> u16 {
         40 | 77 | 78 | 53 => 401,
         41 => 403,
         57 | 58 | 90 => 503,
-        87 | 101 => 409,
+        87 | 101 | biplane_wire::v12::status::END_MISMATCH => 409,
         _ => 400,
     }
 }

@@ -76,6 +76,9 @@ pub(crate) struct NodeList {
     /// This node refuses the HTTP tokens of a user whose access was ended.
     #[serde(default)]
     pub(crate) ends_user_access: bool,
+    /// This node serves sends, and writes of external offsets, that expect a partition's end.
+    #[serde(default)]
+    pub(crate) conditional_sends: bool,
     /// This node refuses applications because of `biplane freeze`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) frozen: bool,
@@ -171,6 +174,7 @@ impl Web {
             narrow_lookups: true,
             ends_token_sessions: true,
             ends_user_access: true,
+            conditional_sends: true,
             frozen: self.status.is_frozen(),
             nodes: self.identity.roster.iter().map(entry).collect(),
         })
