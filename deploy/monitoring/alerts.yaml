@@ -162,6 +162,13 @@ groups:
         annotations:
           summary: "A consumer offset keeps old messages on the disks of {{ $labels.job }}"
           description: "`biplane status` names the consumer and the `biplane release` command."
+      # The second term is for messages that a node deletes before its first scrape.
+      - alert: BiplaneUnreadMessagesDeleted
+        expr: max by (job) (increase(biplane_retention_skipped_messages_total[1h]) > 0 or (biplane_retention_skipped_messages_total > 0 and biplane_uptime_seconds < 3600))
+        labels: { severity: warning }
+        annotations:
+          summary: "Strict retention has deleted messages of {{ $labels.job }} that a consumer had not read"
+          description: "The log names the partition and the consumer. Speed the consumer up, raise the topic's limits, or delete a group that is no longer needed."
       # For daily backups. A node forgets the time when it restarts, so the rule looks back.
       - alert: BiplaneBackupOverdue
         expr: time() - max by (job) (max_over_time((biplane_backup_completed_timestamp_seconds != 0)[14d:5m])) > 26 * 3600

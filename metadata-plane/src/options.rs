@@ -18,7 +18,7 @@ pub use setting::{Compression, Durability, Setting};
 pub(crate) use stored::{
     ACCESS_GENERATION_KEY, PROMPT_RETENTION_KEY, TopicFieldOptions, check_value_widths,
 };
-pub use stored::{OptionsMap, StoredOption, TopicSettings};
+pub use stored::{KEEP_UNREAD, OptionsMap, RETENTION_MODE, STRICT, StoredOption, TopicSettings};
 
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
@@ -36,7 +36,7 @@ const PREALLOCATED_BYTES_MAX: u64 = 64 << 30;
 /// Most partitions in one request.
 pub const REQUEST_PARTITIONS_MAX: u32 = 1_000;
 
-/// Keys that an update may carry.
+/// Keys of the catalogue that an update may carry.
 const UPDATABLE: [&str; 3] = ["compression_algorithm", "max_topic_size", "message_expiry"];
 
 /// Refuses every key, for streams and users, which accept no options.
@@ -63,10 +63,9 @@ pub(crate) fn check_create(
 ) -> Result<BTreeMap<&'static str, Setting>, ErrorCode> {
     let mut settings = BTreeMap::new();
     for (key, value) in options.iter() {
-        // Two keys outside the catalogue are also accepted: `primaries`, which chooses whether one
-        // node leads all partitions of the topic (`gathered`) or the nodes share them (`spread`),
-        // and `partition_resize_policy`, whose value `fixed` forbids changing the partition count.
+        // Three keys outside the catalogue are also accepted.
         match (key, value.as_str()) {
+            (RETENTION_MODE, _) => check_retention_mode(&value)?,
             (PRIMARIES_KEY, Some(GATHERED | SPREAD)) | (RESIZE_POLICY_KEY, Some(FIXED)) => {}
             (PRIMARIES_KEY, _) => return Err(ErrorCode::InvalidOptionValue),
             _ => {
@@ -104,6 +103,10 @@ pub(crate) fn check_create(
 pub(crate) fn check_update(options: &Options<'_>, segment_size: u64) -> Result<(), ErrorCode> {
     let mut limit = None;
     for (key, value) in options.iter() {
+        if key == RETENTION_MODE {
+            check_retention_mode(&value)?;
+            continue;
+        }
         if !UPDATABLE.contains(&key) {
             return Err(ErrorCode::UnsupportedOptionKey);
         }
@@ -113,6 +116,13 @@ pub(crate) fn check_update(options: &Options<'_>, segment_size: u64) -> Result<(
         }
     }
     check_topic_size(limit.as_ref(), segment_size)
+}
+
+fn check_retention_mode(value: &TlvField<'_>) -> Result<(), ErrorCode> {
+    match value.as_str() {
+        Some(KEEP_UNREAD | STRICT) => Ok(()),
+        _ => Err(ErrorCode::InvalidOptionValue),
+    }
 }
 
 /// Refuses a size limit below one segment, because retention deletes only whole segments.
@@ -155,7 +165,7 @@ pub(crate) fn canonical_blocks(
             _ => default.encode(&mut derived),
         }
     }
-    for key in [RESIZE_POLICY_KEY, PRIMARIES_KEY] {
+    for key in [RESIZE_POLICY_KEY, PRIMARIES_KEY, RETENTION_MODE] {
         if let Some(value) = sent.get(key) {
             explicit.option(key, value.kind, value.data);
         }

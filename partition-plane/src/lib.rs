@@ -312,6 +312,7 @@ pub use node::disk::queues::QueueClass;
 pub use node::disk::rule::DiskRule;
 pub use node::disk::write_backlog::{Arrears, DiskPace};
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
+pub use node::problems::findings::Skip;
 pub use node::requests::fingerprints::REMEMBERED_MAX;
 pub use node::requests::preconditions::{StoreMode, Terms};
 pub use node::shared_files::rows::REGISTRY_FILE;

@@ -506,7 +506,7 @@ impl Core {
 
     fn route_shard(&mut self, out: &mut Vec<Output>) {
         use partition::Output as From;
-        use shard::Output::{Lost, Plane, Recover, Surveyed};
+        use shard::Output::{Lost, Plane, Recover, Skipped, Surveyed};
         if self.shard_out.is_empty() {
             return;
         }
@@ -543,6 +543,7 @@ impl Core {
                     self.monitor.on_loss(&self.metadata, &loss, self.tick);
                     out.push(Output::Lost(loss));
                 }
+                Skipped(skips) => self.monitor.on_skips(&self.metadata, &skips, self.tick),
                 Recover(recovery) => out.push(Output::Recover(recovery)),
                 for_client => self.serve(out, |clients, step| clients.on_shard(step, for_client)),
             }

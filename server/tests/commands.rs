@@ -31,6 +31,7 @@ mod rights;
 mod site;
 mod stalls;
 mod streams;
+mod strict_retention;
 mod topics;
 mod tree;
 mod turns;

@@ -19,6 +19,14 @@ pub(super) const SPREAD: &str = "spread";
 pub(super) const RESIZE_POLICY_KEY: &str = "partition_resize_policy";
 pub(super) const FIXED: &str = "fixed";
 
+/// A key outside Apache Iggy's catalogue. It chooses whether retention waits for consumers.
+pub const RETENTION_MODE: &str = "retention_mode";
+/// The default [`RETENTION_MODE`]: retention keeps the messages above a stored offset.
+pub const KEEP_UNREAD: &str = "keep-unread";
+/// The [`RETENTION_MODE`] that ignores consumer offsets. A host must refuse it while a replica may
+/// run a release without it.
+pub const STRICT: &str = "strict";
+
 /// A hidden key outside the catalogue, which clients neither send nor see. It marks a topic with
 /// *prompt retention*: its segments also roll by age and by the size limit, before they are full,
 /// so that retention can remove them sooner.
@@ -148,6 +156,12 @@ impl OptionsMap {
     /// segment is full.
     pub fn has_prompt_retention(&self) -> bool {
         self.entries.contains_key(PROMPT_RETENTION_KEY)
+    }
+
+    /// Whether retention also deletes messages that a consumer has not read.
+    pub fn has_strict_retention(&self) -> bool {
+        let stored = self.entries.get(RETENTION_MODE);
+        stored.is_some_and(|mode| mode.value == STRICT.as_bytes())
     }
 
     /// Builds the stored options of a new topic, and returns them with the options that are also

@@ -159,8 +159,14 @@ impl MetadataState {
             .get_mut(&id)
             .ok_or(ErrorCode::TopicIdNotFound)?;
         // Partitions need a change only if an option that they use differs, and not for a rename.
-        let effective_options =
-            |topic: &Topic| (topic.settings(), topic.options.has_prompt_retention());
+        let effective_options = |topic: &Topic| {
+            let options = &topic.options;
+            (
+                topic.settings(),
+                options.has_prompt_retention(),
+                options.has_strict_retention(),
+            )
+        };
         let before = effective_options(topic);
         let old = std::mem::replace(&mut topic.name, body.name.as_str().to_owned());
         let mut topic_fields = TopicFieldOptions {

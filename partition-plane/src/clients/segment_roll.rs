@@ -59,7 +59,7 @@ impl ActiveSegment {
             return false;
         }
         let is_pinned = part.segments.count() >= PINNED_SEGMENTS_MAX
-            && rule::count_below(&part.segments, part.first_unread_offset()) == 0;
+            && rule::count_below(&part.segments, part.first_pinned_offset(cx)) == 0;
         // Retention could not delete the new segment either. Check again after another period.
         if is_pinned {
             self.began_micros = cx.stamp_micros();

@@ -35,6 +35,10 @@ pub struct Log {
     /// Whether messages expire on time, because a segment is also sealed when it is old or the
     /// topic reaches its size limit. Otherwise only full segments can expire.
     pub has_prompt_retention: bool,
+    /// Whether retention and `deleted_up_to` also delete messages that a consumer with a stored
+    /// offset has not read. [`take_skips`](crate::PartitionPlane::take_skips) reports those. A
+    /// backup of 0.6.0 or older deletes no messages of such a log.
+    pub has_strict_retention: bool,
     /// Whether the disk space for a whole segment is allocated when it begins, by an empty write at
     /// its end.
     pub is_preallocating: bool,
@@ -59,6 +63,7 @@ impl Log {
             purge_generation: 0,
             deleted_up_to: 0,
             has_prompt_retention: true,
+            has_strict_retention: false,
             is_preallocating: false,
             is_spread: false,
             has_same_disk: false,

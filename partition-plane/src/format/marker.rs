@@ -20,6 +20,7 @@ const PURGE: ConsumerKey = ConsumerKey::Group(u32::MAX);
 const NO_OP: ConsumerKey = ConsumerKey::Group(u32::MAX - 1);
 const DROP_OR_ROLL: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
 const JUMP: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
+const STRICT_DROP: ConsumerKey = ConsumerKey::Group(u32::MAX - 4);
 /// The request number that marks a roll.
 const ROLL: u64 = 1 << 63;
 
@@ -31,9 +32,10 @@ pub(crate) enum Marker {
     Purge { generation: u64 },
     /// Uses up an op number, and has no other effect.
     NoOp,
-    /// Removes the segments that lie wholly below the offset, unless a consumer offset shows that
-    /// their messages are still unread.
-    Drop { below: u64 },
+    /// Removes the segments that lie wholly below the offset. Unless it `is_strict`, it keeps those
+    /// with messages that a consumer has not read. Replicas learn of a topic's mode at different
+    /// times, so the marker has to carry it.
+    Drop { below: u64, is_strict: bool },
     /// If the very next op is a batch, that batch begins a new segment. To know this, a replica
     /// needs only the header of its applied op, which checkpoints and state transfers carry.
     Roll,
@@ -61,7 +63,10 @@ impl Marker {
             PURGE => Some(Self::Purge { generation: number }),
             JUMP => Some(Self::Jump { to: number }),
             _ if number == ROLL => Some(Self::Roll),
-            DROP_OR_ROLL => Some(Self::Drop { below: number }),
+            DROP_OR_ROLL | STRICT_DROP => Some(Self::Drop {
+                below: number,
+                is_strict: request.key == STRICT_DROP,
+            }),
             NO_OP => Some(Self::NoOp),
             _ => None,
         }
@@ -72,7 +77,8 @@ impl Marker {
         let (key, number) = match self {
             Self::Purge { generation } => (PURGE, generation),
             Self::NoOp => (NO_OP, 1),
-            Self::Drop { below } => (DROP_OR_ROLL, below),
+            Self::Drop { below, is_strict } if is_strict => (STRICT_DROP, below),
+            Self::Drop { below, .. } => (DROP_OR_ROLL, below),
             Self::Roll => (DROP_OR_ROLL, ROLL),
             Self::Jump { to } => (JUMP, to),
         };
@@ -110,13 +116,21 @@ fn is_delete_by_server(operation: Operation, client: ClientId) -> bool {
 mod tests {
     use super::*;
 
-    const STORED: [(Marker, u32, u64); 5] = [
+    const STORED: [(Marker, u32, u64); 6] = [
         (Marker::Purge { generation: 7 }, 0xffff_ffff, 7),
         (Marker::NoOp, 0xffff_fffe, 1),
-        (Marker::Drop { below: 8 }, 0xffff_fffd, 8),
+        (drop_below_8(false), 0xffff_fffd, 8),
+        (drop_below_8(true), 0xffff_fffb, 8),
         (Marker::Roll, 0xffff_fffd, 1 << 63),
         (Marker::Jump { to: 9 }, 0xffff_fffc, 9),
     ];
+
+    const fn drop_below_8(is_strict: bool) -> Marker {
+        Marker::Drop {
+            below: 8,
+            is_strict,
+        }
+    }
 
     fn group() -> GroupId {
         GroupId::partition(1, 2, 3).unwrap()

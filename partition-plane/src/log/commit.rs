@@ -207,7 +207,7 @@ impl Partition {
             Some(batch) => new_bytes = self.apply_batch(&mut entry, batch.meta()),
             None => match Marker::of(header, entry.message.body()) {
                 Some(Marker::Jump { to }) => new_bytes = self.apply_jump(&mut entry, to),
-                Some(Marker::Drop { below }) => self.apply_drop(below),
+                Some(Marker::Drop { below, is_strict }) => self.apply_drop(below, is_strict),
                 Some(Marker::Roll) => {}
                 Some(Marker::Purge { .. } | Marker::NoOp) | None => {
                     self.apply_offset(header, entry.message.body());
@@ -313,18 +313,33 @@ impl Partition {
 
     /// Returns the first offset that some consumer with a stored offset has not read. While an
     /// offset file is being repaired, its value is unknown, so this returns 0.
-    pub(crate) fn first_unread_offset(&self) -> u64 {
+    fn first_unread_offset(&self) -> u64 {
         if !self.faults.lost_consumer_offsets.is_empty() {
             return 0;
         }
         self.state.offsets.retained_from().unwrap_or(u64::MAX)
     }
 
-    /// Applies a drop marker: allows retention to delete below `below`, except for unread messages.
-    fn apply_drop(&mut self, below: u64) {
+    /// Returns the first offset that retention must keep for the sake of consumers.
+    pub(crate) fn first_pinned_offset(&self, cx: &Context) -> u64 {
+        if cx.retention.is_strict(self.id()) {
+            u64::MAX
+        } else {
+            self.first_unread_offset()
+        }
+    }
+
+    /// Applies a drop marker: allows retention to delete below `below`. Only a strict marker
+    /// includes unread messages.
+    fn apply_drop(&mut self, mut below: u64, is_strict: bool) {
         let unread = self.first_unread_offset();
         let drops = &mut self.state.drop_markers;
-        drops.applied = drops.applied.max(below.min(unread));
+        if is_strict {
+            drops.applied_strictly = drops.applied_strictly.max(below);
+        } else {
+            below = below.min(unread);
+        }
+        drops.applied = drops.applied.max(below);
         drops.proposed = 0;
     }
 

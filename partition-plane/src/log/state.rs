@@ -90,9 +90,11 @@ pub(crate) enum LogStorage {
 /// The offsets named by drop markers since the last start, purge or state transfer.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DropMarkers {
-    /// The highest offset of an applied marker. Retention keeps unread messages, so it is lowered
-    /// to the first message that a consumer had not read.
+    /// The highest offset of an applied marker. Unless the marker is strict, it is lowered to the
+    /// first message that a consumer had not read.
     pub(crate) applied: u64,
+    /// The highest offset of an applied strict marker.
+    pub(crate) applied_strictly: u64,
     /// The offset of the marker that this primary has in flight, or 0.
     pub(crate) proposed: u64,
 }

@@ -98,6 +98,9 @@ impl PartitionPlane {
         self.cx.folder_owners.record_creation(log);
         self.record_preallocating(log.group, log.is_preallocating);
         self.record_early_rolls(log.group, log.has_prompt_retention);
+        self.cx
+            .retention
+            .set_strict(log.group, log.has_strict_retention);
         self.record_spread(log.group, log.is_spread);
     }
 

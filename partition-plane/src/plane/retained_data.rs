@@ -1,6 +1,6 @@
-//! Read-only queries about the data that partitions retain: its timestamps, its gaps, and the
-//! consumer offsets that keep retention from deleting segments. They let an operator find out why a
-//! topic does not shrink.
+//! Queries about the data that partitions retain: its timestamps, its gaps, the consumer offsets
+//! that keep retention from deleting segments, and what strict retention has deleted unread. They
+//! let an operator find out why a topic does not shrink.
 //!
 //! A stored consumer offset *pins* the segments with messages that its consumer has not read: they
 //! are not deleted. A segment is *due* if it would be deleted otherwise.
@@ -13,6 +13,7 @@ use super::PartitionPlane;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
+use crate::node::problems::findings::Skip;
 use crate::storage::retention::rule::{self, RetentionPass};
 
 /// A *hold*: a consumer offset that pins segments which retention or a delete request would
@@ -74,13 +75,20 @@ impl PartitionPlane {
         gaps
     }
 
+    /// Returns the skips since the last call, if there were any, for the host to log and count.
+    #[inline]
+    pub fn take_skips(&mut self) -> Option<Vec<Skip>> {
+        self.cx.findings.take_skips()
+    }
+
     /// Returns the consumer offsets that block retention. This method visits every group.
     pub fn holds(&self) -> Vec<Hold> {
         let mut holds = Vec::new();
         for group in self.slots.values().filter_map(|slot| slot.running()) {
             let part = group.part();
             // If the group rolls early, retention may remove even its only segment.
-            if part.segments.count() > 1 || self.cx.rolls_early(part.id()) {
+            let may_have_due = part.segments.count() > 1 || self.cx.rolls_early(part.id());
+            if may_have_due && !self.cx.retention.is_strict(part.id()) {
                 add_pinning_offsets(part, &self.cx, &mut holds);
             }
         }

@@ -393,6 +393,7 @@ impl PartitionPlane {
             self.cx.disk.set_preallocating(group, false);
             // Forget the topic's settings.
             self.cx.retention.set_rolls_early(group, false);
+            self.cx.retention.set_strict(group, false);
             self.record_spread(group, false);
         }
         self.refused_groups.remove(&group);

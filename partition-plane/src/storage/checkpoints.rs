@@ -512,7 +512,8 @@ fn views_at(op: Op, earlier_view: View, part: &Partition) -> OpViews {
 /// Returns the offset of the drop marker in `entry`, unless a purge, an install or a consumer
 /// offset has kept it from taking effect.
 fn applied_drop_marker(entry: &Resident, part: &Partition) -> Option<u64> {
-    let Marker::Drop { below } = Marker::of(entry.message.header(), entry.message.body())? else {
+    let Marker::Drop { below, .. } = Marker::of(entry.message.header(), entry.message.body())?
+    else {
         return None;
     };
     (entry.op > part.state.no_effect_through && below <= part.state.drop_markers.applied)

@@ -3,8 +3,8 @@
 //! The primary decides, and logs a drop marker. Every replica removes the segments that the marker
 //! names, so that all keep the same messages. A periodic *pass* finds the segments that are due.
 //! They are removed only if they are still due after a read index has confirmed the topic's
-//! options. A segment that ends above the lowest consumer offset is never removed, so a stuck
-//! consumer blocks retention.
+//! options. A segment that ends above the lowest consumer offset stays, so a stuck consumer blocks
+//! retention. *Strict* retention removes it anyway, and reports the messages that were skipped.
 //!
 //! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
 //! understand it, or on a full disk, where the marker may wait for the very write that needs the
@@ -12,6 +12,7 @@
 
 mod remover;
 pub(crate) mod rule;
+mod skips;
 
 use std::collections::BTreeMap;
 
@@ -129,7 +130,7 @@ impl Retention {
             return awaits_sync;
         }
         let mut below = match generation {
-            PurgeGeneration::Current => unretained_below(rule::requested_below(part), part),
+            PurgeGeneration::Current => unretained_below(rule::requested_below(part), part, cx),
             PurgeGeneration::Changing => 0,
         };
         if is_pass && cx.limits.retention_enabled {
@@ -182,14 +183,13 @@ impl Retention {
     fn pass(&mut self, part: &Partition, cx: &mut Context) -> u64 {
         let mut pass = RetentionPass::of(part, cx);
         pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
-        let mut below = unretained_below(pass.due_below(&part.segments), part);
+        let mut below = unretained_below(pass.due_below(&part.segments), part, cx);
         // On a full disk, a group that rolls early removes even the active segment once its
         // unwritten batches have all expired.
         if cx.disk.is_full && cx.rolls_early(part.id()) {
             let end = pass.expired_end(part);
             below = end
-                // Keep messages that some consumer has not read.
-                .filter(|end| *end <= part.first_unread_offset())
+                .filter(|end| *end <= part.first_pinned_offset(cx))
                 .unwrap_or(below);
         }
         let epoch = part.manifest.epoch;
@@ -231,7 +231,8 @@ impl Retention {
             return;
         }
         let below = below.max(drops.applied);
-        let marker = Marker::Drop { below }.request_frame(part.id());
+        let is_strict = is_strict_below(below, part, cx);
+        let marker = Marker::Drop { below, is_strict }.request_frame(part.id());
         match part.admit(SERVER_REQUEST_TOKEN, marker, cx) {
             // The refusal may be due to a handover, which can end with this replica still the
             // primary.
@@ -283,14 +284,20 @@ impl Retention {
     }
 }
 
-/// Returns the end offset of the whole segments below `offset` that every consumer with a stored
-/// offset has read, or 0 if there are none.
-fn unretained_below(offset: u64, part: &Partition) -> u64 {
+/// Whether the removal of the segments below `offset` ignores consumers. A strict marker stays in
+/// force if the topic's mode changes afterwards, or if this node has yet to learn of that mode.
+fn is_strict_below(offset: u64, part: &Partition, cx: &Context) -> bool {
+    cx.retention.is_strict(part.id()) || offset <= part.state.drop_markers.applied_strictly
+}
+
+/// Returns the end offset of the whole segments below `offset` that no consumer pins, or 0 if there
+/// are none.
+fn unretained_below(offset: u64, part: &Partition, cx: &Context) -> u64 {
     // This runs after every input, so skip the expensive search for the lowest consumer offset
     // where possible.
     match rule::boundary_below(&part.segments, offset) {
         0 => 0,
-        end => rule::boundary_below(&part.segments, end.min(part.first_unread_offset())),
+        end => rule::boundary_below(&part.segments, end.min(part.first_pinned_offset(cx))),
     }
 }
 
@@ -325,6 +332,11 @@ fn remove_below(
         .take_while(is_synced)
         .count();
     if count > 0 {
+        if is_strict_below(part.segments.start() + 1, part, cx)
+            && let Some(skip) = skips::in_oldest(count, part)
+        {
+            cx.findings.record_skip(skip);
+        }
         remove_oldest(count, reason, remover, part, cx);
     }
     count < wanted

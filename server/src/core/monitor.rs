@@ -13,9 +13,11 @@ mod damage;
 mod fences;
 pub(crate) mod group_page;
 mod health;
+mod line_limit;
 mod losses;
 mod planes;
 pub(crate) mod readiness;
+mod skips;
 pub(crate) mod traffic;
 pub(crate) mod usage;
 mod view_changes;
@@ -23,7 +25,7 @@ mod warnings;
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::state::topology::TopologyChange;
-use biplane_partition_plane::Loss;
+use biplane_partition_plane::{Loss, Skip};
 use biplane_wire::{GroupId, View};
 use tracing::warn;
 
@@ -43,6 +45,8 @@ pub(super) struct Monitor {
     health: health::ReadinessTracker,
     /// Counts and logs the possible losses of acknowledged messages.
     losses: losses::Losses,
+    /// Counts and logs the unread messages that strict retention deletes.
+    skips: skips::Skips,
     warnings: warnings::Warnings,
     /// The progress of the replicas that lag behind their primaries.
     catch_ups: catch_up::CatchUps,
@@ -76,6 +80,7 @@ impl Monitor {
 
     pub(super) fn on_tick(&mut self, tick: u64) {
         self.losses.on_tick(tick);
+        self.skips.on_tick(tick);
         self.audit.on_tick(tick);
     }
 
@@ -161,6 +166,12 @@ impl Monitor {
         self.losses.record(loss, &name, tick);
     }
 
+    pub(super) fn on_skips(&mut self, metadata: &MetadataPlane, skips: &[Skip], tick: u64) {
+        for skip in skips {
+            self.skips.record(skip, metadata, tick);
+        }
+    }
+
     /// Logs and counts a possible loss: the cluster continues from an old copy of its data.
     pub(super) fn on_old_copy_used(&mut self) {
         self.losses.record_old_copy_used();
@@ -169,6 +180,7 @@ impl Monitor {
     /// Writes the summaries of the lines that rate limits have suppressed.
     pub(super) fn flush_log(&mut self) {
         self.losses.end_period();
+        self.skips.end_period();
         self.audit.flush();
     }
 
@@ -211,6 +223,7 @@ impl Monitor {
                 .planes()
                 .map(|plane| plane.polls_beyond_end())
                 .sum(),
+            skipped_messages: self.skips.messages,
             run_time: wall_micros.saturating_sub(self.started_micros),
             time: wall_micros,
             metadata: planes.metadata_report(),

@@ -17,7 +17,7 @@ use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{
     self as plane, BarrierEnd, Conditions, ConsumerKey, History, Lead, Log, Loss, PartitionPlane,
-    PartitionStats, PollQuery, Recency, RecoveryJob, RecoveryResult, Rows, SealedEnd, Terms,
+    PartitionStats, PollQuery, Recency, RecoveryJob, RecoveryResult, Rows, SealedEnd, Skip, Terms,
     WatchReport,
 };
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
@@ -128,6 +128,8 @@ pub(super) enum Output {
     Recover(Recovery),
     /// A replica reports a possible loss of data, for the operator.
     Lost(Loss),
+    /// Strict retention has deleted unread messages.
+    Skipped(Vec<Skip>),
     /// Retention waits for a round of the metadata's read index, which proves that the topic
     /// options by which it deletes are current.
     WantsReadIndex,
@@ -455,6 +457,9 @@ impl Shard {
         let losses = self.plane.take_losses();
         if !losses.is_empty() {
             out.extend(losses.into_iter().map(Output::Lost));
+        }
+        if let Some(skips) = self.plane.take_skips() {
+            out.push(Output::Skipped(skips));
         }
         if self.reading == Reading::Idle && !self.questions.is_empty() {
             for (token, question) in std::mem::take(&mut self.questions) {

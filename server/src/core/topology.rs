@@ -68,6 +68,7 @@ fn log(spec: &PartitionSpec, metadata: &MetadataPlane, policy: &Policy) -> Log {
     log.is_spread = policy.shared_address.is_none()
         && topic.is_some_and(|topic| topic.options.spreads_primaries());
     log.has_prompt_retention = topic.is_some_and(|topic| topic.options.has_prompt_retention());
+    log.has_strict_retention = topic.is_some_and(|topic| topic.options.has_strict_retention());
     // If the partition was created after the metadata's last refill, the node has lost no disk
     // since.
     log.has_same_disk = spec.created_revision > metadata.refilled_revision();

@@ -1,5 +1,6 @@
 //! The inputs of retention that come from the host and not from a topic's options: the cluster's
-//! time, whether all replicas understand drop markers, and which groups roll segments early.
+//! time, whether all replicas understand drop markers, which groups roll segments early, and which
+//! have strict retention.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,8 @@ pub(crate) struct RetentionPolicy {
     since_boot_micros: Option<(u64, u64)>,
     /// The groups whose segments roll before they are full, so that messages expire on time.
     early_rolling: BTreeSet<GroupId>,
+    /// The groups whose retention does not wait for consumers.
+    strict: BTreeSet<GroupId>,
 }
 
 impl RetentionPolicy {
@@ -52,6 +55,18 @@ impl RetentionPolicy {
             self.early_rolling.insert(group)
         } else {
             self.early_rolling.remove(&group)
+        };
+    }
+
+    pub(crate) fn is_strict(&self, group: GroupId) -> bool {
+        self.strict.contains(&group)
+    }
+
+    pub(crate) fn set_strict(&mut self, group: GroupId, is_strict: bool) {
+        if is_strict {
+            self.strict.insert(group)
+        } else {
+            self.strict.remove(&group)
         };
     }
 }

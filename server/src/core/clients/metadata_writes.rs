@@ -118,6 +118,9 @@ fn check_and_submit(
         }
         step.require_feature(Feature::FixedPartitions, ErrorCode::InvalidOptionValue)?;
     }
+    if options::sets_strict_retention(operation, body) {
+        step.require_feature(Feature::StrictRetention, ErrorCode::InvalidOptionValue)?;
+    }
     // An administrator's request may act on the password, tokens or access of another user.
     let target_user = on_behalf::target_user(&info, body);
     let owner = match target_user {

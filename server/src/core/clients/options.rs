@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+pub(crate) use biplane_metadata_plane::options::{KEEP_UNREAD, RETENTION_MODE, STRICT};
 use biplane_metadata_plane::options::{OptionDescription, Setting, describe_topic_options};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::users::UserStatus;
@@ -53,6 +54,11 @@ pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
                     "gathered",
                     "Where partitions are led: gathered on one node, or spread.",
                 ),
+                text(
+                    RETENTION_MODE,
+                    KEEP_UNREAD,
+                    "Whether retention waits for consumers: keep-unread, or strict if it does not.",
+                ),
                 OptionDescription {
                     kind: TlvKind::U32,
                     default: u32::from(nodes).encode(),
@@ -88,7 +94,7 @@ pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
 pub(crate) fn flags(key: &str) -> u8 {
     match key {
         "name" | "username" | "status" => UPDATABLE,
-        "message_expiry" | "max_topic_size" => UPDATABLE | RESETTABLE,
+        "message_expiry" | "max_topic_size" | RETENTION_MODE => UPDATABLE | RESETTABLE,
         KEY_SOURCE => READ_ONLY,
         _ => 0,
     }
@@ -164,6 +170,19 @@ pub(super) fn creation(
 pub(super) fn has_resize_policy(operation: Operation, body: &[u8]) -> bool {
     operation == Operation::CreateTopic
         && CreateTopic::decode(body).is_ok_and(|topic| topic.options.get(RESIZE).is_some())
+}
+
+/// Whether the request, in the form of protocol 0.11, turns strict retention on.
+pub(super) fn sets_strict_retention(operation: Operation, body: &[u8]) -> bool {
+    let options = match operation {
+        Operation::CreateTopic => CreateTopic::decode(body).map(|topic| topic.options),
+        Operation::UpdateTopic => UpdateTopic::decode(body).map(|topic| topic.options),
+        _ => return false,
+    };
+    options.is_ok_and(|it| {
+        it.get(RETENTION_MODE)
+            .is_some_and(|mode| mode.as_str() == Some(STRICT))
+    })
 }
 
 /// An `UpdateResource` request, translated into an update of protocol 0.11.
@@ -264,13 +283,20 @@ pub(super) fn update(state: &MetadataState, body: &[u8]) -> Result<Update, u32> 
 /// the default.
 fn stored_options(patch: &UpdateResource<'_>) -> Result<Vec<u8>, u32> {
     let mut stored = TlvBuilder::new();
+    let is_reset = |key: &str| patch.reset.iter().any(|reset| reset.as_str() == key);
+    // The metadata plane checks the mode.
+    if let Some(mode) = patch.options.get(RETENTION_MODE) {
+        stored.option(RETENTION_MODE, mode.kind, mode.data);
+    } else if is_reset(RETENTION_MODE) {
+        stored.option(RETENTION_MODE, TlvKind::STRING, KEEP_UNREAD.as_bytes());
+    }
     for it in describe_topic_options() {
         if let Some(value) = patch.options.get(it.key) {
             let setting = Setting::parse(it.key, &value).flatten().ok_or(BAD_VALUE)?;
             if !setting.asks_for_default() {
                 stored.option(it.key, it.kind, &setting.canonical().1);
             }
-        } else if patch.reset.iter().any(|key| key.as_str() == it.key) {
+        } else if is_reset(it.key) {
             stored.option(it.key, it.kind, &it.default);
         }
     }

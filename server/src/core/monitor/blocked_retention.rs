@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use biplane_metadata_plane::state::streams::Topic;
 use biplane_partition_plane::{ConsumerKey, Hold, PartitionPlane};
 use biplane_vsr::constants::ticks_from_secs;
 
@@ -23,6 +24,17 @@ const GROUPS_PER_TICK: u64 = 20;
 
 /// What the operator can do about the consumer that a warning names.
 const ADVICE: &str = "let it read on, or run that command if it is no longer needed";
+
+/// Names a consumer or a consumer group of `topic`, for a sentence.
+pub(super) fn consumer_name(topic: Option<&Topic>, key: ConsumerKey) -> String {
+    match key {
+        ConsumerKey::Consumer(id) => format!("consumer {id}"),
+        ConsumerKey::Group(id) => match topic.and_then(|topic| topic.groups().get(&id.into())) {
+            Some(group) => format!("consumer group {:?}", group.name),
+            None => format!("deleted consumer group {id}"),
+        },
+    }
+}
 
 impl Planes<'_> {
     /// Returns the stored offsets that pin segments, in all partitions.
@@ -47,18 +59,12 @@ impl Planes<'_> {
         let warning = |((stream, topic, key), bytes)| {
             let stream = self.metadata.state().streams().by_id().get(&stream)?;
             let topic = stream.topics().get(&topic)?;
-            let (who, flag, id) = match key {
-                ConsumerKey::Consumer(id) => (format!("consumer {id}"), "consumer", id),
-                ConsumerKey::Group(id) => match topic.groups().get(&id.into()) {
-                    Some(group) => (format!("consumer group {:?}", group.name), "group", id),
-                    None => (format!("deleted consumer group {id}"), "group", id),
-                },
+            let who = consumer_name(Some(topic), key);
+            let (flag, id, deleted) = match key {
+                ConsumerKey::Consumer(id) => ("consumer", id, "that offset"),
+                ConsumerKey::Group(id) => ("group", id, "the group"),
             };
             let size = ConfigSize(bytes).rounded();
-            let deleted = match key {
-                ConsumerKey::Consumer(_) => "that offset",
-                ConsumerKey::Group(_) => "the group",
-            };
             // Operators paste the command into a shell, so it contains ids, and no names that users
             // chose.
             let message = format!(

@@ -59,6 +59,8 @@ pub(crate) struct CoreReport {
     pub(crate) possible_losses: u64,
     /// The number of polls that began beyond the end of a partition that this node leads.
     pub(crate) polls_beyond_end: u64,
+    /// The number of unread messages that strict retention has deleted from this node.
+    pub(crate) skipped_messages: u64,
     /// The node's uptime in microseconds.
     pub(crate) run_time: u64,
     /// Microseconds since the Unix epoch, when the report was made.

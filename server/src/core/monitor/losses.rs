@@ -7,6 +7,8 @@ use biplane_vsr::constants::ticks_from_secs;
 use biplane_wire::GroupId;
 use tracing::warn;
 
+use super::line_limit::LineLimit;
+
 /// The most log lines in one period. A power cut can affect every partition at once.
 const LINES_MAX: u64 = 50;
 /// The length of a period of the rate limit.
@@ -16,27 +18,20 @@ const PERIOD_TICKS: u64 = ticks_from_secs(10);
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     pub(super) total: u64,
-    /// The number of losses in the current period.
-    recent: u64,
-    /// The tick at which the period began.
-    since: u64,
+    lines: LineLimit<LINES_MAX, PERIOD_TICKS>,
 }
 
 impl Losses {
     pub(super) fn on_tick(&mut self, tick: u64) {
-        if tick >= self.since + PERIOD_TICKS {
+        if self.lines.is_period_over(tick) {
             self.end_period();
         }
     }
 
     /// Counts a loss in the partition with this name, and logs it unless the limit is reached.
     pub(super) fn record(&mut self, loss: &Loss, name: &str, tick: u64) {
-        if self.recent == 0 {
-            self.since = tick;
-        }
         self.total += 1;
-        self.recent += 1;
-        if self.recent > LINES_MAX {
+        if !self.lines.admit(tick) {
             return;
         }
         // The loss of a file that all partitions share carries the id of the metadata group,
@@ -59,7 +54,7 @@ impl Losses {
 
     /// Ends the period, and logs the number of losses whose lines were suppressed.
     pub(super) fn end_period(&mut self) {
-        let more = std::mem::take(&mut self.recent).saturating_sub(LINES_MAX);
+        let more = self.lines.end_period();
         if more > 0 {
             warn!(more, "messages may have been lost in more partitions");
         }

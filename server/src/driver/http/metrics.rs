@@ -232,6 +232,11 @@ fn node(page: &mut Page, report: &NodeReport) {
         report.core.polls_beyond_end,
     );
     page.single(
+        "biplane_retention_skipped_messages_total",
+        "Messages that strict retention has deleted before a consumer read them",
+        report.core.skipped_messages,
+    );
+    page.single(
         "biplane_uptime_seconds",
         "Time since the start",
         seconds(report.core.run_time),

@@ -14,6 +14,7 @@ use self::losses::Losses;
 use super::list::{self, ListArgs};
 use super::topic_address::{TopicAddress, TopicArgs};
 use super::{Common, members, values};
+use crate::core::options::{KEEP_UNREAD, RETENTION_MODE, STRICT};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::names::{Intent, Target};
@@ -32,8 +33,8 @@ pub(super) enum TopicCommand {
     Create(CreateArgs),
     /// Show the options and the partitions of a topic
     Describe(DescribeArgs),
-    /// Change the limits, the name or the number of partitions of a topic. Lower limits and
-    /// another number of partitions can delete messages
+    /// Change the limits, the name or the number of partitions of a topic. Lower limits, strict
+    /// retention and another number of partitions can delete messages
     Alter(AlterArgs),
     /// Delete a topic with its messages and its consumer groups. Stop its consumers first
     Delete(DeleteArgs),
@@ -51,6 +52,10 @@ struct Limits {
     /// Delete the oldest messages beyond this size, such as 10GB, or unlimited
     #[arg(long, value_name = "SIZE", value_parser = values::size)]
     max_size: Option<u64>,
+    /// Whether these limits wait for consumers with a stored offset, or also delete the messages
+    /// that those have not read [default of a new topic: keep-unread]
+    #[arg(long, value_name = "MODE", value_parser = [KEEP_UNREAD, STRICT])]
+    retention_mode: Option<String>,
 }
 
 #[derive(Args, Default)]
@@ -173,7 +178,10 @@ impl Limits {
         let given = pairs
             .into_iter()
             .filter_map(|(key, value)| Some((key.into(), value?.into())));
-        given.collect()
+        let mode = self.retention_mode.iter();
+        given
+            .chain(mode.map(|mode| (RETENTION_MODE.into(), json!(mode))))
+            .collect()
     }
 }
 
@@ -383,7 +391,8 @@ fn alter(args: &AlterArgs) -> Outcome<()> {
     let mut patch = args.limits.options();
     patch.extend(args.name.as_ref().map(|name| ("name".into(), json!(name))));
     if patch.is_empty() && args.partitions.is_none() {
-        return Err("say what to change: --retention, --max-size, --partitions or --name".into());
+        let flags = "--retention, --max-size, --retention-mode, --partitions or --name";
+        return Err(format!("say what to change: {flags}").into());
     }
     let cluster = args.common.connect()?;
     let topic_address = &args.topic_address.resolve(&cluster, Intent::Use)?;

@@ -72,7 +72,10 @@ impl ExpiryForecast {
             .offsets
             .iter()
             .filter_map(|(key, offset)| key.holds_from(*offset));
-        let unread_from = retained_from.min().unwrap_or(u64::MAX);
+        let unread_from = retained_from
+            .min()
+            .filter(|_| !topic.options.has_strict_retention());
+        let unread_from = unread_from.unwrap_or(u64::MAX);
         let expired = segments.partition_point(|segment| segment.max_timestamp < cutoff);
         for (index, segment) in segments.iter().enumerate() {
             let may_go = index + 1 < segments.len() || topic.options.has_prompt_retention();

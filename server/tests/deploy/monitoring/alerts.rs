@@ -431,6 +431,21 @@ fn incident(fired: &mut Fired) {
     node.open_shop();
     node.create_topic("orders", "replicated");
     let well = scrapes(node);
+    node.create_topic("brief", "replicated");
+    let raw = &mut node.raw(0);
+    node.send(raw, "brief", 0, &[9, 9]);
+    node.store_offset("brief", 0, "7", 0);
+    let limits = json!({ "message_expiry": 1_000_000, "retention_mode": "strict" });
+    node.call("PUT", &format!("{TOPICS}/brief"), &limits);
+    node.wait_sum(0, "biplane_retention_skipped_messages_total", |it| {
+        it == 1.0
+    });
+    fired.expect(
+        &[well.clone(), scrapes(node)],
+        &["UnreadMessagesDeleted"],
+        ".*",
+    );
+
     for _ in 0..30 {
         node.get(0, "/streams", Some("guessed")).unwrap();
     }

@@ -33,6 +33,8 @@ pub(in crate::core) enum Feature {
     FileRecords,
     /// The metadata records the credential with which each 0.12 session has logged in.
     RecordedLogins,
+    /// A topic can let retention delete messages that a consumer has not read.
+    StrictRetention,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -69,7 +71,7 @@ pub(super) enum Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 17] = [
+    pub(super) const ALL: [Self; 18] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -81,6 +83,7 @@ impl Feature {
         Self::TailLog,
         Self::FileRecords,
         Self::RecordedLogins,
+        Self::StrictRetention,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -115,6 +118,7 @@ impl Feature {
             Self::TailLog          => ("tail log",             Requirement::Level(Level(3))),
             Self::FileRecords      => ("file records",         Requirement::Level(Level(4))),
             Self::RecordedLogins   => ("recorded logins",      Requirement::Level(Level(4))),
+            Self::StrictRetention  => ("strict retention",     Requirement::Level(Level(5))),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),

@@ -11,7 +11,9 @@ use biplane_wire::{Codec as _, ErrorCode, Name, TlvBuilder, TlvField, TlvKind};
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::core::options::{READ_ONLY, RESETTABLE, RESIZE, UPDATABLE, catalog, flags};
+use crate::core::options::{
+    KEEP_UNREAD, READ_ONLY, RESETTABLE, RESIZE, RETENTION_MODE, STRICT, UPDATABLE, catalog, flags,
+};
 use crate::driver::http::answer::{Answer, error_id};
 use crate::driver::http::call::Call;
 use crate::driver::http::mismatch::shown_key;
@@ -75,6 +77,7 @@ impl OptionValue {
             (None, "partition_resize_policy") => {
                 matches!(field.as_str(), Some("mutable" | "fixed"))
             }
+            (None, RETENTION_MODE) => matches!(field.as_str(), Some(KEEP_UNREAD | STRICT)),
             (None, "replication_factor") => field.as_str().is_some_and(is_number),
             (None, _) => true,
         }
@@ -98,6 +101,7 @@ pub(super) fn values_of(key: &str) -> &'static str {
         "preallocate_segments" => "true or false, and false if it would reserve more than 64 GiB",
         "primaries" => "`gathered` or `spread`",
         "partition_resize_policy" => "`mutable`, or `fixed` once all nodes have feature level 3",
+        RETENTION_MODE => "`keep-unread`, or `strict` once all nodes have feature level 5",
         "replication_factor" => "from 1 to the number of nodes",
         _ => "a string of 1 to 255 bytes",
     }
@@ -185,25 +189,23 @@ impl OptionValues {
         if let (Purpose::Creation, Some(key)) = (purpose, misplaced) {
             return Some((key, "must stand beside `options`".to_owned()));
         }
-        let unsuited = keys().find(|key| !self.0[*key].suits(key));
-        // Only these two can be refused for the sake of other values, or of the feature level.
-        let preallocation = keys().find(|key| *key == "preallocate_segments");
-        let is_fixed =
-            matches!(self.0.get(RESIZE), Some(OptionValue::Text(policy)) if policy == "fixed");
-        let key = match (unsuited, preallocation) {
-            (Some(key), _) => key,
-            (None, Some(key)) if is_fixed => {
-                let rule = format!(
-                    "must be {}; `{key}` must be {}",
-                    values_of(RESIZE),
-                    values_of(key)
-                );
-                return Some((RESIZE, rule));
-            }
-            (None, Some(key)) => key,
-            (None, None) => is_fixed.then_some(RESIZE)?,
-        };
-        Some((key, format!("must be {}", values_of(key))))
+        if let Some(key) = keys().find(|key| !self.0[*key].suits(key)) {
+            return Some((key, format!("must be {}", values_of(key))));
+        }
+        // Only these can be refused for the sake of the feature level, or of other values.
+        let has =
+            |key, value| matches!(self.0.get(key), Some(OptionValue::Text(it)) if it == value);
+        let preallocation = "preallocate_segments";
+        let suspects = [
+            has(RESIZE, "fixed").then_some(RESIZE),
+            has(RETENTION_MODE, STRICT).then_some(RETENTION_MODE),
+            self.0.contains_key(preallocation).then_some(preallocation),
+        ];
+        let mut suspects = suspects.into_iter().flatten();
+        let first = suspects.next()?;
+        let mut rules = vec![format!("must be {}", values_of(first))];
+        rules.extend(suspects.map(|key| format!("`{key}` must be {}", values_of(key))));
+        Some((first, rules.join("; ")))
     }
 
     fn wrong_key<'a>(
@@ -219,7 +221,7 @@ impl OptionValues {
         let mut keys = self.0.keys().chain(reset).map(String::as_str);
         let may_set = |key: &str| match purpose {
             Purpose::Creation => flags(key) != READ_ONLY && !RECORD_FIELDS.contains(&key),
-            Purpose::Update => [COMPRESSION, EXPIRY, SIZE_LIMIT].contains(&key),
+            Purpose::Update => [COMPRESSION, EXPIRY, SIZE_LIMIT, RETENTION_MODE].contains(&key),
             Purpose::Patch(_) => flags(key) & UPDATABLE != 0,
         };
         let may_reset = |key: &str| flags(key) & RESETTABLE != 0;

@@ -78,6 +78,7 @@ fn report(groups: usize) -> NodeReport {
         view_changes: Default::default(),
         possible_losses: 3,
         polls_beyond_end: 0,
+        skipped_messages: 0,
         run_time: 1_500_000,
         time: 0,
         metadata: group("metadata".to_owned()),

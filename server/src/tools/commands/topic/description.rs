@@ -4,15 +4,17 @@ use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, Setting};
 use biplane_wire::{TlvField, TlvKind};
 use serde_json::{Value, json};
 
+use crate::core::options::{KEEP_UNREAD, RETENTION_MODE};
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::status::table::{columns, items, number, word};
 use crate::tools::status::usage::table;
 use crate::tools::words;
 
 /// The options that are shown even if the user has not set them.
-const BASIC_OPTIONS: [&str; 4] = [
+const BASIC_OPTIONS: [&str; 5] = [
     "message_expiry",
     "max_topic_size",
+    RETENTION_MODE,
     "segment_size",
     "durability",
 ];
@@ -30,6 +32,7 @@ impl<'a> OptionText<'a> {
     /// `value` is a number, or any text that the option takes.
     pub(super) fn of(key: &'a str, value: &Value) -> Self {
         let text = match value {
+            Value::Null if key == RETENTION_MODE => KEEP_UNREAD.to_owned(),
             Value::Null => "not set".to_owned(),
             Value::String(_) => word(value),
             other => other.to_string(),
@@ -61,6 +64,7 @@ impl<'a> OptionText<'a> {
             Some(Setting::SegmentSize(0)) => size("segment size", SEGMENT_BYTES_MAX),
             Some(Setting::SegmentSize(bytes)) => size("segment size", bytes),
             Some(Setting::BytesToSave(bytes)) => size(key, bytes),
+            _ if key == RETENTION_MODE => plain("retention mode", text),
             _ => plain(key, text),
         }
     }
@@ -91,7 +95,10 @@ pub(super) fn description(topic: &Value) -> String {
         vec!["messages".to_owned(), topic["messages_count"].to_string()],
         vec!["size".to_owned(), words::bytes(size(topic).unwrap_or(0))],
     ];
-    for (key, option) in topic["options"].as_object().into_iter().flatten() {
+    let mut options = topic["options"].as_object().cloned().unwrap_or_default();
+    // The cluster reports the mode only if it was set.
+    options.entry(RETENTION_MODE).or_insert(Value::Null);
+    for (key, option) in &options {
         if BASIC_OPTIONS.contains(&key.as_str()) || option["explicit"] == true {
             let text = OptionText::of(key, &option["value"]);
             lines.push(vec![word(&json!(text.label)), text.shown]);

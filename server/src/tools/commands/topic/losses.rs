@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use super::Limits;
+use crate::core::options::{RETENTION_MODE, STRICT};
 use crate::tools::commands::topic_address::TopicAddress;
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::connect::Cluster;
@@ -20,8 +21,10 @@ const NAMED_MAX: usize = 20;
 pub(super) struct Losses {
     /// Phrases for the prompt, each of which follows the word "delete".
     pub(super) parts: Vec<String>,
-    /// Retention deletes some of them, and so waits for consumers.
+    /// Retention deletes some of them, so consumers matter.
     is_by_retention: bool,
+    /// After the change, retention does not wait for consumers.
+    is_strict: bool,
     /// A partition exceeds its share, and stays as it is while no messages arrive.
     has_idle_excess: bool,
 }
@@ -68,6 +71,14 @@ impl Losses {
         if new_limit < old_limit || has_excess && share < old_limit / before.max(1) {
             losses.add_size_limit(kept, share);
         }
+        let was_strict = topic["options"][RETENTION_MODE]["value"] == STRICT;
+        let mode = limits.retention_mode.as_deref();
+        losses.is_strict = mode.map_or(was_strict, |mode| mode == STRICT);
+        if losses.is_strict && !was_strict {
+            losses.is_by_retention = true;
+            let part = "messages beyond its limits even if a consumer has not read them";
+            losses.parts.push(part.to_owned());
+        }
         losses
     }
 
@@ -104,7 +115,7 @@ impl Losses {
         });
     }
 
-    /// Tells the user what delays these deletions.
+    /// Tells the user what delays these deletions, or which consumers will not delay them.
     pub(super) fn explain_delays(&self, cluster: &Cluster, topic_address: &TopicAddress) {
         if self.has_idle_excess {
             words::complain(
@@ -131,9 +142,19 @@ impl Losses {
                 _ => format!("consumer {}", row["id"]),
             };
             let unread = words::messages(number(&row["lag"]));
-            words::complain(format_args!(
-                "retention waits for {who}, which has {unread} to read; see `biplane release`"
-            ));
+            words::complain(match (self.is_strict, number(&row["held_bytes"])) {
+                (false, _) => format!(
+                    "retention waits for {who}, which has {unread} to read; see `biplane release`"
+                ),
+                (true, 0) => {
+                    format!("retention will not wait for {who}, which has {unread} to read")
+                }
+                (true, held) => format!(
+                    "retention will not wait for {who}, which has {unread} to read; {} of them \
+                     are beyond the limits already",
+                    words::bytes(held)
+                ),
+            });
         }
         if blocking.len() > NAMED_MAX {
             words::complain(format_args!("and for {} more", blocking.len() - NAMED_MAX));

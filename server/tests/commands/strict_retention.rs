@@ -1,0 +1,133 @@
+//! Topics whose retention does not wait for consumers.
+
+use serde_json::json;
+
+use super::site::{Site, assert_fails, numbers};
+use crate::support::deployment::{Deployment, LIMIT, Setup};
+use crate::support::dev_cluster::text;
+use crate::support::wait_until;
+
+const SKIPPED: &str = "biplane_retention_skipped_messages_total";
+
+/// The group `g` has read 10 of the 100 messages of `s/t`, and of `s/kept`.
+fn start(nodes: usize, flags: &str) -> Site {
+    let mut cluster = Deployment::new(Setup::new(nodes));
+    cluster.set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms");
+    let site = Site::of(cluster);
+    for topic in ["kept", "t"] {
+        site.run(&format!("topic create s {topic} {flags}"));
+        site.produce(&format!("s {topic}"), numbers(0..100));
+        let read = site.run(&format!("consume s {topic} --group g --count 10"));
+        assert_eq!(read, numbers(0..10));
+        site.run(&format!("topic alter s {topic} --retention 1s --yes"));
+    }
+    wait_until("messages that the group retains", LIMIT, || {
+        let lag = site.json("lag s t");
+        let is_held = lag["consumers"][0]["held_bytes"].as_u64() > Some(0);
+        is_held.then_some(()).ok_or(lag.to_string())
+    });
+    site
+}
+
+fn wait_until_skipped(site: &mut Site, count: f64) {
+    for node in site.cluster.running() {
+        site.cluster.renew_token(node);
+        site.cluster.wait("the skipped messages", |cluster| {
+            let counted = cluster.metric(node, SKIPPED)?;
+            (counted == count).then_some(()).ok_or(counted.to_string())
+        });
+    }
+    assert_eq!(site.run("consume s t --from start"), "");
+    assert_eq!(site.run("consume s kept --from start"), numbers(0..100));
+}
+
+fn mode(site: &Site, topic: &str) -> String {
+    let described = site.run(&format!("topic describe s {topic}"));
+    let mode = described
+        .lines()
+        .find_map(|line| line.strip_prefix("retention mode"));
+    mode.expect("a mode").trim().to_owned()
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn strict_retention_asks_first_deletes_unread_messages_and_says_so() {
+    let mut site = start(1, "--partitions 1");
+    let refusal = site.output("topic alter s t --retention-mode strict");
+    let told = text(&refusal);
+    assert!(!refusal.status.success(), "{told}");
+    for part in [
+        "even if a consumer has not read them",
+        r#"will not wait for group "g", which has 90 messages to read"#,
+        "beyond the limits already",
+    ] {
+        assert!(told.contains(part), "{told}");
+    }
+    assert_eq!(mode(&site, "t"), "keep-unread");
+
+    site.run("topic alter s t --retention-mode strict --yes");
+    assert_eq!(mode(&site, "t"), "strict");
+    wait_until_skipped(&mut site, 90.0);
+    let line = r#"strict retention has deleted messages that consumer group "g" had not read"#;
+    wait_until("the log line", LIMIT, || {
+        let log = site.logs();
+        let found = log
+            .lines()
+            .find(|it| it.contains(line) && it.contains("s/t/0"));
+        found
+            .filter(|it| it.contains("offsets=10..100"))
+            .map(drop)
+            .ok_or(log.clone())
+    });
+    assert_eq!(site.json("lag s t")["consumers"][0]["lag"], 0);
+
+    // Neither of these deletes more, so neither asks. The group goes on with what is there.
+    site.run("topic alter s t --retention-mode strict");
+    site.run("topic alter s t --retention-mode keep-unread");
+    site.produce("s t", numbers(100..110));
+    assert_eq!(
+        site.run("consume s t --group g --count 10"),
+        numbers(100..110)
+    );
+}
+
+#[test]
+fn a_new_topic_takes_the_mode_and_a_reset_restores_the_default() {
+    let site = Site::start(1);
+    site.run("topic create s t --retention-mode strict");
+    assert_eq!(mode(&site, "t"), "strict");
+    site.run("topic create s plain");
+    let create = |words: &str| site.output(&format!("topic create s {words} --if-not-exists"));
+    assert!(!text(&create("plain --retention-mode keep-unread")).contains("differs"));
+    let difference = "retention mode is keep-unread, not strict";
+    assert_fails(create("plain --retention-mode strict"), 0, difference);
+    assert_fails(
+        create("u --retention-mode stirct"),
+        2,
+        "keep-unread, strict",
+    );
+    assert_fails(
+        create("u --option retention_mode=stirct"),
+        1,
+        "`keep-unread`",
+    );
+
+    let reset = json!({ "reset": ["retention_mode"] });
+    let answer = site.call(0, site.token(), "PUT /streams/s/topics/t", &reset);
+    assert_eq!(answer.status, 204, "{}", answer.text());
+    assert_eq!(mode(&site, "t"), "keep-unread");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn below_level_5_the_refusal_names_the_level() {
+    let mut cluster = Deployment::new(Setup::new(1));
+    cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "4");
+    let site = Site::of(cluster);
+    site.run("topic create s t --retention-mode keep-unread");
+    for words in ["create s u", "alter s t --yes"] {
+        let refusal = site.output(&format!("topic {words} --retention-mode strict"));
+        assert_fails(refusal, 1, "feature level 5");
+    }
+    assert_eq!(mode(&site, "t"), "keep-unread");
+}
