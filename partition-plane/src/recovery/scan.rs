@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskView};
+use biplane_journal::{DirEntry, DiskError, DiskErrorKind, DiskPath, DiskVerb, DiskView};
 
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::walk::Walk;
@@ -41,11 +41,11 @@ pub(crate) fn push_batch_id(ids: &mut Vec<BatchId>, id: BatchId) {
 }
 
 /// Whether a failed read means that the storage medium is damaged, and not that the process lacks a
-/// permission or a resource.
+/// permission or a resource. A folder that cannot be listed says nothing about any file's content.
 pub(crate) fn is_medium_error(error: &DiskError) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
-    matches!(error.kind, DiskErrorKind::Io(Some(EIO | EBADMSG)))
+    error.verb != DiskVerb::List && matches!(error.kind, DiskErrorKind::Io(Some(EIO | EBADMSG)))
 }
 
 /// Lists a folder without `lost+found`, which belongs to a file system that is mounted there.
