@@ -499,8 +499,7 @@ impl PartitionPlane {
         self.cx.tick_micros = self.cx.stamp_micros();
         self.cx.budgets.begin_tick();
         self.reopen_diverged_groups();
-        // Starts or retries the writes of the shared files.
-        self.cx.files.advance_writes(now, &mut self.cx.out);
+        self.tick_shared_files();
         for group in self.cx.budgets.elections.next_queued(now) {
             self.tick_group(group);
         }

@@ -361,6 +361,12 @@ impl Storage {
 
     /// Reports to the plane which applied data the disk still lacks, and since when.
     pub(crate) fn report_backlog(&mut self, part: &Partition, cx: &mut Context) {
+        if let Some(since) = self.superblock.creation_failing_since() {
+            // A primary without files takes no sends, and its heartbeats prevent an election.
+            let blocks_group = part.replica.leads() && cx.should_withdraw(since);
+            let backlog = GroupBacklog::waiting_since(blocks_group.then_some(since));
+            return cx.disk.backlog.update(&mut self.reported_backlog, backlog);
+        }
         let unflushed = self.flusher.since().filter(|_| !part.is_flushed());
         let unwritten = earlier(unflushed, self.checkpoints.writing_since());
         let unwritten = unwritten.filter(|_| !self.deferred.has_all(part));

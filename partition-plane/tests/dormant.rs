@@ -1,10 +1,11 @@
 //! Tests partitions that were never written to: what they leave on the disk, that their views
 //! survive crashes, and that they get files when they need them.
 
-use biplane_journal::{Disk, DiskPath, DiskView, MemoryDisk};
+use biplane_journal::{Disk, DiskErrorKind, DiskPath, DiskVerb, DiskView, Fault, MemoryDisk};
 use biplane_partition_plane::{
     DurabilityPolicy, GroupSpec, Input, Limits, Output, PartitionPlane, Strategy, TopicOptions,
 };
+use biplane_vsr::Unready;
 use biplane_wire::{GroupId, ReplicaId, View};
 
 use crate::support::world::World;
@@ -239,6 +240,37 @@ fn files_come_to_be_whole_wherever_the_first_write_is_cut_short() {
         assert!(has_folder(&again.disk));
     }
     assert!(cuts > 8, "the files are several steps: {cuts}");
+}
+
+#[test]
+fn a_primary_that_cannot_remove_its_row_stalls_if_its_peers_can_take_over() {
+    for has_both_peers in [true, false] {
+        let mut world = world(1);
+        world.tick(300);
+        if !has_both_peers {
+            world.crash(2, true);
+        }
+        for verb in [DiskVerb::Write, DiskVerb::Replace].repeat(1_000) {
+            world.nodes[0].disk.fail(Fault {
+                verb,
+                path: Some(path(LINES)),
+                kind: DiskErrorKind::Permission,
+                after: 0,
+            });
+        }
+        world.submit(0, send_request(0x77, 1, &[b"first".to_vec()]));
+        world.tick(1_000);
+        let is_stalled = |world: &mut World| {
+            world.call(0, |plane, _| {
+                plane.unready().any(|(_, it)| it == Unready::DiskStalled)
+            })
+        };
+        assert_eq!(is_stalled(&mut world), has_both_peers);
+        world.nodes[0].disk.clear_faults();
+        world.tick(1_000);
+        assert!(!is_stalled(&mut world));
+        world.send(&[b"second".to_vec()]);
+    }
 }
 
 #[test]

@@ -243,6 +243,17 @@ impl Context {
         self.identity.replica_count > 1
     }
 
+    /// Whether this node should leave its partitions to its peers, because a partition's first
+    /// files have failed since this tick. The node then reports that work as its write backlog, so
+    /// that its disk counts as stalled. Without a quorum of other nodes, that would only stop the
+    /// partitions that work.
+    pub(crate) fn should_withdraw(&self, failing_since: u64) -> bool {
+        let nodes = self.identity.replica_count;
+        let connected = (nodes - 1).saturating_sub(self.peers.disconnected().len());
+        self.now - failing_since >= u64::from(self.timers.heartbeat)
+            && connected >= biplane_vsr::Quorums::new(nodes).view_change
+    }
+
     /// Returns a token that no earlier request of this plane has used.
     pub(crate) fn token(&mut self) -> u64 {
         self.tokens += 1;

@@ -11,11 +11,24 @@ use biplane_wire::Op;
 use super::PartitionPlane;
 use super::slots::Slot;
 use crate::group::Group;
+use crate::node::disk::write_backlog::GroupBacklog;
 use crate::node::shared_files::row_file::{Change, Row as _};
 use crate::node::shared_files::rows::{DormantViews, RegistryRow};
 use crate::recovery::Views;
 
 impl PartitionPlane {
+    /// Starts or retries the writes of the shared files.
+    pub(super) fn tick_shared_files(&mut self) {
+        let cx = &mut self.cx;
+        cx.files.advance_writes(cx.now, &mut cx.out);
+        // A partition takes its first send only once its dormant row is removed. Its primary may be
+        // on another plane, which does not learn of the failure, so the writer reports it.
+        let since = cx.files.dormant.removal_failing_since();
+        let backlog = GroupBacklog::waiting_since(since.filter(|it| cx.should_withdraw(*it)));
+        let reported = &mut cx.files.dormant_backlog;
+        cx.disk.backlog.update(reported, backlog);
+    }
+
     /// Handles a completed write of a shared file, and resumes the groups that waited for it.
     pub(super) fn on_shared_file(&mut self, done: &DiskCompletion) {
         let now = self.cx.now;

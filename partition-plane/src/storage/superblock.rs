@@ -22,6 +22,7 @@ use crate::format::{paths, segment_manifest};
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER, while_busy};
 use crate::node::disk::io_sequence::{IoSequence, Progress};
+use crate::node::disk::write_backlog::FailingSince;
 use crate::node::shared_files::rows::DormantViews;
 use crate::recovery::{self, Recovered, Views};
 
@@ -44,6 +45,7 @@ pub(crate) struct Superblock {
     /// The tick from which the creation of the files counts as late: a heartbeat timeout after it
     /// began.
     late_from: u64,
+    creation_failing_since: FailingSince,
     /// Writes the two copies of the group's own superblock, and retries a failed write.
     file: SuperblockFile,
     /// A record that was requested while the group moves to its own superblock, and is written
@@ -70,6 +72,7 @@ impl Superblock {
         Self {
             location: row.map_or(Location::Own, Location::Dormant),
             late_from: NEVER,
+            creation_failing_since: FailingSince::default(),
             file,
             pending: None,
             views: found.views,
@@ -90,6 +93,11 @@ impl Superblock {
             Location::Creating(_) | Location::RemovingRow => self.late_from,
             Location::Dormant(_) | Location::Own => NEVER,
         }
+    }
+
+    /// Returns the tick since which the creation of the group's first files has kept failing.
+    pub(super) fn creation_failing_since(&self) -> Option<u64> {
+        self.creation_failing_since.tick()
     }
 
     /// Whether the group has its own files, and no row in `dormant.superblocks`.
@@ -304,9 +312,13 @@ impl Superblock {
     /// Handles a completion of the disk queue for the partition's files. Once the files exist,
     /// requests the removal of the row.
     pub(crate) fn on_file(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
-        if let Location::Creating(creating) = &mut self.location
-            && creating.0.complete(done, "creating a partition", cx) == Progress::Done
-        {
+        let Location::Creating(creating) = &mut self.location else {
+            return;
+        };
+        if creating.0.awaits(done) {
+            self.creation_failing_since.on_completion(done, cx.now);
+        }
+        if creating.0.complete(done, "creating a partition", cx) == Progress::Done {
             let record = Some(creating.1);
             let sequence = 1;
             let loaded = LoadedSuperblock { record, sequence };

@@ -7,6 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use biplane_journal::{DiskCompletion, DiskErrorKind};
+
 /// The write backlog of a plane or a node: the acknowledged data that a crash would lose now.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -80,6 +82,35 @@ pub(crate) struct GroupBacklog {
     pub(crate) unwritten_bytes: u64,
     pub(crate) unsynced_bytes: u64,
     pub(crate) syncing_bytes: u64,
+}
+
+impl GroupBacklog {
+    /// Returns the backlog of a write that has waited since this tick, and has no messages.
+    pub(crate) fn waiting_since(tick: Option<u64>) -> Self {
+        Self {
+            unwritten_since: tick,
+            unsynced_since: tick,
+            ..Self::default()
+        }
+    }
+}
+
+/// The tick since which every attempt at some disk work has failed. A lack of space does not count,
+/// because it has its own remedy.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FailingSince(Option<u64>);
+
+impl FailingSince {
+    pub(crate) fn on_completion(&mut self, done: &DiskCompletion, now: u64) {
+        self.0 = match &done.result {
+            Err(error) if error.kind != DiskErrorKind::NoSpace => self.0.or(Some(now)),
+            _ => None,
+        };
+    }
+
+    pub(crate) fn tick(self) -> Option<u64> {
+        self.0
+    }
 }
 
 /// Returns the earlier of two optional ticks.

@@ -15,6 +15,7 @@ use super::rows::{DormantViews, RegistryRow};
 use super::tail_log::TailLog;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::paths::Paths;
+use crate::node::disk::write_backlog::GroupBacklog;
 use crate::node::io::Outputs;
 use crate::recovery::{Recovered, Views};
 
@@ -27,6 +28,8 @@ pub(crate) struct SharedFiles {
     /// The latest views and commit points of the partitions that have files.
     pub(crate) views: SharedFile<Views>,
     pub(crate) tail_log: TailLog,
+    /// What the plane last added to its write backlog for `dormant`.
+    pub(crate) dormant_backlog: GroupBacklog,
 }
 
 impl SharedFiles {
@@ -36,6 +39,7 @@ impl SharedFiles {
             registry: SharedFile::new(identity),
             views: SharedFile::new(identity),
             tail_log: TailLog::default(),
+            dormant_backlog: GroupBacklog::default(),
         }
     }
 
@@ -46,6 +50,7 @@ impl SharedFiles {
             registry: SharedFile::read(identity, disk),
             views: SharedFile::read(identity, disk),
             tail_log: TailLog::read(disk),
+            dormant_backlog: GroupBacklog::default(),
         }
     }
 

@@ -8,9 +8,9 @@
 //! ```
 //!
 //! The first write of a process replaces the file with all rows. Later batches are appended, until
-//! the file consists mostly of outdated rows and is replaced again. A last batch that a crash
-//! interrupted was never reported as durable, and is ignored. Any other unreadable batch is damage,
-//! and then no row of the file is trusted.
+//! an append fails or the file consists mostly of outdated rows, and it is replaced again. A last
+//! batch that a crash interrupted was never reported as durable, and is ignored. Any other
+//! unreadable batch is damage, and then no row of the file is trusted.
 //!
 //! A *batch* here is a set of changes that are written together, and a *step* is one call of the
 //! plane. A change is in `requested` until its step ends, then in `waiting`, and in `writing` while
@@ -23,13 +23,16 @@ mod relay;
 use std::collections::BTreeMap;
 
 use biplane_journal::retry::Steps;
-use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskView, QueueId, read_file};
+use biplane_journal::{
+    Chunk, DiskCompletion, DiskErrorKind, DiskOp, DiskPath, DiskView, QueueId, read_file,
+};
 use biplane_wire::GroupId;
 
 use self::relay::Role;
 use crate::config::limits::Limits;
 use crate::config::spec::NodeIdentity;
 use crate::format::paths;
+use crate::node::disk::write_backlog::FailingSince;
 use crate::node::io::{Output, Outputs};
 
 /// The size of the largest file that is read.
@@ -112,6 +115,7 @@ pub(crate) struct SharedFile<R> {
     writing: Vec<Change<R>>,
     /// The disk operations of the write in flight.
     steps: Steps,
+    failing_since: FailingSince,
     /// The number of the last disk request, by which its completion is matched.
     token: u64,
     /// The length of the file, the number of its next batch, and the number of changes in it.
@@ -132,6 +136,7 @@ impl<R: Row> SharedFile<R> {
             waiting: Vec::new(),
             writing: Vec::new(),
             steps: Steps::default(),
+            failing_since: FailingSince::default(),
             token: 0,
             file: None,
         }
@@ -183,6 +188,14 @@ impl<R: Row> SharedFile<R> {
     /// lost.
     pub(crate) fn is_loaded(&self) -> bool {
         self.is_loaded
+    }
+
+    /// Returns the tick since which writes have kept failing, if the removal of a row waits for
+    /// them.
+    pub(crate) fn removal_failing_since(&self) -> Option<u64> {
+        let mut changes = self.writing.iter().chain(&self.waiting);
+        let since = self.failing_since.tick();
+        since.filter(|_| changes.any(|change| change.row.is_none()))
     }
 
     pub(crate) fn put(&mut self, group: GroupId, row: R) {
@@ -259,6 +272,11 @@ impl<R: Row> SharedFile<R> {
             self.steps.extend([write]);
             return;
         }
+        self.begin_replacement();
+    }
+
+    /// Prepares a replacement of the file with all rows.
+    fn begin_replacement(&mut self) {
         let rows = self.rows.iter();
         let all: Vec<_> = rows.map(|(group, row)| Change::put(*group, *row)).collect();
         let mut bytes = Vec::new();
@@ -289,8 +307,17 @@ impl<R: Row> SharedFile<R> {
         if !self.steps.awaits(done) {
             return Vec::new();
         }
+        self.failing_since.on_completion(done, now);
         if let Err(error) = &done.result {
             tracing::warn!(%error, file = R::NAME, "a write failed, will retry");
+            // An append to an unreadable block never succeeds. A new file does not depend on the
+            // old one, but needs more space.
+            if matches!(self.steps.current(), Some(DiskOp::Write { .. }))
+                && error.kind != DiskErrorKind::NoSpace
+            {
+                self.steps = Steps::default();
+                self.begin_replacement();
+            }
             self.steps.fail(now, limits.disk_backoff());
             return Vec::new();
         }

@@ -155,8 +155,8 @@ impl Trial<'_> {
         Err(format!("{} failures are retried in silence", self.judged))
     }
 
-    /// Each partition that the path does not belong to takes sends, also once the unsynced data is
-    /// overdue. A single node may stop for a path that belongs to no partition.
+    /// Each partition of a cluster takes sends, also once the unsynced data is overdue. A single
+    /// node may stop the partition that the path belongs to, or all if it belongs to none.
     fn check_other_partitions(&mut self, is_successor_spared: bool) -> Result<(), String> {
         let owner = self.case.owner();
         if owner.is_none() && self.case.nodes == 1 {
@@ -165,7 +165,7 @@ impl Trial<'_> {
         self.cluster.client.play.run(SYNCED + 1_000);
         for topic in self.cluster.topics.clone() {
             let mut send = || self.cluster.perform(Step::Send(topic));
-            if Some(topic) != owner || is_successor_spared {
+            if Some(topic) != owner || is_successor_spared || self.case.nodes > 1 {
                 send()
                     .or_else(|_| send())
                     .map_err(|_| format!("the error is named, but topic {topic} takes no sends"))?;
