@@ -75,13 +75,13 @@ impl FailedFile for Model {
         self.responds()
     }
 
-    fn write_zeros(&mut self, bytes: Range<u64>) -> bool {
+    fn fill(&mut self, bytes: Range<u64>, filler: u8) -> bool {
         if !self.responds() || !self.accepts(&bytes) {
             return false;
         }
         let end = bytes.end as usize;
         self.bytes.resize(self.bytes.len().max(end), 0);
-        self.bytes[bytes.start as usize..end].fill(0);
+        self.bytes[bytes.start as usize..end].fill(filler);
         let written = bytes.start / self.block_bytes..bytes.end.div_ceil(self.block_bytes);
         self.bad_blocks.retain(|block| !written.contains(block));
         true
@@ -138,12 +138,20 @@ fn no_outage_or_crash_costs_a_readable_byte() {
 }
 
 #[test]
-fn files_whose_recovery_would_misread_zeros_are_left_alone() {
-    let shared = ["metadata/journal.wal", "streams/views.superblocks"];
-    let shared = shared.map(|path| DiskPath::new(path).unwrap());
-    for path in shared.into_iter().chain([file("prepares-7/prepares.wal")]) {
+fn a_prepare_log_gets_no_zeros_which_would_pass_for_a_torn_write() {
+    for name in ["prepares-7/prepares.wal", "prepares-7/prepares.witness"] {
+        let mut model = Model::new(5_000, 4096, &[1]);
+        assert!(clear(&file(name), 5_000..5_100, &mut model));
+        assert!(model.accepts(&(5_000..5_100)));
+        assert_eq!(model.bytes, [vec![CONTENT; 4096], vec![0xa5; 904]].concat());
+    }
+}
+
+#[test]
+fn files_outside_partitions_are_left_alone() {
+    for path in ["metadata/journal.wal", "streams/views.superblocks"] {
         let mut model = Model::new(5_000, 4096, &[0]);
-        assert!(!clear(&path, 1..2, &mut model));
+        assert!(!clear(&DiskPath::new(path).unwrap(), 1..2, &mut model));
         assert_eq!(model.calls, 0);
     }
 }

@@ -305,7 +305,7 @@ impl Play {
         DiskPath::new(path).is_ok_and(|path| self.world.corrupt_segment(node, &path, position))
     }
 
-    /// Like [`Self::damage_segment`], but the whole sector becomes unreadable.
+    /// Like [`Self::damage_segment`], but the whole sector becomes unreadable, in any file.
     pub fn break_sector(&mut self, node: u8, path: &str, position: u64) -> bool {
         DiskPath::new(path).is_ok_and(|path| self.world.break_sector(node, &path, position))
     }

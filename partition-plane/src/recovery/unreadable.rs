@@ -6,8 +6,12 @@
 //!
 //! - [`clear`] replaces only sectors whose reads fail both before and after a synced write has
 //!   shown that the disk works. So it destroys no readable byte.
-//! - Recovery reads an unreadable block of these files as zeros too. So a crash at any point leaves
-//!   the same damage, which checksums or the comparison with a segment detect.
+//! - It writes what the recovery of that file substitutes for an unreadable block. So a crash at
+//!   any point leaves the same damage, which checksums, the witness of a prepare log or the
+//!   comparison with a segment detect.
+//!
+//! Files outside partition folders need no such help. After a failed write they are replaced or
+//! abandoned, at the latest by the next start.
 
 use std::ops::Range;
 
@@ -19,6 +23,9 @@ use super::scan::SECTOR;
 const CONFIRMATIONS: u32 = 3;
 /// The largest page size of common systems. It limits the reads of one search.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
+/// What replaces unreadable bytes of a prepare log or its witness. Zeros there could pass for
+/// records that were never written.
+const LOG_FILLER: u8 = 0xa5;
 
 /// Blocking access to the file on which an operation has failed.
 pub trait FailedFile {
@@ -28,31 +35,38 @@ pub trait FailedFile {
     fn is_unreadable(&mut self, bytes: Range<u64>) -> bool;
     /// Whether a synced write of another file in the same folder succeeds.
     fn disk_works(&mut self) -> bool;
-    /// Writes zeros with one call, and returns whether that has succeeded.
-    fn write_zeros(&mut self, bytes: Range<u64>) -> bool;
+    /// Sets these bytes to `filler` with one call, and returns whether that has succeeded.
+    fn fill(&mut self, bytes: Range<u64>, filler: u8) -> bool;
     /// Shortens the file, and returns whether that has succeeded.
     fn truncate(&mut self, len: u64) -> bool;
 }
 
-/// Whether [`clear`] applies to a file: it must lie in a partition's folder. A prepare log is
-/// excluded, because its recovery tells unreadable records from ones that were never written.
+/// Whether [`clear`] applies to a file: it must lie in a partition's folder.
 pub fn may_clear(path: &DiskPath) -> bool {
-    // Takes `NAME` from `streams/S/topics/T/partitions/P/NAME`.
-    let name = path.as_str().splitn(7, '/').nth(6);
-    path.as_str().starts_with("streams/") && name.is_some_and(|it| !it.starts_with("prepares-"))
+    filler_of(path).is_some()
 }
 
-/// Replaces with zeros the unreadable sectors in which `bytes` begin or end. For a truncation,
+fn filler_of(path: &DiskPath) -> Option<u8> {
+    // Takes `NAME` from `streams/S/topics/T/partitions/P/NAME`.
+    let below_streams = path.as_str().strip_prefix("streams/")?;
+    let is_log = below_streams
+        .splitn(6, '/')
+        .nth(5)?
+        .starts_with("prepares-");
+    Some(if is_log { LOG_FILLER } else { 0 })
+}
+
+/// Overwrites the unreadable sectors in which `bytes` begin or end. For a truncation,
 /// `bytes` is the empty range at the new length. Returns whether it has replaced any.
 pub fn clear(path: &DiskPath, bytes: Range<u64>, file: &mut dyn FailedFile) -> bool {
     let mut has_cleared = false;
     for edge in [bytes.start, bytes.end] {
-        if may_clear(path)
+        if let Some(filler) = filler_of(path)
             && let Some(size) = file.size()
             && let Some(run) = find_run(edge, size, file)
-            && replace_run(&run, file)
+            && replace_run(&run, filler, file)
         {
-            tracing::warn!(%path, bytes = ?run, "replaced unreadable bytes with zeros");
+            tracing::warn!(%path, bytes = ?run, "replaced unreadable bytes");
             has_cleared = true;
         }
     }
@@ -85,8 +99,10 @@ fn find_run(position: u64, size: u64, file: &mut dyn FailedFile) -> Option<Range
     is_confirmed.then_some(run)
 }
 
-fn replace_run(run: &Range<u64>, file: &mut dyn FailedFile) -> bool {
+fn replace_run(run: &Range<u64>, filler: u8, file: &mut dyn FailedFile) -> bool {
     // No write covers the whole of a file's partial last block, so that block is cut off first.
-    file.write_zeros(run.clone())
-        || file.size() == Some(run.end) && file.truncate(run.start) && file.write_zeros(run.clone())
+    file.fill(run.clone(), filler)
+        || file.size() == Some(run.end)
+            && file.truncate(run.start)
+            && file.fill(run.clone(), filler)
 }

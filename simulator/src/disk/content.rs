@@ -146,6 +146,8 @@ pub struct FileContent {
     before: Option<Vec<u8>>,
     /// Whether a read brought the bytes of another place.
     misread: Cell<bool>,
+    /// Whether [`Self::fill_as_damage`] has been called.
+    has_filler: bool,
     pub(super) pages: Pages,
 }
 
@@ -190,7 +192,7 @@ impl FileContent {
             );
         }
         self.pages.warm(offset, bytes.len() as u64);
-        self.forget_damage(offset, bytes.len() as u64);
+        self.forget_damage(offset, &bytes);
         self.bytes.change(0, Change::Data { offset, bytes });
     }
 
@@ -267,6 +269,14 @@ impl FileContent {
             self.damage.insert(at / SECTOR, damage);
             done += count;
         }
+    }
+
+    /// Overwrites unreadable bytes of a log. The filler stays an overlay, so that the oracles keep
+    /// the true records, and the faults know that this copy is still damaged.
+    pub(super) fn fill_as_damage(&mut self, bytes: Range<u64>, filler: u8) {
+        let filled = vec![filler; (bytes.end - bytes.start) as usize];
+        self.stray(bytes.start, &filled, Stray::Misplaced);
+        self.has_filler = true;
     }
 
     /// Whether a read of this range returns wrong bytes for the reason `why`.
@@ -355,13 +365,26 @@ impl FileContent {
         self.damage.len()
     }
 
-    /// Clears the damage of the sectors that are written again.
-    fn forget_damage(&mut self, offset: u64, len: u64) {
-        if self.damage.is_empty() || len == 0 {
+    /// Clears the damage of the sectors that are written again. A filler stays in the part of a
+    /// sector that the write does not cover.
+    fn forget_damage(&mut self, offset: u64, written: &[u8]) {
+        if self.damage.is_empty() || written.is_empty() {
             return;
         }
-        let hit = offset / SECTOR..(offset + len).div_ceil(SECTOR);
-        self.damage.retain(|sector, _| !hit.contains(sector));
+        let end = offset + written.len() as u64;
+        self.damage.retain(|sector, damage| {
+            let start = sector * SECTOR;
+            let covered = offset.max(start)..end.min(start + SECTOR);
+            let from = |base| (covered.start - base) as usize..(covered.end - base) as usize;
+            match damage {
+                _ if covered.is_empty() => true,
+                Damage::Other { bytes, .. } if self.has_filler => {
+                    bytes[from(start)].copy_from_slice(&written[from(offset)]);
+                    covered.end - covered.start < SECTOR
+                }
+                _ => false,
+            }
+        });
     }
 }
 

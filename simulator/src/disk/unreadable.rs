@@ -9,13 +9,13 @@ use biplane_partition_plane::recovery::unreadable::{self, FailedFile};
 use super::{Damage, FileContent, SECTOR};
 
 /// Fails if a write of `bytes`, or a truncation at an empty range, splits an unreadable sector that
-/// cannot be cleared. In the files that the plane does not clear, any write still heals a sector.
+/// cannot be cleared.
 pub(super) fn admit(
     path: &DiskPath,
     bytes: Range<u64>,
     file: &mut FileContent,
 ) -> Result<(), DiskErrorKind> {
-    if splits_unreadable(file, &bytes) && unreadable::may_clear(path) {
+    if splits_unreadable(file, &bytes) {
         unreadable::clear(path, bytes.clone(), &mut SimulatedFile(file));
         if splits_unreadable(file, &bytes) {
             return Err(DiskErrorKind::Io(Some(5)));
@@ -47,7 +47,11 @@ impl FailedFile for SimulatedFile<'_> {
         true
     }
 
-    fn write_zeros(&mut self, bytes: Range<u64>) -> bool {
+    fn fill(&mut self, bytes: Range<u64>, filler: u8) -> bool {
+        if filler != 0 {
+            self.0.fill_as_damage(bytes, filler);
+            return true;
+        }
         let succeeds = !splits_unreadable(self.0, &bytes);
         if succeeds {
             let zeros = vec![0; (bytes.end - bytes.start) as usize];

@@ -63,19 +63,30 @@ impl World {
         } else {
             self.fault_prng.below(len)
         };
-        let at = position % SECTOR;
         let (damage, bytes) = if self.fault_prng.chance(200_000) {
-            (
-                Damage::Unreadable,
-                position - at..len.min(position - at + SECTOR),
-            )
+            (Damage::Unreadable, sector_at(position, len))
         } else {
             (
                 Damage::rot(position, &mut self.fault_prng),
                 position..position + 1,
             )
         };
-        if self.claim(role, node, &path, &bytes) {
+        self.corrupt(node, role, &path, bytes, damage);
+        true
+    }
+
+    /// Damages these bytes of one sector, if the cluster can do without them. Returns whether it
+    /// did.
+    fn corrupt(
+        &mut self,
+        node: u8,
+        role: Role,
+        path: &DiskPath,
+        bytes: Range<u64>,
+        damage: Damage,
+    ) -> bool {
+        let is_allowed = self.claim(role, node, path, &bytes);
+        if is_allowed {
             self.log(|| format!("n{node} {path} goes bad at {bytes:?}"));
             self.counters.add(counter(role), 1);
             self.healed.harm(node);
@@ -86,11 +97,11 @@ impl World {
                     .insert(path.clone());
             }
             let this = &mut self.nodes[usize::from(node)];
-            this.disk.damage(&path, position, damage);
+            this.disk.damage(path, bytes.start, damage);
             this.damaged_partitions
                 .extend(path.parent().filter(|_| role == Role::Segment));
         }
-        true
+        is_allowed
     }
 
     /// The role and the pattern of a file whose damage a node can notice.
@@ -147,12 +158,14 @@ impl World {
         this.disk.damage(path, position, damage)
     }
 
-    /// The sector of a segment at `position` becomes unreadable, if the cluster can do without it.
+    /// The sector of a file at `position` becomes unreadable, if the cluster can do without it.
     pub(crate) fn break_sector(&mut self, node: u8, path: &DiskPath, position: u64) -> bool {
-        self.corrupt_segment(node, path, position) && {
-            let disk = &mut self.nodes[usize::from(node)].disk;
-            disk.damage(path, position, Damage::Unreadable)
-        }
+        let len = self.nodes[usize::from(node)].disk.len(path);
+        let (Some((role, _)), Ok(Some(len))) = (self.kind_on_disk(path.as_str()), len) else {
+            return false;
+        };
+        let bytes = sector_at(position, len);
+        position < len && self.corrupt(node, role, path, bytes, Damage::Unreadable)
     }
 
     /// Whether the cluster can do without these bytes of a node.
@@ -253,6 +266,12 @@ impl World {
         };
         own.is_some() && self.others(node).any(is_copy)
     }
+}
+
+/// The bytes of the sector at `position`, in a file of `len` bytes.
+fn sector_at(position: u64, len: u64) -> Range<u64> {
+    let start = position - position % SECTOR;
+    start..len.min(start + SECTOR)
 }
 
 fn is_damaged(disk: &VirtualDisk, path: &DiskPath) -> bool {

@@ -25,6 +25,8 @@ use crate::core::{Halt, Output};
 const TEST_WRITE_QUEUE: QueueId = FileQueue::DiskTestWrite.id();
 /// The file of the test write. A sync with nothing to write might never reach the device.
 const TEST_WRITE_FILE: &str = "disk.probe";
+/// The test write covers a whole block, so that it succeeds even if that block is unreadable.
+const TEST_WRITE_BYTES: usize = 4096;
 /// The pause before a failed test write is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(100);
 /// A test write that took time `t` counts as passed only `t` after its completion, or after this
@@ -150,7 +152,7 @@ impl DiskHealth {
                 let op = DiskOp::Write {
                     path: DiskPath::new(TEST_WRITE_FILE).expect("a legal name"),
                     offset: 0,
-                    data: vec![Chunk::from(now.to_le_bytes().to_vec())],
+                    data: vec![Chunk::from(now.to_le_bytes().repeat(TEST_WRITE_BYTES / 8))],
                     sync: true,
                 };
                 out.push(Output::Disk(DiskRequest {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use biplane_journal::{Chunk, DirEntry, DiskError, DiskOp, DiskPath, DiskView};
 
-use super::file_disk::{FileView, FolderError, create_durably, sync_inherited};
+use super::file_disk::{FileView, FolderError, clear_unreadable, create_durably, sync_inherited};
 use crate::core::boot::formats::RUNTIME;
 use crate::core::boot::{FileError, Folder};
 
@@ -120,10 +120,7 @@ impl Folder for BootFolder {
                 data,
                 sync: false,
                 ..
-            } => File::options()
-                .write(true)
-                .open(path)?
-                .write_all_at(&bytes(data), *offset),
+            } => write(op.path(), &path, *offset, &bytes(data)),
             DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => File::open(path)?.sync_all(),
             DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
             DiskOp::Rename { to, .. } => fs::rename(path, self.real(to)),
@@ -151,6 +148,18 @@ impl DiskView for BootFolder {
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
         let (folder, path) = self.locate(path);
         FileView::for_node(folder).list(&path)
+    }
+}
+
+/// Writes into the existing file `path`, whose place in the file system is `real`.
+fn write(path: &DiskPath, real: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(real)?;
+    let place = offset..offset + bytes.len() as u64;
+    match file.write_all_at(bytes, offset) {
+        Err(error) if clear_unreadable(&error, path, real, &file, place) => {
+            file.write_all_at(bytes, offset)
+        }
+        written => written,
     }
 }
 

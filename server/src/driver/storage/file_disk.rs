@@ -42,6 +42,7 @@ use crate::driver::limits::Borrower;
 use crate::driver::limits::descriptors::{self, retrying};
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::platform;
+pub(crate) use execute::clear_unreadable;
 use execute::{Files, Worker};
 use file_systems::FileSystems;
 pub(crate) use file_systems::sync_inherited;

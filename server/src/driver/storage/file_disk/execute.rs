@@ -16,6 +16,7 @@ use biplane_journal::{
 use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
+pub(crate) use self::unreadable::clear_unreadable;
 use super::direct::{Direct, read_at};
 use super::file_systems::FileSystems;
 use super::handles::Handles;

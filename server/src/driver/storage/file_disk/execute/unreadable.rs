@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use biplane_journal::DiskPath;
 use biplane_partition_plane::recovery::unreadable::{self, FailedFile};
@@ -26,15 +26,27 @@ pub(super) fn clear_and_retry(
     if !is_medium_error(&error) || !unreadable::may_clear(path) {
         return Err(error);
     }
-    let probe = files.temporary(path).with_extension("probe.tmp");
     // The file may be shorter for a moment, which must not count as a loss.
     files.rewrite(path, || {
-        if unreadable::clear(path, bytes, &mut RealFile { file, probe }) {
+        if clear_unreadable(&error, path, &files.real(path), file, bytes) {
             retry()
         } else {
             Err(error)
         }
     })
+}
+
+/// Replaces the unreadable blocks that have caused `error`, if any, and returns whether it did.
+/// `real` is the place of `path` in the file system.
+pub(crate) fn clear_unreadable(
+    error: &io::Error,
+    path: &DiskPath,
+    real: &Path,
+    file: &File,
+    bytes: Range<u64>,
+) -> bool {
+    let probe = real.with_file_name(format!("{}.probe.tmp", path.name()));
+    is_medium_error(error) && unreadable::clear(path, bytes, &mut RealFile { file, probe })
 }
 
 fn is_medium_error(error: &io::Error) -> bool {
@@ -53,7 +65,7 @@ impl FailedFile for RealFile<'_> {
     }
 
     fn is_unreadable(&mut self, bytes: Range<u64>) -> bool {
-        let read = self.file.read_exact_at(&mut zeros(&bytes), bytes.start);
+        let read = self.file.read_exact_at(&mut filled(&bytes, 0), bytes.start);
         read.is_err_and(|error| is_medium_error(&error))
     }
 
@@ -64,8 +76,9 @@ impl FailedFile for RealFile<'_> {
         synced.is_ok()
     }
 
-    fn write_zeros(&mut self, bytes: Range<u64>) -> bool {
-        self.file.write_all_at(&zeros(&bytes), bytes.start).is_ok()
+    fn fill(&mut self, bytes: Range<u64>, filler: u8) -> bool {
+        let written = self.file.write_all_at(&filled(&bytes, filler), bytes.start);
+        written.is_ok()
     }
 
     fn truncate(&mut self, len: u64) -> bool {
@@ -73,6 +86,6 @@ impl FailedFile for RealFile<'_> {
     }
 }
 
-fn zeros(bytes: &Range<u64>) -> Vec<u8> {
-    vec![0; (bytes.end - bytes.start) as usize]
+fn filled(bytes: &Range<u64>, filler: u8) -> Vec<u8> {
+    vec![filler; (bytes.end - bytes.start) as usize]
 }
