@@ -8,15 +8,17 @@
 //! `BIPLANE_DISK_CASE=TEXT` runs only the cases with that text in their name, or with one of
 //! `A|B`. `BIPLANE_DISK_LOG=1` prints their logs.
 
+mod fixed_folder;
 mod script;
 mod trial;
+mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_journal::DiskErrorKind;
+use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb};
 use biplane_simulator::disk::Access;
 
-use self::script::{BYSTANDER, Cluster, VICTIM, steps};
+use self::script::{BYSTANDER, Cluster, VICTIM, folder, steps};
 use self::trial::{Outcome, Trial};
 use super::expect_none;
 use super::log::Log;
@@ -143,6 +145,35 @@ fn check(nodes: u8, stride: usize) {
 fn some_disk_operations_that_always_fail_are_avoided_or_named() {
     check(1, 13);
     check(3, 23);
+}
+
+/// A start must not quarantine the messages because it cannot list the consumer offsets. And a
+/// primary that cannot get its first files must not keep the partition from its peers.
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_failing_listing_or_first_write_costs_a_cluster_nothing() {
+    let offsets = |topic, name| format!("{}/offsets/{name}", folder(topic));
+    let dormant = || "streams/dormant.superblocks".to_owned();
+    let prints_log = std::env::var_os("BIPLANE_DISK_LOG").is_some();
+    for (verb, path, successes) in [
+        (DiskVerb::List, offsets(0, "groups"), 1),
+        (DiskVerb::List, offsets(1, "consumers"), 1),
+        (DiskVerb::CreateDirs, offsets(0, "consumers"), 0),
+        (DiskVerb::Write, dormant(), 2),
+        (DiskVerb::Sync, dormant(), 2),
+    ] {
+        let case = Case {
+            seed: SEED,
+            nodes: 3,
+            access: (verb, DiskPath::new(&path).expect("a legal path")),
+            error: DEVICE_ERROR,
+            successes,
+            last_step: usize::MAX,
+        };
+        let result = Trial::run(&case, prints_log);
+        let is_handled = matches!(result, Ok(Outcome::Avoided | Outcome::Reported));
+        assert!(is_handled, "{case}: {result:?}");
+    }
 }
 
 #[test]
