@@ -10,7 +10,7 @@ mod recorded;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use biplane_journal::DiskPath;
+use biplane_journal::{DiskPath, SuperblockCopy};
 use biplane_vsr::{Durability, Replica};
 use biplane_wire::{
     Checksum, Command, CommitHeader, DoViewChangeHeader, GroupId, Message, Op, PrepareHeader,
@@ -23,7 +23,7 @@ use super::committed::describe;
 use super::durable::DurableReader;
 use super::files::Promise;
 use super::{GroupKey, Look, Violation, replication_quorum};
-use crate::disk::VirtualDisk;
+use crate::disk::{SECTOR, VirtualDisk};
 use crate::machine::GroupFacts;
 
 /// What nodes promised.
@@ -369,6 +369,10 @@ impl Promises {
             // Only what is durable binds the node after a restart.
             let durable = self.reader.views(look.node, look.disk, &facts.superblock);
             self.views.insert(place, (durable.view, durable.log_view));
+            // The reader sees through damage, and the node cannot. It restarts amnesic instead.
+            if has_damaged_superblock(look.disk, &facts.superblock) {
+                self.views.remove(&place);
+            }
         }
         judged
     }
@@ -449,6 +453,13 @@ impl Promises {
         self.said.retain(|(owner, _), _| *owner != node);
         self.went_bad.retain(|(owner, ..)| *owner != node);
     }
+}
+
+/// Whether a fault has corrupted a copy of the superblock in `folder`, and it is still in place.
+fn has_damaged_superblock(disk: &VirtualDisk, folder: &DiskPath) -> bool {
+    let copies = [SuperblockCopy::A, SuperblockCopy::B];
+    let mut paths = copies.iter().flat_map(|copy| folder.join(copy.name()));
+    paths.any(|path| disk.has_damage(&path, &(0..SECTOR)))
 }
 
 #[cfg(test)]
