@@ -6,17 +6,19 @@
 //! polls use are enforced by the core.
 
 pub(crate) mod descriptors;
+mod growth;
 mod host;
 mod loan;
 mod share;
 mod table;
 pub(crate) mod vanished;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use self::descriptors::Plan;
+use self::growth::Growth;
 pub(crate) use self::loan::Borrower;
 use self::loan::Loan;
 pub(crate) use self::share::{Lease, Share};
@@ -217,11 +219,13 @@ impl Limits {
     }
 
     /// Closes connections that are past their login deadline, whose client has vanished, or that
-    /// stall while others wait for their memory. Runs until the limits are dropped.
+    /// stall while others wait for their memory, and returns freed memory to the system. Runs until
+    /// the limits are dropped.
     pub(crate) fn watch(self: &Arc<Self>) {
         runtime::spawn(vanished::close_in(
             [&self.clients, &self.http].map(Arc::downgrade),
         ));
+        runtime::spawn(release_after_growth(Arc::downgrade(self)));
         let limits = Arc::downgrade(self);
         runtime::spawn(async move {
             loop {
@@ -264,5 +268,22 @@ impl Limits {
     pub(crate) fn release_memory(&self) {
         let resident = platform::resident_memory();
         mimalloc::collect(resident.is_some_and(|bytes| bytes > self.shares.total));
+    }
+}
+
+/// Returns freed memory between two calls of [`Limits::release_memory`], when [`Growth`] says so.
+async fn release_after_growth(limits: Weak<Limits>) {
+    let Some(mut growth) = limits.upgrade().map(|it| Growth::new(it.shares.total)) else {
+        return;
+    };
+    while limits.strong_count() > 0 {
+        // The size cannot be read while descriptors are short, nor on every platform.
+        let period = platform::resident_memory().map_or(WATCH_PERIOD, |resident| {
+            growth.check(resident, || {
+                mimalloc::collect(true);
+                platform::resident_memory().unwrap_or(resident)
+            })
+        });
+        runtime::sleep(period).await;
     }
 }
