@@ -1,11 +1,14 @@
 //! Tests that the reads of a catch-up, a refill and the scrub grow with their work, and not with
 //! the amount of data that a node stores.
 
+use std::ops::RangeInclusive;
+
 use biplane_journal::{
     Disk as _, DiskOp, DiskPath, DiskRequest, DiskView, Fate, MemoryDisk, QueueId,
 };
 use biplane_partition_plane::{
-    DurabilityPolicy, GroupSpec, Input, Limits, PartitionPlane, Strategy, TopicOptions,
+    DurabilityPolicy, GroupSpec, Input, Limits, PartitionPlane, RecoveryOptions, Strategy,
+    TopicOptions,
 };
 use biplane_wire::GroupId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -449,13 +452,9 @@ fn a_start_has_the_scrub_rebuild_a_missing_index() {
     }));
 }
 
-#[test]
-#[ignore = "slow: scripts/test-thorough"]
-fn a_refill_of_many_partitions_waits_for_its_disk() {
-    const PARTITIONS: u32 = 40;
-    const BATCHES: u64 = 4;
-    const PAYLOAD: usize = 500_000;
-    let groups = (10..10 + PARTITIONS).map(|id| GroupId::partition(1, 2, id).unwrap());
+/// Three replicas with `count` further partitions.
+fn with_partitions(count: u32) -> (World, Vec<GroupId>) {
+    let groups = (10..10 + count).map(|id| GroupId::partition(1, 2, id).unwrap());
     let mut world = World::new(3, Limits::default(), spec(TopicOptions::default()), 1);
     world.tick(110);
     let specs = groups.clone().map(|group| GroupSpec {
@@ -464,32 +463,83 @@ fn a_refill_of_many_partitions_waits_for_its_disk() {
     });
     world.add_siblings(specs.collect());
     world.tick(110);
-    for group in groups.clone() {
-        for request in 1..=BATCHES {
+    (world, groups.collect())
+}
+
+/// Sends each group a message of 500 kB for each of these request numbers.
+fn send_large(world: &mut World, groups: &[GroupId], requests: RangeInclusive<u64>) {
+    for &group in groups {
+        for request in requests.clone() {
             let primary = (0..3).find(|at| world.leads(*at, group)).unwrap();
-            let send = send_request(0x66, request, &[vec![7; PAYLOAD]]);
+            let send = send_request(0x66, request, &[vec![request as u8; 500_000]]);
             let token = world.submit_to(primary, group, send);
             assert!(world.run_until(400, |world| world.answers.contains_key(&token)));
             assert_eq!(world.answers.remove(&token).unwrap().status(), 0);
         }
     }
     world.tick(300);
-    // So that no peer has the prepares for a repair.
+}
+
+/// Lets the backup's disk go on, and waits until each group has flushed `messages` there.
+fn assert_all_catch_up(world: &mut World, groups: &[GroupId], messages: u64) {
+    world.release(BACKUP);
+    let has_all = |world: &World, group| {
+        let status = plane(world, BACKUP).status(group);
+        status.is_some_and(|status| status.flushed_next == messages && !status.transferring)
+    };
+    assert!(world.run_until(20_000, |world| groups.iter().all(|it| has_all(world, *it))));
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_refill_of_many_partitions_waits_for_its_disk() {
+    let default = RecoveryOptions::default().transfer_memory_bytes;
+    for (partitions, memory, expected) in [(40, default, 30..50), (16, 16 << 20, 6..12)] {
+        let (mut world, groups) = with_partitions(partitions);
+        send_large(&mut world, &groups, 1..=4);
+        // So that no peer has the prepares for a repair.
+        restart(&mut world, 1, |_| {});
+        restart(&mut world, 0, |_| {});
+        wipe(&mut world);
+        forget_costs(&mut world);
+        world.hold_staging(BACKUP);
+        world.nodes[BACKUP].options.transfer_memory_bytes = memory;
+        world.boot(BACKUP);
+        world.tick(2_000);
+        let waiting = world.nodes[BACKUP].cost.pulled;
+        assert!(expected.contains(&(waiting >> 20)), "{waiting} bytes");
+        assert_all_catch_up(&mut world, &groups, 4);
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn installs_of_many_partitions_share_the_memory_for_their_tails() {
+    const MEMORY: u64 = 8 << 20;
+    let (mut world, groups) = with_partitions(12);
+    send_large(&mut world, &groups, 1..=1);
+    stop(&mut world, BACKUP);
+    send_large(&mut world, &groups, 2..=5);
     restart(&mut world, 1, |_| {});
     restart(&mut world, 0, |_| {});
-    wipe(&mut world);
+    let options = &mut world.nodes[BACKUP].options;
+    options.transfer_memory_bytes = MEMORY as usize;
+    options.scrub_bytes_per_second = 0;
+    // Each install stops at the first block of its copy, so all that is read is in memory at once.
+    world.hold(
+        BACKUP,
+        |op| matches!(op, DiskOp::Read { path, .. } if path.name().ends_with(".log.staging")),
+    );
+    start(&mut world, BACKUP);
     forget_costs(&mut world);
-    world.hold_staging(BACKUP);
-    world.boot(BACKUP);
     world.tick(2_000);
-    let waiting = world.nodes[BACKUP].cost.pulled;
-    assert!((30 << 20..50 << 20).contains(&waiting), "{waiting} bytes");
+    let read = world.nodes[BACKUP].cost.read.get();
+    assert!((MEMORY / 4..=MEMORY / 2).contains(&read), "{read} bytes");
 
-    world.release(BACKUP);
-    let is_refilled = |world: &World, group| {
-        let status = plane(world, BACKUP).status(group);
-        status.is_some_and(|status| status.flushed_next == BATCHES)
-    };
-    let are_refilled = |world: &World| groups.clone().all(|group| is_refilled(world, group));
-    assert!(world.run_until(20_000, are_refilled));
+    assert_all_catch_up(&mut world, &groups, 5);
+    for id in 10..22 {
+        let path = format!("streams/1/topics/2/partitions/{id}/{:020}.log", 0);
+        let log = |at: usize| world.nodes[at].disk.get(&DiskPath::new(&path).unwrap());
+        assert!(log(BACKUP).is_some() && log(BACKUP) == log(1), "{path}");
+    }
 }

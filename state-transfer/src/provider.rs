@@ -149,6 +149,8 @@ pub struct Provider {
     /// The node has other work, so nothing is hashed that no peer has asked for.
     is_busy: bool,
     delays: Delays,
+    /// The limit on the bytes of all offers that are read, or being read, and not sent yet.
+    read_ahead_max: usize,
 }
 
 impl Provider {
@@ -167,6 +169,7 @@ impl Provider {
             ticks: 0,
             is_busy: false,
             delays: Delays::default(),
+            read_ahead_max: usize::MAX,
         }
     }
 
@@ -174,6 +177,12 @@ impl Provider {
     /// that ask for more than [`ProvideLimits::chunk_bytes`].
     pub fn heed_delays(&mut self, delays: &Delays) {
         self.delays = *delays;
+    }
+
+    /// Limits the bytes that all offers together read before a receiver asks for them. The block
+    /// with a requested chunk is always read, so a transfer never waits for another one.
+    pub fn limit_read_ahead(&mut self, bytes: usize) {
+        self.read_ahead_max = bytes;
     }
 
     /// RequestStateTransfer. A ticket asks the owner to build an offer now or soon, and to call

@@ -163,6 +163,10 @@ impl SegmentWalk {
                 self.partial = batch;
             }
         }
+        // An owner may keep a walk that has ended between two batches, in case the segment grows.
+        if self.partial.is_empty() {
+            self.partial = Vec::new();
+        }
         Ok(())
     }
 

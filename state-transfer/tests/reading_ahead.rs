@@ -2,7 +2,7 @@
 //! under way, digests that nobody waits for yet.
 
 use biplane_state_transfer::{Manifest, ProvideLimits, ReadError};
-use biplane_wire::{Message, StateChunkHeader, xxh3};
+use biplane_wire::{Message, ReplicaId, StateChunkHeader, xxh3};
 
 use crate::support::{PULLER, Source, ask, describe, partition_group, pattern, want};
 
@@ -88,6 +88,26 @@ fn next_block_is_under_way_before_the_last_one_is_used_up() {
     }
     assert!(request(&mut source, 0, 64, 16).is_some());
     assert_eq!(source.reads.len(), 1, "the one after it");
+}
+
+#[test]
+fn offers_share_the_limit_on_reading_ahead_and_none_waits_for_it() {
+    const OTHER: ReplicaId = ReplicaId(1);
+    let mut source = source(&[1_000, 130]);
+    source.provider.limit_read_ahead(128);
+    source.serve(OTHER, &ask(partition_group(), 2));
+    offered(&mut source);
+    // The other receiver takes the whole limit, and then asks for nothing more.
+    source.serve(OTHER, &want(partition_group(), 2, 0, 0, 16));
+    assert_eq!(source.bytes_read, 128);
+    assert!(request(&mut source, 0, 0, 16).is_none());
+    let blocks: Vec<(u64, u32)> = source.reads.iter().map(|read| (read.3, read.4)).collect();
+    assert_eq!(blocks, [(0, 64)], "only the block that is asked for");
+    for artifact in 0..2 {
+        let expected = source.artifacts[artifact as usize].2.clone();
+        assert_eq!(pull(&mut source, artifact, 16), expected);
+    }
+    assert_eq!(source.bytes_read, 128 + 1_130, "no byte is read twice");
 }
 
 #[test]

@@ -58,6 +58,9 @@ pub struct RecoveryOptions {
     /// report the disk's [free space](crate::Conditions::disk_room), and that it [accepts no more
     /// writes](crate::Conditions::is_closed) while it waits for the files to be written.
     pub hold_ticks: u64,
+    /// Bytes for the buffers of the state transfers that a node receives. Those that it serves may
+    /// read half as much ahead. The planes of a node share them, and each gets at least 4 MiB.
+    pub transfer_memory_bytes: usize,
     /// The most partitions that may have deferred ("held") ops at a time. All other limits on
     /// deferred ops derive from it, so a simulation lowers it to reach them.
     #[doc(hidden)]
@@ -88,6 +91,7 @@ impl Default for RecoveryOptions {
             scrub_interval_ticks: 0,
             has_group_commit: false,
             hold_ticks: 0,
+            transfer_memory_bytes: 256 << 20,
             holders_max: DEFERRING_PARTITIONS_MAX,
             tail_crowd: TAIL_LOG_PARTITIONS_MIN,
             jump_lease: JUMP_LEASE,

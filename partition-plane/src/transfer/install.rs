@@ -356,7 +356,7 @@ impl Install {
                     .tails
                     .front_mut()
                     .filter(|tail| tail.base == base_offset)?;
-                let next = match tail.next() {
+                let next = match tail.next(cx) {
                     Some(next) => next,
                     None => removal::discard(self.tails.pop_front()?.from),
                 };

@@ -193,6 +193,9 @@ impl Offers {
         let view = part.replica.view();
         let commit_max = part.replica.commit_max();
         let view = ProviderView { view, commit_max };
+        let memory = cx.budgets.transfer_memory(&cx.options);
+        cx.transfer_provider
+            .limit_read_ahead(memory.read_ahead_max());
         let mut out = Vec::new();
         cx.transfer_provider
             .on_chunk_request(from, request, view, &mut out);

@@ -100,12 +100,14 @@ impl Transfer {
         let retry_millis = u64::from(cx.limits.repair_retry_ticks) * TICK_MILLIS;
         let frame_max = u32::try_from(cx.limits.message_bytes_max).unwrap_or(u32::MAX);
         let artifact_max = cx.limits.transfer_artifact_bytes_max;
-        // A chunk consists of pieces of `transfer_chunk_bytes`. Ask for the maximum: the provider
-        // joins only as many pieces as the link needs.
+        // A chunk consists of pieces of `transfer_chunk_bytes`. Ask for as many as memory allows:
+        // the provider joins only as many pieces as the link needs.
+        let memory = cx.budgets.transfer_memory(&cx.options);
         let request_bytes = cx
             .limits
             .transfer_chunk_bytes
-            .saturating_mul(transfer::CHUNK_PIECES_MAX);
+            .saturating_mul(transfer::CHUNK_PIECES_MAX)
+            .min(u32::try_from(memory.unwritten_max()).unwrap_or(u32::MAX));
         let puller = Puller::new(PullerConfig {
             cluster: cx.identity.cluster,
             group: part.id(),
@@ -304,7 +306,7 @@ impl Transfer {
         }
         out.clear();
         let was_paused = self.is_paused;
-        self.is_paused = self.spool.is_overloaded(&cx.budgets);
+        self.is_paused = self.spool.is_overloaded(cx);
         if self.is_paused {
             // Repeat this each time, since the puller forgets a pause when an attempt ends.
             self.puller.set_paused(true, &mut out);

@@ -25,13 +25,10 @@ use crate::format::segments::Segment;
 use crate::format::staged::{ProgressLog, RelationToLocal, StagedSegment};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::node::limits::budgets::Budgets;
 use crate::recovery::scan::BATCH_IDS_MAX;
 
 /// The number of disk requests in progress at which no further chunk is requested.
 const WRITES_MAX: usize = 28;
-/// The same limit in bytes, which all pulls of a plane share.
-const WRITE_BYTES_MAX: usize = 32 << 20;
 
 /// The start of a segment and the number of one pull of it.
 type Attempt = (u64, u64);
@@ -101,12 +98,15 @@ impl Spool {
 
     /// Whether so much is in progress that the peer should wait. A partition that has fetched
     /// everything no longer counts as pulling, but its writes still count for the plane.
-    pub(super) fn is_overloaded(&self, budgets: &Budgets) -> bool {
+    pub(super) fn is_overloaded(&self, cx: &Context) -> bool {
+        let budgets = &cx.budgets;
+        let memory = budgets.transfer_memory(&cx.options);
         // The limit is divided among the pulls that are running (`live`).
-        let share = WRITE_BYTES_MAX / budgets.transfer_pulls.live().max(1) as usize;
+        let share = memory.unwritten_max() / budgets.transfer_pulls.live().max(1) as usize;
         self.requests.len() >= WRITES_MAX
             || self.unwritten_bytes() >= share
-            || budgets.unwritten_transfers.bytes() >= WRITE_BYTES_MAX
+            || budgets.unwritten_transfers.bytes() >= memory.unwritten_max()
+            || budgets.tail_copies.is_full(memory)
     }
 
     /// Whether no disk request is in progress.

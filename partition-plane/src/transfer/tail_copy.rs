@@ -2,14 +2,13 @@
 //! is only longer than the local one, a state transfer pulls just the missing end, the *tail*, into
 //! a staging file. This has nothing to do with the tail log.
 
-use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply};
+use biplane_journal::{Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, ReadBytes};
 
 use crate::format::paths::{self, Paths};
 use crate::format::segments::Segment;
 use crate::format::staged::StagedSegment;
-
-/// The number of bytes that are copied at once.
-const BLOCK_BYTES: u64 = 8 << 20;
+use crate::node::context::Context;
+use crate::node::limits::transfer_memory::CopyBlock;
 
 /// The copy of one file's tail, as alternating reads and writes.
 #[derive(Debug)]
@@ -24,8 +23,10 @@ pub(super) struct TailCopy {
     staged: u64,
     /// The number of staged bytes whose write has been issued.
     copied: u64,
-    /// The bytes of the last read, until they are written.
-    read: Option<Vec<u8>>,
+    /// The memory of the block that is being read or written.
+    block: Option<CopyBlock>,
+    /// The bytes of the last read, until their write is issued.
+    read: Option<ReadBytes>,
 }
 
 impl TailCopy {
@@ -51,37 +52,41 @@ impl TailCopy {
                 kept,
                 staged,
                 copied: 0,
+                block: None,
                 read: None,
             })
     }
 
     /// Returns the next disk op, or `None` at the end. The previous op must have succeeded.
-    pub(super) fn next(&mut self) -> Option<DiskOp> {
-        let len = BLOCK_BYTES.min(self.staged - self.copied);
-        let Some(mut bytes) = self.read.take() else {
-            let path = self.from.clone();
-            let offset = self.copied;
-            let len = len as u32;
-            return (len > 0).then_some(DiskOp::Read { path, offset, len });
-        };
-        // Pad a short read. Bytes that the disk has lost since they were verified are later found
-        // and repaired like any other damage.
-        bytes.resize(len as usize, 0);
-        let position = self.kept + self.copied;
-        self.copied += len;
-        // Each write is synced. A failed sync may lose all unsynced bytes, and only the request
-        // that failed is repeated.
-        Some(paths::write(
-            self.to.clone(),
-            position,
-            vec![Chunk::from(bytes)],
-            true,
-        ))
+    pub(super) fn next(&mut self, cx: &Context) -> Option<DiskOp> {
+        if let (Some(read), Some(block)) = (self.read.take(), &self.block) {
+            let position = self.kept + self.copied;
+            self.copied += block.bytes as u64;
+            let mut data = vec![Chunk::Bytes(read.as_bytes().into())];
+            // Pad a short read. Bytes that the disk has lost since they were verified are later
+            // found and repaired like any other damage.
+            if read.len() < block.bytes {
+                data.push(Chunk::from(vec![0; block.bytes - read.len()]));
+            }
+            // Each write is synced. A failed sync may lose all unsynced bytes, and only the request
+            // that failed is repeated.
+            return Some(paths::write(self.to.clone(), position, data, true));
+        }
+        // The last block is written, so its memory is free for the next one.
+        self.block = None;
+        let left = Some(self.staged - self.copied).filter(|left| *left > 0)?;
+        let memory = cx.budgets.transfer_memory(&cx.options);
+        let block = cx.budgets.tail_copies.reserve(left, memory);
+        Some(DiskOp::Read {
+            path: self.from.clone(),
+            offset: self.copied,
+            len: self.block.insert(block).bytes as u32,
+        })
     }
 
     pub(super) fn on_success(&mut self, done: &DiskCompletion) {
         if let Ok(DiskReply::Data(bytes)) = &done.result {
-            self.read = Some(bytes.as_bytes().to_vec());
+            self.read = Some(bytes.clone());
         }
     }
 }

@@ -70,6 +70,8 @@ impl Setup {
         limits.unflushed_bytes_max = limits.unflushed_bytes_max.min(unflushed);
         let parked = shares.pending.max(limits.message_bytes_max);
         limits.park_bytes = limits.park_bytes.min(parked);
+        // State transfers are rare, so they use the margin beside the budget instead of a share.
+        self.partition_options.transfer_memory_bytes = shares.total / 4;
     }
 }
 

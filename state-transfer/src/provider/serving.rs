@@ -3,7 +3,7 @@
 //! A receiver pulls an artifact in lockstep, so its next request is known. While one chunk is in
 //! transit, the provider reads ahead: a block of several chunks at once, because large reads are
 //! faster, and one block ahead of the one that is being sent. A failed read-ahead is ignored, and
-//! the chunk is read again when it is requested.
+//! the chunk is read again when it is requested. All offers share one limit on what is read ahead.
 
 use biplane_wire::{Message, ReplicaId, RequestStateChunkHeader};
 
@@ -36,7 +36,9 @@ impl Provider {
         let chunk_ticks = self.delays.chunk;
         let now = self.ticks;
         let served = self.offers.values().filter(|offer| offer.is_served());
-        let pieces_max = CHUNK_PIECES_MAX as usize / served.count().max(1);
+        // An offer reads up to two chunks ahead.
+        let pieces_in_memory = self.read_ahead_max / 2 / most.max(1) as usize;
+        let pieces_max = pieces_in_memory.min(CHUNK_PIECES_MAX as usize) / served.count().max(1);
         let Some(offer) = self.offer_of(&ticket) else {
             return self.send_refusal(&ticket, true, view, out);
         };
@@ -104,11 +106,20 @@ impl Provider {
         for (index, run) in missing.iter().enumerate() {
             for block in run.chunks(per_block) {
                 let is_open = index + 1 == missing.len() && !is_end && run.ends_with(block);
+                if block[0] != place && !self.may_read_ahead(block) {
+                    return;
+                }
                 if block.len() == per_block || !is_open || block[0] == place {
                     self.read_block(ticket, place, block, want, out);
                 }
             }
         }
+    }
+
+    fn may_read_ahead(&self, block: &[ChunkLocation]) -> bool {
+        let kept = self.offers.values().flat_map(|offer| &offer.pieces);
+        let places = kept.map(|piece| &piece.place).chain(block);
+        places.map(|place| place.len as usize).sum::<usize>() <= self.read_ahead_max
     }
 
     /// Pieces that are neither there nor being read, grouped where they follow each other within an

@@ -9,7 +9,9 @@ use biplane_state_transfer::PullBudget;
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
 use super::election_limit::ElectionLimit;
+use super::transfer_memory::{CopyBudget, TransferMemory};
 use crate::config::limits::Limits;
+use crate::config::options::RecoveryOptions;
 
 /// The most repair sessions of a node at once, and the most that may start in one tick.
 const REPAIRS_LIVE_MAX: u32 = 64;
@@ -47,6 +49,8 @@ pub(crate) struct Budgets {
     /// Limits the groups that fetch state from a peer.
     pub(crate) transfer_pulls: PullBudget,
     pub(crate) unwritten_transfers: UnwrittenTransferBytes,
+    /// Limits the memory with which installs append staged tails to their segments.
+    pub(crate) tail_copies: CopyBudget,
     /// Limits the elections that run at once, and queues the groups that wait for one.
     pub(crate) elections: ElectionLimit,
     planes: usize,
@@ -65,6 +69,7 @@ impl Budgets {
             repairs: repair::Budget::new(share(REPAIRS_LIVE_MAX), share(REPAIRS_STARTED_MAX)),
             transfer_pulls: PullBudget::new(pulled),
             unwritten_transfers: UnwrittenTransferBytes::default(),
+            tail_copies: CopyBudget::default(),
             elections: ElectionLimit::of(planes),
             planes,
             split_until: 0,
@@ -75,6 +80,11 @@ impl Budgets {
     /// Returns the number of planes (shards) of the node.
     pub(crate) fn planes(&self) -> usize {
         self.planes
+    }
+
+    /// Returns this plane's part of the node's memory for state transfers.
+    pub(crate) fn transfer_memory(&self, options: &RecoveryOptions) -> TransferMemory {
+        TransferMemory::new(options.transfer_memory_bytes, self.planes)
     }
 
     pub(crate) fn begin_tick(&mut self) {
