@@ -20,6 +20,7 @@ mod messages;
 mod nginx;
 mod numeric_names;
 mod operator_json;
+mod origins;
 mod passwords;
 mod pipes;
 mod profiles;

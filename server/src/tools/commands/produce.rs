@@ -5,6 +5,7 @@
 
 mod compression;
 mod encoding;
+mod ignored_fields;
 mod input;
 mod record;
 mod sender;
@@ -71,8 +72,9 @@ pub(super) struct ProduceArgs {
     /// Send the whole input as one message, unchanged, even if it is compressed
     #[arg(long)]
     raw: bool,
-    /// Read what `consume --json` wrote, and keep ids, headers and partitions. In a topic with
-    /// fewer partitions, as one from `--create`, a partition number is taken modulo their count
+    /// Read what `consume --json` wrote, and keep ids, headers, origin timestamps and partitions.
+    /// In a topic with fewer partitions, as one from `--create`, a partition number is taken modulo
+    /// their count
     #[arg(long, conflicts_with_all = ["raw", "header"])]
     from_json: bool,
     #[command(flatten)]

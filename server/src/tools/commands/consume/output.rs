@@ -29,6 +29,8 @@ pub(super) struct Delivery<'a> {
     pub(super) offset: u64,
     /// When the cluster stored it, in microseconds since the epoch.
     pub(super) timestamp: u64,
+    /// When the producer created it, by the producer's clock.
+    pub(super) origin_timestamp: u64,
     pub(super) frame: MessageFrame<'a>,
 }
 

@@ -300,13 +300,16 @@ impl<'a> Reader<'a> {
             for batch in Batches::new(records, Verify::Layout) {
                 let batch = batch.map_err(|error| Error::Protocol(error.to_string()))?;
                 let timestamp = batch.header().base_timestamp();
+                let first_origin = batch.header().origin_timestamp();
                 for frame in batch.frames().filter(|_| timestamp >= earliest) {
                     let offset = batch.offset_of(&frame);
                     if offset < cursor.end {
+                        let delta = u64::from(frame.header.timestamp_delta());
                         deliver(Delivery {
                             partition,
                             offset,
                             timestamp,
+                            origin_timestamp: first_origin.saturating_add(delta),
                             frame,
                         });
                         page.messages += 1;

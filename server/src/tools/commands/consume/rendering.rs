@@ -21,6 +21,7 @@ struct Head {
     partition: u32,
     offset: u64,
     timestamp: u64,
+    origin_timestamp: u64,
     /// As text, because most readers of JSON round numbers of this size.
     id: String,
     headers: Value,
@@ -115,6 +116,7 @@ impl<'a> Rendering<'a> {
             partition: message.partition,
             offset: message.offset,
             timestamp: message.timestamp,
+            origin_timestamp: message.origin_timestamp,
             id: message.frame.header.id().to_string(),
             headers,
             headers_base64,

@@ -16,6 +16,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::compression::{self, HEAD_BYTES};
 use super::encoding::{self, Warnings};
+use super::ignored_fields::IgnoredFields;
 use super::record::Record;
 use super::stop::{CHECK_PERIOD, STOPPED, Stop};
 use crate::driver::os::clock;
@@ -29,6 +30,8 @@ const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// The frame of a message, and what encryption at rest may add to it.
 const MESSAGE_OVERHEAD: usize = 128;
 const KEY_BYTES_MAX: usize = 255;
+/// A batch stores origin timestamps as 32-bit distances in microseconds, which span 71 minutes.
+const ORIGIN_SPAN_MAX: u64 = u32::MAX as u64;
 
 pub(super) struct Input {
     reader: BufReader<File>,
@@ -200,11 +203,28 @@ pub(super) struct Batcher {
     pub(super) stop: Stop,
 }
 
+/// The batch that is being built for one partition.
+#[derive(Default)]
+struct OpenBatch {
+    builder: BatchBuilder,
+    /// The earliest and the latest origin timestamp of its messages.
+    origins: Option<(u64, u64)>,
+}
+
+impl OpenBatch {
+    /// [`Self::origins`] with one more message; `None` if they would be too far apart.
+    fn origins_with(&self, origin: u64) -> Option<(u64, u64)> {
+        let (earliest, latest) = self.origins.unwrap_or((origin, origin));
+        Some((earliest.min(origin), latest.max(origin)))
+            .filter(|(earliest, latest)| latest - earliest <= ORIGIN_SPAN_MAX)
+    }
+}
+
 /// The chunk that is being built.
 struct Open<'a> {
     built: &'a SyncSender<Outcome<Chunk>>,
     chunk: Chunk,
-    builders: BTreeMap<u32, BatchBuilder>,
+    batches: BTreeMap<u32, OpenBatch>,
     bytes: usize,
     /// When its first message was read, on both clocks.
     began: (Instant, u64),
@@ -214,6 +234,7 @@ struct Open<'a> {
     /// any order.
     partitions: u32,
     next_id: u128,
+    ignored_fields: IgnoredFields,
 }
 
 impl Open<'_> {
@@ -224,7 +245,7 @@ impl Open<'_> {
             ..Chunk::default()
         };
         let mut chunk = std::mem::replace(&mut self.chunk, next);
-        for (partition, builder) in std::mem::take(&mut self.builders) {
+        for (partition, OpenBatch { builder, .. }) in std::mem::take(&mut self.batches) {
             let count = builder.len() as u32;
             let bytes = builder.finish().map_err(|error| error.to_string())?;
             chunk.batches.push(Batch {
@@ -265,7 +286,7 @@ impl Batcher {
             let mut open = Open {
                 built,
                 chunk: Chunk::default(),
-                builders: BTreeMap::new(),
+                batches: BTreeMap::new(),
                 bytes: 0,
                 began: (Instant::now(), 0),
                 // The start is random, so that commands that send one line each do not all use the
@@ -273,6 +294,7 @@ impl Batcher {
                 turn: (first_id >> 96) as u32,
                 partitions: 1,
                 next_id: first_id + 1,
+                ignored_fields: IgnoredFields::default(),
             };
             let read = self.read_all(&mut input, &mut open);
             open.chunk.is_last = read.is_ok();
@@ -404,26 +426,36 @@ impl Batcher {
         let record = record.as_ref();
         let payload = record.map_or(payload, |record| &record.payload);
         let headers = record.map_or(&self.headers, |record| &record.headers);
-        if record.is_some() {
+        if let Some(record) = record {
             self.check_size(payload.len() + headers.len(), line)?;
+            open.ignored_fields.warn(&record.ignored, line);
         }
         let size = payload.len() + headers.len() + MESSAGE_OVERHEAD;
         if open.chunk.messages > 0 && open.bytes + size > CHUNK_BYTES_MAX.min(self.request_capacity)
         {
             open.close()?;
         }
-        if open.chunk.messages == 0 {
-            open.began = (Instant::now(), clock::wall_micros());
-            open.partitions = self.partitions.load(Ordering::Relaxed).max(1);
-        }
-        let turn = record
-            .and_then(|record| record.partition)
-            .unwrap_or(open.turn);
-        let partition = self.partition(payload, line, turn, open.partitions)?;
         let id = record.and_then(|record| record.id).unwrap_or(open.next_id);
-        let builder = open.builders.entry(partition).or_default();
-        let pushed = builder.push(id, open.began.1, payload, headers);
-        pushed.map_err(|error| error.to_string())?;
+        // A message whose origin timestamp does not fit its batch begins the next chunk.
+        loop {
+            if open.chunk.messages == 0 {
+                open.began = (Instant::now(), clock::wall_micros());
+                open.partitions = self.partitions.load(Ordering::Relaxed).max(1);
+            }
+            let turn = record.and_then(|record| record.partition);
+            let turn = turn.unwrap_or(open.turn);
+            let partition = self.partition(payload, line, turn, open.partitions)?;
+            let origin = record.and_then(|record| record.origin_timestamp);
+            let origin = origin.unwrap_or(open.began.1);
+            let batch = open.batches.entry(partition).or_default();
+            if let Some(origins) = batch.origins_with(origin) {
+                batch.origins = Some(origins);
+                let pushed = batch.builder.push(id, origin, payload, headers);
+                pushed.map_err(|error| error.to_string())?;
+                break;
+            }
+            open.close()?;
+        }
         open.next_id += 1;
         open.bytes += size;
         open.chunk.messages += 1;

@@ -1,27 +1,90 @@
 //! A line of `consume --json`, read back as a message.
 
+use std::fmt;
+
 use biplane_wire::USER_HEADERS_SIZE_MAX;
-use serde::Deserialize;
+use serde::de::{Error as _, IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
 use crate::tools::commands::headers::{self, decoded};
 
-#[derive(Deserialize)]
+/// The fields that the cluster assigns. They are expected in the output of `consume`, which has
+/// both, and so need no warning there.
+const ASSIGNED: [&str; 2] = ["offset", "timestamp"];
+
+#[derive(Default)]
 struct Line {
     partition: Option<u32>,
     id: Option<String>,
-    #[serde(default)]
-    headers: Value,
+    origin_timestamp: Option<u64>,
+    headers: Option<Value>,
     headers_base64: Option<String>,
     payload: Option<String>,
     payload_base64: Option<String>,
+    /// The names of all other fields.
+    ignored: Vec<String>,
+}
+
+impl<'de> Deserialize<'de> for Line {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+/// A derived implementation could name the other fields only by buffering their values.
+impl<'de> Visitor<'de> for Line {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Self, A::Error> {
+        while let Some(name) = fields.next_key::<String>()? {
+            let fields = &mut fields;
+            match name.as_str() {
+                "partition" => read_once(&mut self.partition, &name, fields)?,
+                "id" => read_once(&mut self.id, &name, fields)?,
+                "origin_timestamp" => read_once(&mut self.origin_timestamp, &name, fields)?,
+                "headers" => read_once(&mut self.headers, &name, fields)?,
+                "headers_base64" => read_once(&mut self.headers_base64, &name, fields)?,
+                "payload" => read_once(&mut self.payload, &name, fields)?,
+                "payload_base64" => read_once(&mut self.payload_base64, &name, fields)?,
+                _ => {
+                    fields.next_value::<IgnoredAny>()?;
+                    self.ignored.push(name);
+                }
+            }
+        }
+        let has = |field: &&str| self.ignored.iter().any(|name| name == field);
+        if ASSIGNED.iter().all(has) {
+            self.ignored.retain(|name| !ASSIGNED.contains(&&**name));
+        }
+        Ok(self)
+    }
+}
+
+fn read_once<'de, T: Deserialize<'de>, A: MapAccess<'de>>(
+    field: &mut Option<T>,
+    name: &str,
+    fields: &mut A,
+) -> Result<(), A::Error> {
+    if field.is_some() {
+        return Err(A::Error::custom(format!("duplicate field `{name}`")));
+    }
+    *field = fields.next_value()?;
+    Ok(())
 }
 
 pub(super) struct Record {
     pub(super) partition: Option<u32>,
     pub(super) id: Option<u128>,
+    pub(super) origin_timestamp: Option<u64>,
     pub(super) headers: Vec<u8>,
     pub(super) payload: Vec<u8>,
+    /// The names of the line's fields that the message does not keep.
+    pub(super) ignored: Vec<String>,
 }
 
 impl Record {
@@ -35,7 +98,7 @@ impl Record {
         if text.trim_ascii_start().starts_with(b"[") {
             return Err("it begins an array; `jq -c '.[]'` writes one object a line".into());
         }
-        let mut line: Line = serde_json::from_slice(text).map_err(|error| error.to_string())?;
+        let line: Line = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let payload = match (line.payload, line.payload_base64) {
             (Some(text), None) => text.into_bytes(),
             (None, Some(text)) => decoded(&text)?,
@@ -44,8 +107,9 @@ impl Record {
         if payload.is_empty() {
             return Err("its payload is empty".into());
         }
-        correct_floats(&mut line.headers, text).map_err(|error| error.to_string())?;
-        let headers = headers::from_json(&line.headers, line.headers_base64.as_deref())?;
+        let mut headers = line.headers.unwrap_or_default();
+        correct_floats(&mut headers, text).map_err(|error| error.to_string())?;
+        let headers = headers::from_json(&headers, line.headers_base64.as_deref())?;
         if headers.len() > USER_HEADERS_SIZE_MAX {
             return Err(format!("its headers exceed {USER_HEADERS_SIZE_MAX} bytes"));
         }
@@ -53,8 +117,10 @@ impl Record {
         Ok(Self {
             partition: line.partition,
             id: id.map_err(|_| "its id is no number")?,
+            origin_timestamp: line.origin_timestamp,
             headers,
             payload,
+            ignored: line.ignored,
         })
     }
 }
