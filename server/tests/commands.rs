@@ -1,6 +1,7 @@
 //! The commands that send, read, rewind and give access, as a user runs them.
 
 mod access;
+mod apply;
 mod audit;
 mod balancer;
 mod bench;

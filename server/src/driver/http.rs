@@ -61,10 +61,12 @@ use crate::driver::threads::bulk::BulkThread;
 /// Connections without a socket are numbered from here, far above the others.
 const FIRST_CONNECTION: ConnectionId = 1 << 62;
 
+pub(crate) use handlers::check_topic_option;
 pub(crate) use jwt::Tokens;
 pub(crate) use listener::{HEAD_MAX, HttpListener};
 pub(crate) use nodes::{ClientPort, NodeEntry, NodeList};
 pub(crate) use peer::{Opening, PeerOutcome, PeerRequest, Peers};
+pub(crate) use permissions::PermissionsJson;
 
 /// What every request of the listener shares.
 pub(crate) struct Web {

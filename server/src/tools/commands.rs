@@ -1,5 +1,7 @@
 //! The commands of an application developer: messages, topics, groups, users and logins.
 
+mod apply;
+mod checkpoint_group;
 mod consume;
 mod distance;
 mod group;
@@ -58,6 +60,11 @@ enum Command {
     /// Delete a consumer's offsets or a whole consumer group, so that retention deletes the
     /// messages that they keep
     Release(release::ReleaseArgs),
+    /// Create and alter streams, topics, groups and users until they match a file. What the file
+    /// does not list stays, but lower limits can delete messages
+    Apply(apply::ApplyArgs),
+    /// Print the streams, topics, groups and rights as a TOML file for `apply`, without secrets
+    Export(Common),
 }
 
 // What each of these commands takes. A doc comment would become their help.
@@ -108,6 +115,8 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
         Command::Profile(command) => profile::run(command),
         Command::Stream(command) => stream::run(command),
         Command::Release(args) => release::run(&args),
+        Command::Apply(args) => return Some(apply::run(&args)),
+        Command::Export(common) => apply::export::run(&common),
     };
     Some(words::exit_code(outcome))
 }

@@ -65,6 +65,8 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
         &[
             ("serve", "Run one node; the same as no command"),
             ("config", "Work with a configuration file"),
+            ("apply", "Make topics, groups and rights match a file"),
+            ("export", "Print topics, groups and rights as such a file"),
             ("drain", "Make a node hand over all that it leads"),
             ("lead", "Make one node lead everything"),
             ("may-stop", "Check that the cluster can do without a node"),

@@ -17,7 +17,7 @@ use crate::support::wait_until;
 /// measurement, which a fault should end.
 const WITHOUT_CHANGES: &str = "dev,serve,config,profile,status,topics,lag,may-stop,verify,restore,\
     recover,bench,inspect,completions,consume,topic list,topic describe,stream list,group list,\
-    group describe,user list,user describe,token list";
+    group describe,user list,user describe,token list,export";
 
 /// What a proxy does with the first of equal changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -251,6 +251,19 @@ impl Scene {
         assert_eq!(self.site.json("token list"), before);
     }
 
+    fn apply_files(&mut self) {
+        for (partitions, retention, right) in [(2, "7d", "produce"), (5, "1d", "consume")] {
+            let file = format!(
+                "[streams.declared.topics.t]\npartitions = {partitions}\n\
+                 retention = \"{retention}\"\ngroups = [\"{right}\"]\n\
+                 [users.declared]\n{right} = [\"declared/t\"]\n"
+            );
+            self.feed("apply - --yes", &file);
+            let mut dry_run = self.site.command("apply - --dry-run");
+            printed(feed(&mut dry_run, file.as_bytes()));
+        }
+    }
+
     fn operate(&mut self) {
         let folder = self.site.cluster.folder().join("backup");
         self.run(&format!("backup {}", folder.display()));
@@ -301,6 +314,7 @@ fn every_change_survives(loss: Loss) {
     scene.change_topics();
     scene.change_users();
     scene.change_tokens();
+    scene.apply_files();
     scene.operate();
     let commands = commands_below(&scene.site, "");
     assert!(commands.contains("user password"), "{commands:?}");

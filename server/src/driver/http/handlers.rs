@@ -28,6 +28,12 @@ use biplane_wire::ErrorCode;
 /// A handler's response. An error response is `Err`, so that `?` returns it early.
 pub(crate) type Served = Result<Answer, Answer>;
 
+/// Checks one option of a topic, as a creation would. The error says what the value must be.
+pub(crate) fn check_topic_option(key: &str, text: &str) -> Result<(), &'static str> {
+    let suits = options::OptionValue::Text(text.to_owned()).suits(key);
+    suits.then_some(()).ok_or(options::values_of(key))
+}
+
 impl Web {
     /// Serves a route that needs no login.
     pub(crate) async fn serve_public(self: &Arc<Self>, endpoint: E, call: &Call) -> Served {

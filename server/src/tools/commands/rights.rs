@@ -1,5 +1,7 @@
 //! The rights that users give on the command line, and the permissions that they stand for.
 
+pub(super) mod named;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
@@ -39,6 +41,40 @@ const OF_TOPIC: [&str; 4] = [
 ];
 const SCOPE: &str = "STREAM[/TOPIC]";
 
+/// A right to a stream or to one topic, and the permission that it stands for in each.
+pub(super) struct ScopedRight {
+    pub(super) name: &'static str,
+    of_stream: &'static str,
+    of_topic: &'static str,
+}
+
+impl ScopedRight {
+    fn flag_for(&self, scope: &Scope) -> &'static str {
+        match scope.topic {
+            Some(_) => self.of_topic,
+            None => self.of_stream,
+        }
+    }
+}
+
+pub(super) const SCOPED: [ScopedRight; 3] = [
+    ScopedRight {
+        name: "produce",
+        of_stream: "send_messages",
+        of_topic: "send_messages",
+    },
+    ScopedRight {
+        name: "consume",
+        of_stream: "read_stream",
+        of_topic: "read_topic",
+    },
+    ScopedRight {
+        name: "manage",
+        of_stream: "manage_stream",
+        of_topic: "manage_topic",
+    },
+];
+
 // A doc comment would become the help of each command that has these.
 #[derive(clap::Args)]
 pub(super) struct Rights {
@@ -63,13 +99,13 @@ pub(super) struct Rights {
     admin: bool,
 }
 
-#[derive(Clone)]
-struct Scope {
-    stream: String,
-    topic: Option<String>,
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Scope {
+    pub(super) stream: String,
+    pub(super) topic: Option<String>,
 }
 
-fn scope(text: &str) -> Result<Scope, String> {
+pub(super) fn scope(text: &str) -> Result<Scope, String> {
     let (stream, topic) = text
         .split_once('/')
         .map_or((text, None), |it| (it.0, Some(it.1)));
@@ -181,12 +217,12 @@ impl Rights {
                 permissions["global"][flag] = is_granted.into();
             }
         }
-        for (scopes, of_stream, of_topic) in [
-            (&self.produce, "send_messages", "send_messages"),
-            (&self.consume, "read_stream", "read_topic"),
-            (&self.manage, "manage_stream", "manage_topic"),
-        ] {
-            for Scope { stream, topic } in scopes {
+        for (right, scopes) in SCOPED
+            .iter()
+            .zip([&self.produce, &self.consume, &self.manage])
+        {
+            for scope @ Scope { stream, topic } in scopes {
+                let flag = right.flag_for(scope);
                 let stream = resolver.stream(stream)?;
                 let rights = entry(
                     &mut permissions["streams"],
@@ -194,14 +230,14 @@ impl Rights {
                     &OF_STREAM,
                 );
                 let Some(topic) = topic else {
-                    rights[of_stream] = is_granted.into();
+                    rights[flag] = is_granted.into();
                     continue;
                 };
                 let topic_address = TopicAddress::within(resolver, stream, topic)?;
                 let found = cluster
                     .read(&topic_address.path())
                     .map_err(|it| topic_address.explain(it, "read"))?;
-                entry(&mut rights["topics"], &found["id"], &OF_TOPIC)[of_topic] = is_granted.into();
+                entry(&mut rights["topics"], &found["id"], &OF_TOPIC)[flag] = is_granted.into();
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! `biplane topic`: create, describe, alter, purge and delete.
 
+pub(super) mod declared;
 mod description;
 mod losses;
 

@@ -118,7 +118,7 @@ pub(super) struct RevokeArgs {
     user: UserArgs,
 }
 
-fn username(text: &str) -> Result<String, String> {
+pub(super) fn username(text: &str) -> Result<String, String> {
     match text.len() {
         3..=50 => values::new_name(text),
         _ => Err("a user name has 3 to 50 bytes".to_owned()),
@@ -160,17 +160,7 @@ fn create(args: &CreateArgs) -> Outcome<()> {
     let resolver = args.numbers.resolver(&cluster, Intent::DeleteOrGrant);
     let mut permissions = Value::Null;
     args.rights.add_to(&mut permissions, resolver)?;
-    let body = json!({
-        "username": name, "password": password, "status": "active", "permissions": permissions,
-    });
-    let attempt = || cluster.ask("POST", "/users", &body);
-    let check = |_: &Error| find_created(&cluster, name, &password, &permissions);
-    let mut user = match cluster.settle(attempt, |_| false, check) {
-        Err(error) if error.code() == Some(ErrorCode::UserAlreadyExists) => {
-            return Err(format!("user {name:?} exists already; see `biplane user grant`").into());
-        }
-        user => user?,
-    };
+    let mut user = create_user(&cluster, name, &password, &permissions)?;
     args.rights.explain(resolver);
     let secret = match (args.with_token, args.password_stdin) {
         (true, _) => Some(("token", first_token(&cluster, args, &password)?)),
@@ -188,6 +178,25 @@ fn create(args: &CreateArgs) -> Outcome<()> {
         word(&user[kind])
     });
     Ok(())
+}
+
+pub(super) fn create_user(
+    cluster: &Cluster,
+    name: &str,
+    password: &str,
+    permissions: &Value,
+) -> Outcome<Value> {
+    let body = json!({
+        "username": name, "password": password, "status": "active", "permissions": permissions,
+    });
+    let attempt = || cluster.ask("POST", "/users", &body);
+    let check = |_: &Error| find_created(cluster, name, password, permissions);
+    match cluster.settle(attempt, |_| false, check) {
+        Err(error) if error.code() == Some(ErrorCode::UserAlreadyExists) => {
+            Err(format!("user {name:?} exists already; see `biplane user grant`").into())
+        }
+        user => user,
+    }
 }
 
 /// The user `name`, if they have the password and the rights of a creation that got no answer.
@@ -320,7 +329,7 @@ fn path_of(user: &Value) -> String {
     format!("/users/{}", user["id"])
 }
 
-fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome<()> {
+pub(super) fn store_rights(cluster: &Cluster, user: &Value, permissions: &Value) -> Outcome<()> {
     let target = format!("{}/permissions", path_of(user));
     let body = json!({ "permissions": permissions });
     let attempt = || cluster.change(user, "PUT", &target, &body).map(drop);

@@ -14,6 +14,16 @@ pub(super) const UNLIMITED: u64 = u64::MAX;
 /// Numbers of 16 digits are the microseconds of the years 2001 to 2286. A partition would need a
 /// million messages a second for 31 years to reach such an offset.
 const TIMESTAMPS: Range<u64> = 10_u64.pow(15)..10_u64.pow(16);
+const SECOND: u64 = 1_000_000;
+/// The units in which times are shown, each with its microseconds.
+const TIME_UNITS: [(&str, u64); 6] = [
+    ("d", 86_400 * SECOND),
+    ("h", 3_600 * SECOND),
+    ("m", 60 * SECOND),
+    ("s", SECOND),
+    ("ms", 1_000),
+    ("us", 1),
+];
 
 pub(super) fn name(text: &str) -> Result<String, String> {
     match text.len() {
@@ -66,18 +76,38 @@ pub(super) fn size(text: &str) -> Result<u64, String> {
     }
 }
 
+/// In the largest unit that [`size`] reads back exactly.
+pub(super) fn size_text(bytes: u64) -> String {
+    let units = [
+        ("TiB", 1 << 40),
+        ("TB", 1_000_000_000_000),
+        ("GiB", 1 << 30),
+        ("GB", 1_000_000_000),
+        ("MiB", 1 << 20),
+        ("MB", 1_000_000),
+        ("KiB", 1 << 10),
+        ("kB", 1_000),
+    ];
+    let texts = units.map(|(unit, factor)| format!("{}{unit}", bytes / factor));
+    let exact = texts.into_iter().find(|text| size(text) == Ok(bytes));
+    exact.unwrap_or_else(|| bytes.to_string())
+}
+
+/// Reads back what [`duration_text`] wrote. [`duration`] computes in floating point, and so may
+/// round a time of many months that an SDK has set to the microsecond.
+pub(super) fn exact_duration(text: &str) -> Option<u64> {
+    let (count, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
+    let (_, size) = TIME_UNITS.iter().find(|(name, _)| *name == unit)?;
+    let micros = count.parse::<u64>().ok()?.checked_mul(*size);
+    micros.filter(|micros| *micros > 0)
+}
+
 /// In the largest unit that is exact.
 pub(super) fn duration_text(micros: u64) -> String {
-    const SECOND: u64 = 1_000_000;
-    let units = [
-        ("d", 86_400 * SECOND),
-        ("h", 3_600 * SECOND),
-        ("m", 60 * SECOND),
-        ("s", SECOND),
-        ("ms", 1_000),
-        ("us", 1),
-    ];
-    match units.iter().find(|(_, size)| micros.is_multiple_of(*size)) {
+    match TIME_UNITS
+        .iter()
+        .find(|(_, size)| micros.is_multiple_of(*size))
+    {
         // A topic stores no limit as zero too.
         Some((unit, size)) if ![0, UNLIMITED].contains(&micros) => {
             format!("{}{unit}", micros / size)

@@ -10,6 +10,7 @@
 //! | `{unstarted}` | the configuration file of a node that does not run |
 //! | `{tcp}`, `{member}` | the TCP address of the single node, and a live member of a group there |
 //! | `{blocking}` | a topic, and a `--group` that keeps its expired messages |
+//! | `{declaration}` | a file that adds a topic, and shortens the retention of `shop/orders` |
 //! | `{port}` | a free base port |
 
 /// How long a command runs.
@@ -132,6 +133,8 @@ pub(super) const EXAMPLES: &[Example] = &[
     ends("user password ada --reset"),
     destroys("user end-access ada --yes"),
     destroys("user delete ada --yes"),
+    ends("export"),
+    destroys("apply {declaration} --yes"),
     ends("token list"),
     ends("token create new"),
     destroys("token delete spare --yes"),

@@ -189,6 +189,11 @@ impl Scene {
             "{unstarted}" => config(&self.unstarted, 0),
             "{tcp}" => self.single.cluster.address(0).to_string(),
             "{port}" => self.dev_ports.ports[0].to_string(),
+            "{declaration}" => {
+                let file = "[streams.shop.topics]\nnew = {}\norders.retention = \"1d\"\n";
+                std::fs::write(place.path().join("state.toml"), file).unwrap();
+                "state.toml".to_owned()
+            }
             "{member}" => self.member(),
             "{blocking}" => self.block_retention(),
             "{backup}" | "{stopped}" => {
