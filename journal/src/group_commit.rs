@@ -43,15 +43,18 @@
 mod format;
 mod machine;
 mod marker;
+mod mirror;
 mod replay;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use self::format::{BLOCK_BYTES, file_len_min};
 use self::marker::Marker;
 use crate::disk::{Chunk, DiskCompletion, DiskOp, DiskRequest, QueueId};
 use crate::path::DiskPath;
 
+pub use self::mirror::{MirrorContent, Mirrors};
 pub use self::replay::{Overlay, Replay, ReplayError, ReplayedView};
 
 /// Bytes of one redo file by default.
@@ -69,6 +72,10 @@ const ALLOWANCE_BYTES_PER_TICK: u64 = 10_000;
 /// The disk queues of the redo files and of the write-back. No plane uses these ids.
 const QUEUE_REDO: QueueId = QueueId(0b11 << 62);
 const QUEUE_FILES: QueueId = QueueId((0b11 << 62) | 1);
+/// The further queues of a node without peers: that of its second mirror, and those of its
+/// write-back.
+const QUEUE_MIRROR: QueueId = QueueId((0b11 << 62) | 2);
+const WRITE_BACK_QUEUES: Range<u64> = QUEUE_MIRROR.0 + 1..QUEUE_REDO.0 + (1 << 16);
 
 /// Ticks between attempts to write an epoch's files after a failure.
 const RETRY_TICKS: u64 = 10;
@@ -282,17 +289,17 @@ impl GroupCommit {
         }
     }
 
-    /// Whether a completion is for a request of this machine's own.
+    /// Whether a completion is for a request of this machine's own, or for one of the mirrors.
     #[must_use]
     pub fn owns(queue: QueueId) -> bool {
-        queue == QUEUE_REDO || queue == QUEUE_FILES
+        (QUEUE_REDO.0..WRITE_BACK_QUEUES.end).contains(&queue.0)
     }
 
-    /// Whether this is the queue of the batches. All logs wait for it, so a driver gives it a
+    /// Whether this is a queue of the batches. All logs wait for it, so a driver gives it a
     /// thread of its own.
     #[must_use]
     pub fn is_urgent(queue: QueueId) -> bool {
-        queue == QUEUE_REDO
+        queue == QUEUE_REDO || queue == QUEUE_MIRROR
     }
 
     /// The bytes of a write that could be gathered.

@@ -107,6 +107,9 @@ pub use group_commit::{
     GATHERED_BYTES_MAX, GroupCommit, GroupCommitConfig, Overlay, REDO_FILE_BYTES_DEFAULT, Replay,
     ReplayError, ReplayedView,
 };
+// Public only so that the partition plane can share them.
+#[doc(hidden)]
+pub use group_commit::{MirrorContent, Mirrors};
 pub use memory_disk::{Fate, Fault, MemoryDisk, SECTOR_BYTES, Unsynced, UnsyncedKind};
 pub use path::{DiskPath, NAME_BYTES_MAX, PATH_BYTES_MAX, PathError};
 pub use record::{LogScope, RecordForm};

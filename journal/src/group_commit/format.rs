@@ -50,8 +50,20 @@ pub(super) fn redo_dir() -> DiskPath {
     DiskPath::new("commits").expect("a legal path")
 }
 
+/// A file of `len` bytes without batches. It is written in full, so that a later sync has no length
+/// and no new blocks to make durable.
+pub(super) fn empty_file(salt: u64, len: u64) -> Vec<Chunk> {
+    const ZEROS_BYTES: u64 = 256 << 10;
+    let piece = zeros(ZEROS_BYTES.min(len));
+    let (rest, piece_len) = (len - BLOCK_BYTES, piece.len() as u64);
+    let mut data = vec![Chunk::from(file_head(salt, len))];
+    data.extend(std::iter::repeat_n(piece, (rest / piece_len) as usize));
+    data.push(zeros(rest % piece_len));
+    data
+}
+
 /// The first block of a file of `len` bytes.
-pub(super) fn file_head(salt: u64, len: u64) -> Vec<u8> {
+fn file_head(salt: u64, len: u64) -> Vec<u8> {
     let mut head = Vec::new();
     head.extend(FILE_MAGIC.to_le_bytes());
     head.extend(salt.to_le_bytes());
@@ -90,18 +102,21 @@ pub(super) struct Head {
     pub(super) retired: u64,
 }
 
-/// Bytes an entry takes.
+/// Bytes that the entry of a write takes.
+pub(super) fn entry_bytes(path: &DiskPath, data: &[Chunk]) -> u64 {
+    ENTRY_BYTES + path.as_str().len() as u64 + Chunk::total(data)
+}
+
+/// Bytes that the entry of `op` takes, if that is a write.
 pub(super) fn entry_len(op: &DiskOp) -> u64 {
     match op {
-        DiskOp::Write { path, data, .. } => {
-            ENTRY_BYTES + path.as_str().len() as u64 + Chunk::total(data)
-        }
+        DiskOp::Write { path, data, .. } => entry_bytes(path, data),
         _ => 0,
     }
 }
 
 /// Bytes a batch takes on disk.
-fn batch_len(entries: u64) -> u64 {
+pub(super) fn batch_len(entries: u64) -> u64 {
     (HEAD_BYTES + entries).next_multiple_of(BLOCK_BYTES)
 }
 
@@ -116,17 +131,33 @@ pub(super) fn file_len_min(data_bytes: u64) -> u64 {
 }
 
 /// A batch and its copy as chunks that share the frames they hold.
-pub(super) fn encode(head: Head, writes: &[DiskRequest], salt: u64) -> Vec<Chunk> {
-    let mut chunks = Vec::with_capacity(2 * (2 + 4 * writes.len()));
+pub(super) fn encode(head: Head, requests: &[DiskRequest], salt: u64) -> Vec<Chunk> {
+    let writes = requests.iter().filter_map(|request| match &request.op {
+        DiskOp::Write {
+            path, offset, data, ..
+        } => Some((path, *offset, &data[..])),
+        _ => None,
+    });
+    let mut chunks = encode_once(head, writes, salt);
+    let count = chunks.len();
+    let mut front = chunks[0].slices()[0].to_vec();
+    front[..8].copy_from_slice(&COPY_MAGIC.to_le_bytes());
+    chunks.push(Chunk::from(front));
+    chunks.extend_from_within(1..count);
+    chunks
+}
+
+/// A batch without its copy. The first chunk is its head.
+pub(super) fn encode_once<'a>(
+    head: Head,
+    writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])>,
+    salt: u64,
+) -> Vec<Chunk> {
+    let most = writes.size_hint().1.unwrap_or(0);
+    let mut chunks = Vec::with_capacity(2 * (2 + 4 * most));
     let mut length: u64 = 0;
     let mut count: u32 = 0;
-    for request in writes {
-        let DiskOp::Write {
-            path, offset, data, ..
-        } = &request.op
-        else {
-            continue;
-        };
+    for (path, offset, data) in writes {
         let name = path.as_str().as_bytes();
         let mut entry = Vec::with_capacity(16 + name.len());
         entry.extend(u16::try_from(name.len()).unwrap_or(u16::MAX).to_le_bytes());
@@ -137,7 +168,7 @@ pub(super) fn encode(head: Head, writes: &[DiskRequest], salt: u64) -> Vec<Chunk
         entry.extend(name);
         chunks.push(Chunk::from(entry));
         chunks.extend(data.iter().cloned());
-        length += entry_len(&request.op);
+        length += entry_bytes(path, data);
         count += 1;
     }
     let mut front = Vec::with_capacity(48);
@@ -153,17 +184,13 @@ pub(super) fn encode(head: Head, writes: &[DiskRequest], salt: u64) -> Vec<Chunk
     }
     front.extend(hasher.digest().to_le_bytes());
     let padding = batch_len(length) - HEAD_BYTES - length;
-    chunks.insert(0, Chunk::from(front.clone()));
+    chunks.insert(0, Chunk::from(front));
     chunks.push(zeros(padding));
-    let count = chunks.len();
-    front[..8].copy_from_slice(&COPY_MAGIC.to_le_bytes());
-    chunks.push(Chunk::from(front));
-    chunks.extend_from_within(1..count);
     chunks
 }
 
 /// A chunk of zeros.
-pub(super) fn zeros(count: u64) -> Chunk {
+fn zeros(count: u64) -> Chunk {
     Chunk::Bytes(Arc::from(vec![0; usize::try_from(count).unwrap_or(0)]))
 }
 

@@ -2,7 +2,7 @@
 //! one.
 
 use super::format::{
-    BLOCK_BYTES, Head, encode, entry_len, file_head, redo_dir, redo_path, stored_len, zeros,
+    BLOCK_BYTES, Head, empty_file, encode, entry_len, redo_dir, redo_path, stored_len,
 };
 use super::marker::Marker;
 use super::replay::{Overlay, ReplayedView};
@@ -18,8 +18,6 @@ use crate::path::DiskPath;
 
 /// The size of a batch and its copy at which it accepts no further write.
 const BATCH_BYTES_MAX: u64 = 2 << 20;
-/// Zeros written at once when a file is made.
-const ZEROS_BYTES: u64 = 256 << 10;
 
 impl GroupCommit {
     /// Gathers a request or passes it to the disk. Returns it if it must wait.
@@ -292,24 +290,12 @@ impl GroupCommit {
         token
     }
 
-    /// Creates both files at their full length, so that a later sync has no length and no new
-    /// blocks to make durable.
     fn create_files(&mut self, out: &mut Vec<DiskRequest>) {
         self.files = Files::Creating;
-        let zeros = zeros(ZEROS_BYTES.min(self.config.file_bytes));
         self.submit_own(QUEUE_REDO, DiskOp::CreateDirs { path: redo_dir() }, out);
-        for epoch in [0, 1] {
-            let mut data = vec![Chunk::from(file_head(
-                self.config.salt,
-                self.config.file_bytes,
-            ))];
-            let mut left = self.config.file_bytes - BLOCK_BYTES;
-            while left >= zeros.len() as u64 {
-                data.push(zeros.clone());
-                left -= zeros.len() as u64;
-            }
-            data.push(super::format::zeros(left));
-            let path = redo_path(epoch);
+        let data = empty_file(self.config.salt, self.config.file_bytes);
+        for path in [redo_path(0), redo_path(1)] {
+            let data = data.clone();
             self.submit_own(QUEUE_REDO, DiskOp::Replace { path, data }, out);
         }
         self.changes_left = 3;

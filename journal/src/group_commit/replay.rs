@@ -15,7 +15,7 @@ use crate::path::DiskPath;
 use crate::scan::{MEDIUM_ERROR, read_around_damage};
 
 /// Longest redo file that is read, in bytes.
-const FILE_BYTES_MAX: u64 = 1 << 30;
+pub(super) const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// The redo files are damaged, so writes that were reported durable may be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -243,7 +243,7 @@ fn salt(file: &[u8]) -> Option<u64> {
 
 /// Every batch of a file that is whole or has a whole copy, in file order, and the position at
 /// which the newest epoch would continue.
-fn batches(bytes: &[u8], salt: u64) -> (Vec<Batch>, u64) {
+pub(super) fn batches(bytes: &[u8], salt: u64) -> (Vec<Batch>, u64) {
     let block = usize::try_from(BLOCK_BYTES).unwrap_or(usize::MAX);
     let mut found = Vec::new();
     let mut at = block;
