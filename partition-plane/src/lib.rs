@@ -180,6 +180,7 @@ mod format {
     pub mod batch;
     pub(crate) mod checkpoint;
     pub mod cipher;
+    pub(crate) mod commit_mark;
     mod consumer_key;
     pub mod consumer_offsets;
     pub(crate) mod fingerprint;
@@ -243,6 +244,7 @@ mod log {
     pub(crate) mod testing;
     pub(crate) mod unapplied;
 }
+mod shared_commits;
 mod storage;
 /// Requests and polls that wait for an answer.
 mod clients {
@@ -327,6 +329,7 @@ pub use plane::retained_data::Hold;
 pub use plane::watches::WatchReport;
 pub use recovery::file_state::Damage;
 pub use recovery::orphan_folders::FolderOwner;
+pub use shared_commits::{CommitReplay, FolderReplay, SharedCommits};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -11,7 +11,7 @@ mod checkpoint;
 mod error;
 pub(crate) mod file_state;
 mod gaps;
-mod kept_writes;
+pub(crate) mod kept_writes;
 mod offsets;
 pub(crate) mod orphan_folders;
 mod outcome;
@@ -53,6 +53,7 @@ use crate::format::marker::Marker;
 use crate::format::owner::OwnerRecord;
 use crate::format::paths::{self, INSTALL_BEGUN_FILE, Paths, sync_dir};
 use crate::format::removal::{self, RemovalReason};
+use crate::shared_commits::kept::KeptCommits;
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// The maximum number of bytes that are read from a file with one small record.
@@ -88,22 +89,36 @@ pub(crate) fn recover_with(
         let reason = format!("{} is not a partition", spec.group);
         return Recovered::empty(RecoveryOutcome::Refused { reason });
     };
-    let folder = Folder {
-        node,
-        limits,
-        options,
-        quarantine_folder: OnceCell::new(),
-        spec,
-        owner,
-        disk,
-        paths: Paths::new(key),
-        key,
+    let paths = Paths::new(key);
+    let recover = |disk: &dyn DiskView| {
+        let folder = Folder {
+            node,
+            limits,
+            options,
+            quarantine_folder: OnceCell::new(),
+            spec,
+            owner,
+            disk,
+            paths: paths.clone(),
+            key,
+        };
+        let mut found = folder.recover();
+        // If the folder's files name no partition, only the registry can tell later whether it is
+        // foreign.
+        found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
+        found
     };
-    let mut found = folder.recover();
-    // If the folder's files name no partition, only the registry can tell later whether it is
-    // foreign.
-    found.disposal_if_foreign = folder.disposal_if_unnamed(&found);
-    found
+    if node.replica_count > 1 || !spec.options.needs_prepare_log() {
+        return recover(disk);
+    }
+    let found = KeptCommits::read(paths.dir(), disk).and_then(|kept| match kept {
+        Some(kept) => kept.recover(paths.dir(), spec.is_new, disk, recover),
+        None => Ok(recover(disk)),
+    });
+    found.unwrap_or_else(|error| {
+        let reason = error.to_string();
+        Recovered::empty(RecoveryOutcome::Unavailable { reason })
+    })
 }
 
 /// The inputs for the recovery of one partition folder. The submodules add its steps as methods.

@@ -314,6 +314,11 @@ bugs! {
         UnopenedRecordsVoided,
         /// Partitions: a start applies only those tail log records that have messages.
         ReplaySkipsOffsets,
+        /// Shared commits: a batch retires an epoch before the writes of that epoch are synced in
+        /// their own files.
+        EpochRetiredBeforeSync,
+        /// Shared commits: a start applies the newest writes of the redo files first.
+        CommitsReplayedInReverse,
     }
 }
 

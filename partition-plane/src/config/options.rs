@@ -75,6 +75,8 @@ pub struct RecoveryOptions {
     pub jump_lease: u64,
     /// Whether this start has found the tail log damaged. The plane sets it for each recovery.
     pub(crate) is_tail_log_damaged: bool,
+    /// Identifies this run in the commit marks, if the host has `SharedCommits`, which sets it.
+    pub(crate) commit_run_id: Option<u32>,
 }
 
 impl Default for RecoveryOptions {
@@ -96,6 +98,7 @@ impl Default for RecoveryOptions {
             tail_crowd: TAIL_LOG_PARTITIONS_MIN,
             jump_lease: JUMP_LEASE,
             is_tail_log_damaged: false,
+            commit_run_id: None,
         }
     }
 }

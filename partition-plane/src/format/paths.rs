@@ -210,6 +210,21 @@ pub(crate) fn kept_writes(dir: &DiskPath) -> DiskPath {
     kept_writes_dir().join(&name).expect("the parts of a path")
 }
 
+pub(crate) const KEPT_COMMITS_SUFFIX: &str = "-commits";
+
+/// Returns the flag file and the file of the kept commits of the partition folder `dir`.
+pub(crate) fn kept_commits(dir: &DiskPath) -> [DiskPath; 2] {
+    let file = kept_writes(dir).with_suffix(KEPT_COMMITS_SUFFIX);
+    let file = file.expect("a suffix of allowed characters");
+    [kept_writes_flag_file(&file), file]
+}
+
+/// Returns the partition folder that `path` lies in, at any depth.
+pub(crate) fn partition_folder(path: &DiskPath) -> Option<DiskPath> {
+    let mut folders = std::iter::successors(path.parent(), DiskPath::parent);
+    folders.find(|folder| folder.parent().is_some_and(|it| it.name() == "partitions"))
+}
+
 pub(crate) const KEPT_WRITES_FLAG_SUFFIX: &str = ".kept";
 
 /// Returns the file whose presence records that these kept writes exist. It lies outside their

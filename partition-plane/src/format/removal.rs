@@ -59,7 +59,8 @@ pub(crate) enum RemovalReason {
     Shed,
     /// No messages are affected: only the preallocated space after the end of a sealed segment.
     Unused,
-    /// They are tail log records that their partitions have synced, or no longer need.
+    /// They are tail log records or kept commits that their partitions have synced, or no longer
+    /// need.
     Covered,
 }
 
@@ -181,6 +182,19 @@ pub(crate) fn target(op: &DiskOp) -> &DiskPath {
         DiskOp::Rename { to, .. } => to,
         other => other.path(),
     }
+}
+
+/// Whether `op` takes files away from their paths.
+pub(crate) fn is_removal(op: &DiskOp) -> bool {
+    matches!(
+        op,
+        DiskOp::Rename { .. } | DiskOp::Remove { .. } | DiskOp::RemoveTree { .. }
+    )
+}
+
+/// Whether the path `file` names another file, or none, after `op`.
+pub(crate) fn removes(op: &DiskOp, file: &DiskPath) -> bool {
+    is_removal(op) && (file.is_within(op.path()) || file.is_within(target(op)))
 }
 
 /// Returns the partition id in a name that [`RemovalReason::remove_folder`] has given to a folder.

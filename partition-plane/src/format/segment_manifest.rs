@@ -15,6 +15,7 @@ use biplane_journal::{Chunk, DiskOp};
 use biplane_wire::Op;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::commit_mark::CommitMark;
 use super::consumer_offsets::ConsumerKey;
 use super::gap_runs::GapRun;
 use super::paths::{self, Paths};
@@ -45,6 +46,8 @@ const RUN_TAG: u64 = 1 << 63;
 const SUM_TAG: u64 = 1 << 62;
 /// The bit in such a word that says that the sum is unknown.
 const NO_SUM: u64 = 1 << 32;
+/// The bit in the first such word of the end file that says that the slot has a commit mark.
+const HAS_COMMIT_MARK: u64 = 1 << 33;
 /// The magic number of the extension that follows the record in a slot of the end file. It has the
 /// sum and the scrub position, and its checksum is seeded with a hash of the record.
 const EXTENSION_MAGIC: u64 = u64::from_le_bytes(*b"biplsum1");
@@ -53,6 +56,9 @@ const EXTENSION_WORDS: usize = 6;
 /// first and has the same seed.
 const CHECKPOINT_MAGIC: u64 = u64::from_le_bytes(*b"biplchk1");
 const CHECKPOINT_WORDS: usize = 3;
+/// The magic number of the extension with the commit mark. Only a node without peers writes it, and
+/// such a node has no checkpoints, so it takes the place of that extension.
+const COMMIT_MARK_MAGIC: u64 = u64::from_le_bytes(*b"biplcom1");
 /// A word after the damaged segments that encodes `offset_files_must_exist`.
 const OFFSET_FILES_EXIST_TAG: u64 = SUM_TAG - 1;
 /// The size of a segment's *summary*: its totals and its last index entry.
@@ -102,6 +108,7 @@ pub(crate) struct EndRecord {
     /// The file `checkpoints` has a synced entry for this op or a later one. Zero if that is
     /// unknown.
     pub(crate) checkpoint_op: Op,
+    pub(crate) commit_mark: Option<CommitMark>,
 }
 
 impl EndRecord {
@@ -118,12 +125,19 @@ impl EndRecord {
         let words = head.into_iter().chain(summary_words(&self.synced));
         let mut bytes = encode_checksummed(END_MAGIC, words, revision);
         let scrub = [self.scrubbed.began, self.scrubbed.below];
-        let extension = sum_words(self.sum).into_iter().chain(scrub);
+        let [mut high, low] = sum_words(self.sum);
+        if self.commit_mark.is_some() {
+            high |= HAS_COMMIT_MARK;
+        }
+        let extension = [high, low].into_iter().chain(scrub);
         let seed = xxh3_64(&bytes);
         append_checksummed(&mut bytes, EXTENSION_MAGIC, extension, seed);
         if self.checkpoint_op > Op::ZERO {
             let words = [self.checkpoint_op.0].into_iter();
             append_checksummed(&mut bytes, CHECKPOINT_MAGIC, words, seed);
+        } else if let Some(mark) = self.commit_mark {
+            let words = [mark.to_word()].into_iter();
+            append_checksummed(&mut bytes, COMMIT_MARK_MAGIC, words, seed);
         }
         bytes
     }
@@ -143,11 +157,8 @@ impl EndRecord {
                 }
                 _ => Default::default(),
             };
-            let checkpoint =
-                trailer.get(EXTENSION_WORDS * 8..(EXTENSION_WORDS + CHECKPOINT_WORDS) * 8);
-            let checkpoint = checkpoint.and_then(|bytes| {
-                decode_checksummed(CHECKPOINT_MAGIC, bytes, xxh3_64(record))?.pop()
-            });
+            let checkpoint = last_extension(CHECKPOINT_MAGIC, record, trailer);
+            let commit_mark = last_extension(COMMIT_MARK_MAGIC, record, trailer);
             let (&[sequence, page_cache_id, first, written], rest) = words.split_first_chunk()?;
             Some(Self {
                 sequence,
@@ -158,11 +169,32 @@ impl EndRecord {
                 sum,
                 scrubbed,
                 checkpoint_op: Op(checkpoint.unwrap_or(0)),
+                commit_mark: commit_mark.map(CommitMark::of_word),
             })
         };
         let slots = bytes.chunks(SLOT_BYTES).filter_map(slot);
         slots.max_by_key(|end| end.sequence)
     }
+}
+
+/// Decodes the word of a slot's second extension, if that has this magic number.
+fn last_extension(magic: u64, record: &[u8], trailer: &[u8]) -> Option<u64> {
+    let bytes = trailer.get(EXTENSION_WORDS * 8..(EXTENSION_WORDS + CHECKPOINT_WORDS) * 8)?;
+    decode_checksummed(magic, bytes, xxh3_64(record))?.pop()
+}
+
+/// Returns the sequence number and the commit mark of each intact slot of an end file. It needs no
+/// revision, because the checksum of the first extension covers the record too.
+pub(super) fn commit_marks(bytes: &[u8]) -> impl Iterator<Item = (u64, Option<CommitMark>)> {
+    bytes.chunks(SLOT_BYTES).filter_map(|slot| {
+        let (record, trailer) = slot.split_at_checked(END_WORDS * 8)?;
+        let extension = trailer.get(..EXTENSION_WORDS * 8)?;
+        let words = decode_checksummed(EXTENSION_MAGIC, extension, xxh3_64(record))?;
+        let sequence = u64::from_le_bytes(*record[8..].first_chunk()?);
+        let mark = last_extension(COMMIT_MARK_MAGIC, record, trailer);
+        let is_intact = mark.is_some() == (words[0] & HAS_COMMIT_MARK != 0);
+        is_intact.then_some((sequence, mark.map(CommitMark::of_word)))
+    })
 }
 
 /// The content of `segments.table`: what a partition's folder should contain.

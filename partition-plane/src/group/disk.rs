@@ -265,9 +265,12 @@ impl Group {
             // An install that began after this would invalidate the saved log.
             self.step_transfer(PullCommand::Cancel, cx);
             self.storage.begin_stop();
-            // On a single node, the last write of `segments.end` may still be unsynced.
-            if cx.is_stopping && self.part.manifest.needs_end_sync_at_stop {
-                self.storage.syncer.schedule_now(cx);
+            if cx.is_stopping {
+                self.part.end_sharing();
+                // On a single node, the last write of `segments.end` may be unsynced or marked.
+                if self.part.manifest.needs_end_sync_at_stop {
+                    self.storage.syncer.schedule_now(cx);
+                }
             }
         }
         self.sync_committed(cx);

@@ -10,11 +10,13 @@ use std::collections::BTreeSet;
 use biplane_journal::DiskOp;
 
 use super::partition::Partition;
+use crate::format::commit_mark::CommitMark;
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::format::paths;
 use crate::format::segment_manifest::{self, EndRecord, SegmentTable};
 use crate::format::segments::Segment;
 use crate::node::context::Context;
+use crate::recovery::file_state::Sharing;
 
 impl Partition {
     /// Whether a flush completes only once the end file is synced. A single node has neither peers
@@ -27,14 +29,24 @@ impl Partition {
     /// Returns the next write of the end file. All such writes must use the disk queue that also
     /// has the partition's flushes.
     pub(crate) fn write_end_file(&mut self, sync: bool, cx: &Context) -> DiskOp {
+        let end = self.next_end_record(sync, cx);
+        end.write(&self.paths, self.spec.created_revision, sync)
+    }
+
+    /// Returns the record for the next write of the end file, which the caller must submit.
+    #[inline]
+    pub(crate) fn next_end_record(&mut self, sync: bool, cx: &Context) -> EndRecord {
         let manifest = &mut self.manifest;
         // The file has two copies of the record, and the sequence number chooses the one to write.
         // While one is unsynced, it is overwritten again, so that a power cut cannot tear both.
         manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
         manifest.written_end = manifest.written_end.max(self.segments.next_offset());
         manifest.is_end_unsynced = cx.has_peers() && !sync;
-        manifest.needs_end_sync_at_stop = !cx.has_peers() && !sync;
-        let end = EndRecord {
+        let is_open = matches!(manifest.sharing, Sharing::Starting | Sharing::On);
+        manifest.needs_end_sync_at_stop = !cx.has_peers() && !sync || is_open;
+        let run_id = cx.options.commit_run_id;
+        let run_id = run_id.filter(|_| manifest.sharing != Sharing::Off);
+        EndRecord {
             sequence: manifest.sequence,
             page_cache_id: cx.options.page_cache_id,
             first: self.segments.start(),
@@ -43,8 +55,26 @@ impl Partition {
             sum: manifest.synced_sum,
             scrubbed: manifest.scrub_position,
             checkpoint_op: manifest.checkpoint_op,
-        };
-        end.write(&self.paths, self.spec.created_revision, sync)
+            commit_mark: run_id.map(|run_id| CommitMark { run_id, is_open }),
+        }
+    }
+
+    /// Returns whether a small synced write of this partition may be a shared commit. The first
+    /// call only starts the sharing, which needs a sync round.
+    pub(crate) fn try_share_commit(&mut self, cx: &Context) -> bool {
+        let sharing = &mut self.manifest.sharing;
+        if cx.shares_commits && *sharing == Sharing::Off && !cx.is_stopping {
+            *sharing = Sharing::Starting;
+        }
+        cx.shares_commits && *sharing == Sharing::On
+    }
+
+    /// Closes the commit mark with the next write of the end file. No client may get an answer to a
+    /// write afterwards.
+    pub(crate) fn end_sharing(&mut self) {
+        if self.manifest.sharing != Sharing::Off {
+            self.manifest.sharing = Sharing::Ended;
+        }
     }
 
     pub(crate) fn segment_table(&self) -> SegmentTable {

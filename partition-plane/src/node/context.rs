@@ -79,6 +79,8 @@ pub(crate) struct Context {
     /// Whether the plane records which files must exist, so that a restart notices a missing one
     /// ([`Features::file_records`](crate::Features::file_records)).
     pub(crate) lists_required_files: bool,
+    /// Whether small synced writes may be marked as shared commits.
+    pub(crate) shares_commits: bool,
     /// The latest writes that were refused, so that the sends that follow them are refused too.
     pub(crate) refused_writes: RefusedWrites,
     /// The outputs that the current call has produced for the host.
@@ -166,6 +168,7 @@ impl Context {
             is_stopping: false,
             has_tail_log: false,
             lists_required_files: false,
+            shares_commits: false,
             refused_writes: RefusedWrites::default(),
             out: Vec::new(),
             now: 0,

@@ -168,6 +168,10 @@ pub struct Features {
     /// one. Builds up to 0.5.0 would leave those records stale, so this is off while the node may
     /// be downgraded to one. Existing records stay correct after a host turns this off again.
     pub file_records: bool,
+    /// On a node without peers, small writes of `persisted` topics share their syncs, if the host
+    /// has [`SharedCommits`](crate::SharedCommits). Builds up to 0.6.0 do not read its files, so
+    /// this is off while the node may be downgraded to one.
+    pub shared_commits: bool,
 }
 
 impl Features {
@@ -179,5 +183,6 @@ impl Features {
         segment_sums: true,
         tail_log: true,
         file_records: true,
+        shared_commits: true,
     };
 }

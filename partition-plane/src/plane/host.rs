@@ -185,6 +185,9 @@ impl PartitionPlane {
         self.cx.peers.all_support_sums = features.segment_sums;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
         self.cx.lists_required_files = features.file_records;
+        self.cx.shares_commits = features.shared_commits
+            && self.cx.options.commit_run_id.is_some()
+            && !self.cx.has_peers();
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
         self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.loss_detector.past_revision = conditions.past_revision;

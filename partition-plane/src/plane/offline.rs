@@ -19,6 +19,7 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};
 use crate::format::batch::{self, BatchError, BatchHeader};
 use crate::format::checkpoint::{self, CHECKPOINTS_FILE, Checkpoint};
+use crate::format::commit_mark::CommitMark;
 use crate::format::consumer_offsets::{self, ConsumerKey};
 use crate::format::marker::Marker;
 use crate::format::offset_request::OffsetRequest;
@@ -93,6 +94,15 @@ pub fn uses_tail_log(group: GroupId, created_revision: u64, view: &dyn DiskView)
     // The checkpoint must end the file, because an unreadable one after it may be from a clean
     // stop.
     last.is_some_and(|last| last.checkpoint.uses_tail_log && last.end == bytes.len() as u64)
+}
+
+/// Whether a partition's folder may lack later commits that are in the redo files of the single
+/// node that wrote it. That is never so after a clean stop.
+#[doc(hidden)]
+pub fn uses_shared_commits(group: GroupId, view: &dyn DiskView) -> bool {
+    let path = group.unpack().map(|key| Paths::new(key).end_file());
+    let file = path.and_then(|path| read_file(view, &path, u64::MAX).ok()?);
+    file.is_some_and(|file| CommitMark::is_open_in(file.as_bytes()))
 }
 
 /// Read-only access to the partitions of a stopped node.
@@ -531,6 +541,7 @@ pub fn summary_files(
         sum: Some(*sum),
         scrubbed: ScrubPosition::finished(verified_at),
         checkpoint_op: Op::ZERO,
+        commit_mark: None,
     };
     let (sealed, sums) = sealed
         .iter()

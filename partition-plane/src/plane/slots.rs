@@ -151,6 +151,10 @@ impl Closing {
                 steps.push(paths::sync_dir(paths.parent()));
             }
         }
+        if !cx.has_peers() {
+            let kept = paths::kept_commits(paths.dir());
+            steps.splice(..0, kept.map(|it| RemovalReason::Deleted.remove_file(it)));
+        }
         // The kept writes, and the file that records their existence.
         let kept = [
             paths::kept_writes_flag_file(&paths.kept_writes()),

@@ -13,6 +13,18 @@ use crate::format::segment_manifest::ScrubPosition;
 use crate::format::segments::{self, Segment};
 use crate::format::walk::Hole;
 
+/// Whether a partition of a single node uses shared commits. In every state but `Off`, the records
+/// of `segments.end` have the commit mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    Off,
+    /// The next sync round writes the mark into both slots.
+    Starting,
+    On,
+    /// The node is stopping, so the mark is no longer open.
+    Ended,
+}
+
 /// The in-memory state from which two files are written: `segments.end`, which says how far the
 /// segments are synced, and `segments.table`, which lists the segments and the offset files.
 #[derive(Debug, Clone)]
@@ -31,9 +43,10 @@ pub(crate) struct SegmentManifest {
     /// In a cluster: whether that write had no sync of its own, and no background sync has followed
     /// yet.
     pub(crate) is_end_unsynced: bool,
-    /// On a single node: whether that write had no sync, so that a stop has to write and sync the
-    /// file.
+    /// On a single node: whether that write had no sync or has an open commit mark, so that a stop
+    /// has to write and sync the file.
     pub(crate) needs_end_sync_at_stop: bool,
+    pub(crate) sharing: Sharing,
     /// The offset after the last message that was submitted to the disk.
     pub(crate) written_end: u64,
     /// The checksum of `segments.table` as it is on disk.
@@ -75,6 +88,7 @@ impl SegmentManifest {
             sequence: 0,
             is_end_unsynced: false,
             needs_end_sync_at_stop: false,
+            sharing: Sharing::Off,
             written_end: 0,
             table_checksum: 0,
             dir_synced_for: None,

@@ -68,6 +68,8 @@ pub fn kept_writes(replay: &Replay, disk: &dyn DiskView) -> Result<KeptWrites, D
         // The data folder may also have a user's files, so the name must be a partition folder's.
         if let Some(name) = entry.name.strip_suffix(paths::KEPT_WRITES_FLAG_SUFFIX)
             && name.starts_with("streams-")
+            // A partition applies its kept commits itself.
+            && !name.ends_with(paths::KEPT_COMMITS_SUFFIX)
             && let Ok(file) = paths::kept_writes_dir().join(name)
             && !entry.is_dir
             && disk.len(&file)?.is_none()
@@ -78,6 +80,7 @@ pub fn kept_writes(replay: &Replay, disk: &dyn DiskView) -> Result<KeptWrites, D
     for entry in disk.list(&paths::kept_writes_dir())? {
         if let Ok(file) = paths::kept_writes_dir().join(&entry.name)
             && !entry.name.ends_with(".tmp")
+            && !entry.name.ends_with(paths::KEPT_COMMITS_SUFFIX)
         {
             put_back(file, disk, &mut plan)?;
         }
@@ -185,7 +188,7 @@ fn quarantine(file: DiskPath, bytes: &[u8], plan: &mut KeptWrites) {
     ]);
 }
 
-fn encode(path: &DiskPath, offset: u64, data: &[Chunk], out: &mut Vec<u8>) {
+pub(crate) fn encode(path: &DiskPath, offset: u64, data: &[Chunk], out: &mut Vec<u8>) {
     out.extend((path.as_str().len() as u64).to_le_bytes());
     out.extend(path.as_str().as_bytes());
     out.extend(Chunk::total(data).to_le_bytes());
@@ -193,7 +196,7 @@ fn encode(path: &DiskPath, offset: u64, data: &[Chunk], out: &mut Vec<u8>) {
     out.extend(offset.to_le_bytes());
 }
 
-fn decode(bytes: &[u8]) -> Option<Vec<DiskOp>> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<DiskOp>> {
     let (mut rest, checksum) = bytes.split_last_chunk::<8>()?;
     if xxh3(rest).to_le_bytes() != *checksum {
         return None;

@@ -1,7 +1,7 @@
 //! The result of recovering a partition folder: whether the folder is usable, the state in it, and
 //! the disk ops (*fixups*) that must run first. The plane opens the replica from this value.
 
-use biplane_journal::{DiskOp, LoadedSuperblock, SuperblockRecord};
+use biplane_journal::{DiskOp, DiskPath, LoadedSuperblock, SuperblockRecord};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, View};
 
@@ -138,6 +138,13 @@ pub struct Recovered {
     pub(crate) receipts: Vec<u8>,
     /// The disk ops that must run, in order, before the replica starts.
     pub(crate) fixups: Vec<DiskOp>,
+    /// The disk ops that remove the kept commits. They run after all others, so that a crash cannot
+    /// hide a loss before its offsets are skipped.
+    pub(crate) last_fixups: Vec<DiskOp>,
+    /// The writes among the fixups that apply the kept commits.
+    pub(crate) kept_commits: Vec<DiskOp>,
+    /// The file of the kept commits, if it shows that acknowledged writes may be lost.
+    pub(crate) lost_commits: Option<DiskPath>,
     /// Why some files or bytes are quarantined.
     pub(crate) quarantine_reason: Option<String>,
     /// The quarantine folders that contain only what followed a torn write.
@@ -209,6 +216,9 @@ impl Recovered {
             folder_replacements: 0,
             receipts: Vec::new(),
             fixups: Vec::new(),
+            last_fixups: Vec::new(),
+            kept_commits: Vec::new(),
+            lost_commits: None,
             quarantine_reason: None,
             torn_folders: Vec::new(),
             manifest: SegmentManifest::new(),
@@ -232,6 +242,14 @@ impl Recovered {
             Some(before) => format!("{before}; {reason}"),
             None => reason,
         });
+    }
+
+    /// Records that any number of acknowledged messages may have followed the last segment.
+    pub(crate) fn lose_commits(&mut self, evidence: DiskPath) {
+        let end = self.segments.last().map_or(0, |segment| segment.next);
+        self.lost_messages_end = self.lost_messages_end.max(Some(end));
+        self.skipped_from.get_or_insert(end);
+        self.lost_commits = Some(evidence);
     }
 
     /// Whether the log of the last view is gone with its files.

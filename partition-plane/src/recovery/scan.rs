@@ -57,7 +57,7 @@ pub(crate) fn list(disk: &dyn DiskView, folder: &DiskPath) -> Result<Vec<DirEntr
 
 /// Reads up to `len` bytes at position `at`. A missing file reads as empty, and unreadable blocks
 /// read as zeros.
-pub(super) fn read(
+pub(crate) fn read(
     disk: &dyn DiskView,
     path: &DiskPath,
     at: u64,

@@ -1,7 +1,7 @@
 //! The offline check behind `biplane verify`. Unlike recovery, it reads every byte of a stopped
 //! partition, and lists what is damaged.
 
-use biplane_journal::{DiskError, DiskOp, DiskView};
+use biplane_journal::{DiskError, DiskOp, DiskView, Overlay};
 
 use super::file_state::Damage;
 use super::{NodeIdentity, Recovered, RecoveryOutcome, recover, scan};
@@ -53,10 +53,13 @@ pub(crate) fn verify_found(
         is_redundant: true,
         ..of_file((*name).to_owned())
     }));
+    damage.extend(found.lost_commits.iter().map(|it| of_file(it.to_string())));
     damage.extend(found.faults.damage(spec.group));
     if found.has_damaged_prepares() {
         damage.push(of_file(super::prepare_log::directory(spec)));
     }
+    let kept_commits = Overlay::of(&found.kept_commits);
+    let disk = &kept_commits.view(disk);
     for segment in &found.segments {
         let listed = verify_segment(segment, spec, found, disk, progress);
         damage.extend(listed.map_err(|error| error.to_string())?);

@@ -7,6 +7,7 @@
 //! After a failure, the same bytes are written again at the same positions. If the disk lacked
 //! space, they are written in smaller flushes, so that those which fit can complete.
 
+mod end_file;
 mod requests;
 
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ use biplane_journal::{
 };
 use biplane_wire::Op;
 
+use self::end_file::{EndStep, write_end_file};
 use self::requests::Requests;
 use super::early_sync::SyncBeforeRoll;
 use super::sync::Unsynced;
@@ -29,6 +31,7 @@ use crate::log::partition::Partition;
 use crate::log::resident::Resident;
 use crate::log::state::LogState;
 use crate::node::context::{Context, NEVER};
+use crate::shared_commits::SHARED_BYTES_MAX;
 
 /// Divides a group's cache of written prepares while all groups together exceed the memory limit.
 const MEMORY_PRESSURE_CACHE_DIVISOR: usize = 16;
@@ -84,9 +87,8 @@ enum Stage {
         plan: FlushPlan,
         requests: Requests,
         error: Option<DiskError>,
-        /// Whether the flush must also sync the segment manifest (`segments.end`) after these
-        /// writes, before it counts.
-        needs_end_sync: bool,
+        /// What must follow these writes before the flush counts.
+        end_step: EndStep,
     },
 }
 
@@ -256,6 +258,7 @@ impl Flusher {
 
     /// Starts to write the committed batches that the segments lack.
     pub(crate) fn start(&mut self, part: &mut Partition, cx: &mut Context) {
+        let may_share = self.may_share(part, cx);
         let batches = self.next_batches(part, &cx.limits);
         let jump = part.next_jump();
         let mut plan = match &jump {
@@ -285,6 +288,15 @@ impl Flusher {
         let sync = part.spec.options.needs_prepare_log();
         let mut requests = Requests::new();
         let needs_end_sync = part.syncs_end_file_on_flush(cx);
+        let mut end_step = if needs_end_sync {
+            EndStep::Sync
+        } else {
+            EndStep::Nothing
+        };
+        let is_shared = may_share
+            && jump.is_none()
+            && matches!(&plan.parts[..], [only] if !only.creates)
+            && plan.bytes() <= SHARED_BYTES_MAX;
         // A flush may be a single small batch, so `thin_index` drops the index entries of most
         // small flushes. `segments.end` or a checkpoint records each flush anyway. After a lack of
         // space all entries stay, so that they overwrite every entry of the failed flush.
@@ -317,10 +329,14 @@ impl Flusher {
             let is_full = at + 1 < plan.parts.len();
             let log = self.last_path.path(piece.start, &part.paths);
             let bodies = batches[piece.batches.clone()].iter();
-            let data = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
+            let data: Vec<_> = bodies.map(|it| Chunk::Body(it.message.clone())).collect();
+            if is_shared {
+                let write = paths::write(log.clone(), piece.position, data.clone(), true);
+                end_step = EndStep::Share(Box::new(write));
+            }
             let final_sync = (is_full && !sync && needs_sync(piece.start))
                 .then(|| DiskOp::Sync { path: log.clone() });
-            submit(paths::write(log, piece.position, data, sync));
+            submit(paths::write(log, piece.position, data, sync && !is_shared));
             final_sync.into_iter().for_each(&mut submit);
             let (offset, data) = match piece.index {
                 Some((at, _)) => {
@@ -346,8 +362,20 @@ impl Flusher {
             plan,
             requests,
             error: None,
-            needs_end_sync,
+            end_step,
         };
+    }
+
+    /// Whether the next flush may be a shared commit, if it only appends a little to the active
+    /// segment. Such a commit makes nothing else durable, so the segment's name and its earlier
+    /// bytes must be.
+    fn may_share(&self, part: &mut Partition, cx: &Context) -> bool {
+        cx.shares_commits
+            && self.bytes <= SHARED_BYTES_MAX
+            && part.syncs_end_file_on_flush(cx)
+            && part.try_share_commit(cx)
+            && !part.manifest.has_uncertain_bytes
+            && part.manifest.dir_synced_for == Some(part.segments.active().start)
     }
 
     /// Consumes the completion of a successful write that is not the last of its flush, and returns
@@ -371,7 +399,7 @@ impl Flusher {
             plan,
             requests,
             error,
-            needs_end_sync,
+            end_step,
         } = &mut self.stage
         else {
             return None;
@@ -389,11 +417,12 @@ impl Flusher {
         }
         if requests.in_flight() == 0 && error.is_none() {
             let continues = requests.submit_next_step(part, cx);
-            if continues && !*needs_end_sync {
+            let has_end_step = !matches!(end_step, EndStep::Nothing);
+            if continues && !has_end_step {
                 let (end, _) = part.segments.summary_and_sum_after(plan);
                 write_end_file(end.next, requests, part, cx);
-            } else if !continues && std::mem::take(needs_end_sync) {
-                sync_end_file(plan, requests, part, cx);
+            } else if !continues && has_end_step {
+                end_step.advance(plan, requests, part, cx);
             }
         }
         if requests.in_flight() > 0 {
@@ -454,35 +483,6 @@ impl Flusher {
             tracing::warn!(%group, %error, failures, "flush failed, will retry");
         }
     }
-}
-
-/// On a single node, writes `segments.end` with the last step of a flush. If the end of the segment
-/// is lost, that file still shows which offsets were used.
-fn write_end_file(end: u64, requests: &mut Requests, part: &mut Partition, cx: &mut Context) {
-    if !cx.has_peers() && requests.later_steps() == 0 {
-        part.manifest.written_end = end;
-        let write = part.write_end_file(false, cx);
-        requests.push(write, part, cx);
-    }
-}
-
-/// Writes and syncs `segments.end` for a flush whose writes are synced. On a single node nothing
-/// else distinguishes an acknowledged message from a torn write.
-fn sync_end_file(
-    plan: &FlushPlan,
-    requests: &mut Requests,
-    part: &mut Partition,
-    cx: &mut Context,
-) {
-    // This summary shows where the active segment will end after the flush.
-    let (end, sum) = part.segments.summary_and_sum_after(plan);
-    part.manifest.written_end = end.next;
-    if !part.manifest.has_uncertain_bytes {
-        part.manifest.synced = end;
-        part.manifest.synced_sum = sum;
-    }
-    let write = part.write_end_file(true, cx);
-    requests.push(write, part, cx);
 }
 
 /// Evicts written prepares from memory, except for a cache of the newest ones for repair and for

@@ -6,7 +6,7 @@
 //! which the `Syncer` runs. Until then, a deleted file stays under another name as a *tombstone*,
 //! which tells a restart that it was deleted and not lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::retry::Backoff;
 use biplane_journal::{DiskCompletion, DiskErrorKind, DiskReply};
@@ -18,6 +18,7 @@ use crate::format::paths;
 use crate::format::removal::{self, RemovalReason};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
+use crate::shared_commits;
 
 /// Tracks the writes of a group's offset files. They all use one queue, so two writes of the same
 /// file happen in order.
@@ -27,6 +28,9 @@ pub(crate) struct OffsetWriter {
     /// The tombstones, each with the sync round after which it is removed, once that round is
     /// scheduled.
     tombstones: BTreeMap<ConsumerKey, Option<u64>>,
+    /// The files that this process has stored on a node with shared commits. They are known to be
+    /// whole, so a shared commit may overwrite them in place, unless they have since been removed.
+    stored: BTreeSet<ConsumerKey>,
     backoff: Backoff,
     /// The token of a write in flight, and the op up to which the files are complete after it.
     completing: Option<(u64, Op)>,
@@ -102,11 +106,19 @@ impl OffsetWriter {
         // Sync the folder after a deletion. The prepare log may soon drop the op, and a file that
         // reappeared after a power cut would then restore the offset permanently.
         let folder = (sync && value.is_none()).then(|| op.path().parent());
+        let is_shared = sync
+            && self.stored.contains(&key)
+            && part.manifest.offset_files.contains(&key)
+            && part.try_share_commit(cx);
         for op in [op]
             .into_iter()
             .chain(folder.flatten().map(paths::sync_dir))
         {
-            let token = cx.submit(part.queues.offsets(), op);
+            let token = if is_shared {
+                shared_commits::submit_one(part.queues.offsets(), op, cx)
+            } else {
+                cx.submit(part.queues.offsets(), op)
+            };
             self.in_flight.push(Request { token, key, kind });
         }
         let token = self.in_flight.last()?.token;
@@ -141,6 +153,11 @@ impl OffsetWriter {
             done.result = Ok(DiskReply::Done);
         }
         self.track_file(key, kind, done.result.is_ok(), part);
+        if cx.shares_commits && kind == Kind::Store && done.result.is_ok() {
+            self.stored.insert(key);
+        } else {
+            self.stored.remove(&key);
+        }
         if let Err(error) = &done.result {
             tracing::warn!(group = %part.id(), %error, "offset write failed");
             self.backoff.fail(cx.now, cx.limits.disk_backoff());

@@ -239,6 +239,7 @@ fn fixup_steps(
         recovered.segments.push(Segment::empty(start));
     }
     steps.extend(offset_floor_steps(paths, recovered));
+    steps.append(&mut recovered.last_fixups);
     (steps, recovered.superblock)
 }
 

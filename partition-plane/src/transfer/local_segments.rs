@@ -153,6 +153,7 @@ pub(super) fn rewrite_manifest(
         sum,
         scrubbed: manifest.scrub_position,
         checkpoint_op: manifest.checkpoint_op,
+        commit_mark: None,
     };
     Some([
         paths::replace(part.paths.file(END_NAME), end.encode(revision)),

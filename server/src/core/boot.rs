@@ -15,12 +15,13 @@ pub(crate) mod formats;
 pub(crate) mod levels;
 pub(crate) mod operator_commands;
 mod salvage;
+mod shared_commits;
 
 use std::io;
 
-use biplane_journal::DiskOp;
+use biplane_journal::{DiskOp, DiskView};
 use biplane_metadata_plane::{RECOVERY_MARK, RESTORED_MARK};
-use biplane_partition_plane::{FolderOwner, Loss, PartitionPlane, REGISTRY_FILE};
+use biplane_partition_plane::{CommitReplay, FolderOwner, Loss, PartitionPlane, REGISTRY_FILE};
 use tracing::warn;
 
 pub(crate) use self::folder::read;
@@ -69,7 +70,9 @@ impl Core {
         }
         // If redo files are damaged, keep the writes that are still readable. The result lists the
         // files whose loss must be reported.
-        let lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
+        let mut lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
+        lost_files.extend(shared_commits::replay(folder)?);
+        setup.shares_commits = nodes == 1 && setup.overwrites_in_place;
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
             reconcile_counters(folder, is_new || force_lead.covers_metadata())?;
@@ -166,6 +169,18 @@ fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
                 disk mounted?), restore a backup, or delete all data with --fresh";
     let source = io::Error::new(io::ErrorKind::InvalidData, text);
     Err(FileError { path, source })
+}
+
+/// Refuses a folder whose shared commits are not applied, which only [`Core::boot`] can do.
+pub(super) fn check_replayed(disk: &dyn DiskView) -> Result<(), FileError> {
+    if CommitReplay::read(disk)?.is_none() {
+        return Ok(());
+    }
+    let text = "a single node has crashed on this folder: start and stop `biplane serve` on it";
+    Err(FileError {
+        path: folder::path("commits"),
+        source: io::Error::new(io::ErrorKind::InvalidData, text),
+    })
 }
 
 /// Refuses a folder that has only a part of its data, because its deletion or a restore was

@@ -22,7 +22,8 @@
 //! - `encryption.*`: the record of which encryption keys are and were in use.
 //! - `quic-reset.key`: the secret for QUIC's stateless resets.
 //! - `standby.prom`: the metrics of a standby.
-//! - `redo.in-use`, `*.kept`: exist only while the redo files, or a file of kept writes, do.
+//! - `redo.in-use`, `redo.mirrored`, `*.kept`: exist only while the redo files of a cluster or of a
+//!   single node, or a file of kept writes, do.
 //! - `dormant.superblocks`, `views.superblocks`: the views of dormant and of other partitions.
 //! - `*.tail`, `tail.manifest`: the tail log's files, and their list.
 //! - `*.deleted.*`: a partition folder that is being removed.
@@ -205,11 +206,13 @@ pub static FILE_KINDS: &[FileKind] = &[
         ["its length", ANY_START, "a new random key"]),
     kind("partitions.known", Role::State,
         [CHECKSUM, "the metadata", PEERS]),
+    kind("commits/redo.a commits/redo.b", Role::State,
+        ["checksums, and the other file", "`redo.mirrored`", "the other file"]),
     kind("commits/redo.*", Role::State,
         ["checksums, and the length in its first block", "`redo.in-use`", PEERS]),
     kind("kept-writes/*", Role::State,
         [CHECKSUM, "its `.kept` marker", PEERS]),
-    kind("redo.in-use streams-*.kept streams/tail.manifest", Role::Derived,
+    kind("redo.in-use redo.mirrored streams-*.kept streams/tail.manifest", Role::Derived,
         ["a checksum, where it has entries", NORMAL, "written again"]),
     kind("metadata/root.user", Role::Setting,
         ["only its form", ANY_START, "the snapshot, a copy from a peer, or the environment"]),

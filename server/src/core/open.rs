@@ -4,9 +4,9 @@
 
 use std::collections::VecDeque;
 
-use biplane_journal::{DiskView, Replay, ReplayError};
+use biplane_journal::{DiskView, GroupCommit, Replay, ReplayError};
 use biplane_metadata_plane::{MetadataPlane, OpenError, Start};
-use biplane_partition_plane::{DiskRule, PartitionPlane};
+use biplane_partition_plane::{DiskRule, PartitionPlane, SharedCommits};
 use biplane_vsr::ReplicaSet;
 use biplane_wire::ReplicaId;
 use tracing::info;
@@ -17,7 +17,7 @@ use super::disk::Backlog;
 use super::monitor::Monitor;
 use super::network::Network;
 use super::orphan_offsets::OrphanOffsets;
-use super::shards::Shards;
+use super::shards::{Commit, Shards};
 use super::stop::Stop;
 use super::{Core, Input, Output, SHARDS_MAX, Setup, boot, disk_space, topology};
 
@@ -61,7 +61,7 @@ impl Core {
     /// # Errors
     /// The files cannot be trusted.
     pub fn open(
-        setup: Setup,
+        mut setup: Setup,
         disk: &dyn DiskView,
         wall_micros: u64,
         out: &mut Vec<Output>,
@@ -91,6 +91,18 @@ impl Core {
             let files = replay.file_count();
             info!(files, "replaying the redo files");
         }
+        boot::check_replayed(disk)?;
+        let mut disk_out = Vec::new();
+        let commit = if setup.shares_commits {
+            let commits = SharedCommits::new(&setup.commit, &mut setup.partition_options);
+            Commit::SingleNode(Box::new(commits))
+        } else {
+            let mut commit = GroupCommit::open(setup.commit, replay, &mut disk_out);
+            // Writes that only the redo files have must still fit into the prepare logs when the
+            // disk is full. So they are limited to the part of the reserve that those logs can use.
+            commit.limit_deferred_bytes(super::disk::redo_share(setup.reserve_bytes));
+            Commit::PrepareLogs(Box::new(commit))
+        };
         let started_clean = setup.partition_options.stopped_cleanly;
         let stop = Stop::new(&setup.policy, started_clean, metadata.replica().op_head());
         let new_plane = |_| {
@@ -102,17 +114,14 @@ impl Core {
             plane
         };
         let planes = (0..setup.shards.clamp(1, SHARDS_MAX)).map(new_plane);
-        let mut shards = Shards::open(
+        let shards = Shards::open(
             planes.collect(),
             setup.memory,
             setup.shard_job_bytes_min,
-            setup.commit,
-            replay,
+            commit,
+            disk_out,
             disk,
         );
-        // Writes that only the redo files have must still fit into the prepare logs when the disk
-        // is full. So they are limited to the part of the reserve that those logs can use.
-        shards.limit_redo_bytes(super::disk::redo_share(setup.reserve_bytes));
         let mut core = Self {
             policy: setup.policy,
             agreement: Agreement::new(

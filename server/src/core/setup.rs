@@ -43,6 +43,11 @@ pub struct Setup {
     /// The settings of the redo files, by which the writes of all partitions share syncs (a group
     /// commit).
     pub commit: GroupCommitConfig,
+    /// Whether the file system needs no free space to overwrite a file. Shared commits rely on that
+    /// when the disk is full.
+    pub(crate) overwrites_in_place: bool,
+    /// Whether the node uses shared commits. Only a start that can apply them after a crash sets it.
+    pub(super) shares_commits: bool,
     /// The disk space that the driver releases when the disk is full.
     pub(crate) reserve_bytes: u64,
     /// The number of shards among which the partitions are divided, 1 to
@@ -191,6 +196,8 @@ impl Setup {
             partitions: partition_config(config, &identity, seed ^ 1),
             partition_options,
             commit: GroupCommitConfig::new(salt),
+            overwrites_in_place: true,
+            shares_commits: false,
             reserve_bytes: u64::MAX,
             shards: 1,
             shard_job_bytes_min: SHARD_JOB_BYTES_MIN,

@@ -13,7 +13,7 @@ mod prepare_budget;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use biplane_journal::{DiskCompletion, DiskView, GroupCommit, Overlay};
+use biplane_journal::{DiskCompletion, DiskView, Overlay};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{
     self as plane, BarrierEnd, Conditions, ConsumerKey, History, Lead, Log, Loss, PartitionPlane,
@@ -388,7 +388,7 @@ impl Shard {
     /// Returns the next folders to read, for a shard that [wants a recovery](Self::wants_recovery).
     pub(super) fn take_recovery(
         &mut self,
-        commit: &GroupCommit,
+        commit: &super::shards::Commit,
         out: &mut Vec<Output>,
     ) -> Option<Recovery> {
         let job = self.plane.take_recovery_job();

@@ -16,6 +16,7 @@
 //! covers them. There is one for all shards, and shard 0 writes the shared files, so nothing on
 //! disk depends on the number of shards.
 
+mod commit;
 mod lending;
 mod partitions;
 mod poll_admission;
@@ -23,10 +24,11 @@ mod routing;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use biplane_journal::{DiskRequest, DiskView, GroupCommit, GroupCommitConfig, QueueId, Replay};
+use biplane_journal::{DiskRequest, DiskView, GroupCommit, QueueId};
 use biplane_partition_plane::{self as plane, Arrears, PartitionPlane};
 use biplane_wire::GroupId;
 
+pub(super) use self::commit::Commit;
 use self::lending::{Lending, Queue};
 pub(crate) use self::partitions::Partitions;
 use self::partitions::ScrubPasses;
@@ -86,7 +88,7 @@ enum StartupPhase {
 
 pub(super) struct Shards {
     slots: Vec<Slot>,
-    commit: GroupCommit,
+    commit: Commit,
     /// Makes polls wait while their replies would not fit the memory budget, if the node has one.
     pub(super) polls: Option<PollAdmission>,
     /// The sum of the memory use of all slots.
@@ -110,13 +112,13 @@ pub(super) struct Shards {
 
 impl Shards {
     /// Creates one shard for each plane. `job_bytes_min` is the amount of work, in bytes of
-    /// batches, at which a shard is lent.
+    /// batches, at which a shard is lent. `disk_out` has the first requests of `commit`.
     pub(super) fn open(
         mut planes: Vec<PartitionPlane>,
         memory: Option<Shares>,
         job_bytes_min: usize,
-        config: GroupCommitConfig,
-        replay: Replay,
+        commit: Commit,
+        disk_out: Vec<DiskRequest>,
         disk: &dyn DiskView,
     ) -> Self {
         let count = planes.len();
@@ -131,10 +133,9 @@ impl Shards {
             write_backlog: Arrears::default(),
             scrub_passes: ScrubPasses::default(),
         });
-        let mut disk_out = Vec::new();
         Self {
             slots: slots.collect(),
-            commit: GroupCommit::open(config, replay, &mut disk_out),
+            commit,
             polls,
             memory_use: ShardMemory::default(),
             lending: Lending::new(job_bytes_min, memory),
@@ -150,12 +151,6 @@ impl Shards {
             shard_out: Vec::new(),
             disk_out,
         }
-    }
-
-    /// Limits the bytes of the writes that only the redo files have. The group commit calls those
-    /// *deferred*.
-    pub(super) fn limit_redo_bytes(&mut self, bytes: u64) {
-        self.commit.limit_deferred_bytes(bytes);
     }
 
     pub(super) fn set_wall_clock(&mut self, wall_micros: u64) {

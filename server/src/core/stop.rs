@@ -192,7 +192,7 @@ impl Stop {
                 Progress::Disconnect
             }
             Phase::Flushing => {
-                let is_flushed = all(PartitionPlane::is_flushed) && !self.is_halted;
+                let is_flushed = planes.partitions.is_flushed() && !self.is_halted;
                 if !is_flushed {
                     let moved_at = self
                         .flush_progress

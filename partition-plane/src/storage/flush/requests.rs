@@ -11,6 +11,7 @@ use biplane_journal::DiskOp;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
 use crate::node::disk::queues;
+use crate::shared_commits;
 
 /// The requests of a flush that have not completed.
 #[derive(Debug)]
@@ -36,6 +37,12 @@ impl Requests {
             Some(step) => step.push(op),
             None => self.in_flight.push(cx.submit(part.queues.files(), op)),
         }
+    }
+
+    /// Submits two requests as one shared commit. No step may be waiting.
+    pub(super) fn push_commit(&mut self, ops: [DiskOp; 2], part: &Partition, cx: &mut Context) {
+        let tokens = shared_commits::submit_pair(part.queues.files(), ops, cx);
+        self.in_flight.extend(tokens);
     }
 
     /// Makes the following requests wait for the success of the earlier ones, if there are any.

@@ -208,6 +208,7 @@ impl Features {
         // With `FileRecords`, a read index round also proves that the plane knows of every
         // committed purge.
         conditions.rounds_confirm_purges = conditions.features.file_records;
+        conditions.features.shared_commits = self.has(Feature::SharedCommits);
         conditions.features.jumps = own.logs_jumps;
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
             peers.least_pipeline_depth()

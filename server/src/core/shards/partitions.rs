@@ -67,6 +67,11 @@ impl<'a> Partitions<'a> {
         self.0.not_lent().map(|shard| shard.plane())
     }
 
+    /// Whether a stop has synced everything in the files of the partitions.
+    pub(in crate::core) fn is_flushed(self) -> bool {
+        self.0.commit.is_closed() && self.planes().all(PartitionPlane::is_flushed)
+    }
+
     /// Returns the plane that has this group, or would have it.
     pub(in crate::core) fn of(self, group: GroupId) -> &'a PartitionPlane {
         let slot = &self.0.slots[index_of(group, self.0.slots.len())];

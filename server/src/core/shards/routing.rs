@@ -56,7 +56,10 @@ impl Shards {
             Input::Plane(TopologyConfirmed) => {
                 self.deliver_to_all(|| Input::Plane(TopologyConfirmed), out);
             }
-            Input::Plane(FlushAll) => self.deliver_to_all(|| Input::Plane(FlushAll), out),
+            Input::Plane(FlushAll) => {
+                self.commit.close();
+                self.deliver_to_all(|| Input::Plane(FlushAll), out);
+            }
             Input::SharedRevision(peer, revision) => {
                 self.deliver_to_all(|| Input::SharedRevision(peer, revision), out)
             }
@@ -139,11 +142,7 @@ impl Shards {
         }
         // Deliver the inputs that `commit` and the shards have produced for other shards.
         self.relay_inputs(out);
-        // If the feature level allows it, `commit` records which of its files must exist, so that a
-        // restart notices a missing one.
-        self.commit
-            .set_file_records(conditions.features.file_records);
-        self.commit.tick(&mut self.disk_out);
+        self.commit.tick(conditions, &mut self.disk_out);
     }
 
     /// Asks each shard that has a part of the question, or the first shard if none has.

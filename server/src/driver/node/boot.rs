@@ -40,6 +40,7 @@ use crate::driver::node::supervised::Report;
 use crate::driver::observe::LogFiles;
 use crate::driver::os::clock::{self, TickCounter};
 use crate::driver::os::mailbox::{self, Bell, Post};
+use crate::driver::os::platform;
 use crate::driver::os::recycler::FramePool;
 use crate::driver::peer::{
     self, INBOUND_CAPACITY, INBOUND_FIRST_CAPACITY, Inbound, Mesh, MeshConfig,
@@ -182,6 +183,9 @@ impl Node {
         let mut setup = Setup::of_node(&config, Identity::clone(&identity), root, host);
         setup.policy.shares_http_tokens = web.as_ref().is_some_and(|web| web.tokens.cluster_wide);
         setup.policy.is_folder_in_memory = folder.is_in_memory();
+        setup.overwrites_in_place = !["", "streams"]
+            .iter()
+            .any(|name| platform::copies_on_write(&folder.path().join(name)));
         setup.reserve_bytes = space::reserve_bytes(folder.path());
         let mut files = BootFolder::with_runtime(folder.path(), runtime_folder.clone());
         let wall_micros = clock::wall_micros();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use biplane_metadata_plane::state::MetadataState;
-use biplane_partition_plane::offline::uses_tail_log;
+use biplane_partition_plane::offline::{uses_shared_commits, uses_tail_log};
 use biplane_partition_plane::{FolderOwner, History, Kinship};
 use biplane_wire::GroupId;
 
@@ -16,7 +16,7 @@ use crate::driver::storage::file_disk::FileView;
 pub(in crate::tools) enum Foreign {
     /// The folder of the same partition from another cluster history.
     Copy,
-    /// Like `Copy`, from a node whose tail log may have had the partition's newest ops.
+    /// Like `Copy`, from a node whose tail log or redo files may have had the partition's newest ops.
     CopyAfterCrash,
     OtherPartition,
 }
@@ -29,12 +29,12 @@ impl Foreign {
             let owner = FolderOwner::read(spec.group, &files)?;
             let is_same = owner.created_revision == spec.created_revision
                 && owner.created_at == spec.created_at;
+            let may_be_incomplete = || {
+                uses_tail_log(spec.group, spec.created_revision, &files)
+                    || uses_shared_commits(spec.group, &files)
+            };
             let foreign = match history.compare(History::with_id(owner.history_id)) {
-                Kinship::Other
-                    if is_same && uses_tail_log(spec.group, spec.created_revision, &files) =>
-                {
-                    Self::CopyAfterCrash
-                }
+                Kinship::Other if is_same && may_be_incomplete() => Self::CopyAfterCrash,
                 Kinship::Other if is_same => Self::Copy,
                 Kinship::Other => Self::OtherPartition,
                 // A node may stop before it has removed the folder of a deleted partition.
@@ -54,8 +54,8 @@ impl Foreign {
             }
             Self::CopyAfterCrash => {
                 "its directory is a copy from a node that had not stopped cleanly, and may lack \
-                 the newest messages and offsets, which are in streams/*.tail of that node; start \
-                 and stop that node, and copy the directory again"
+                 the newest messages and offsets, which are in streams/*.tail or commits/ of that \
+                 node; start and stop that node, and copy the directory again"
             }
             Self::OtherPartition => {
                 "its directory is of another partition; put the right one back, or move it away"

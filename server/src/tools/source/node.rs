@@ -13,9 +13,9 @@ use biplane_journal::{
 use biplane_metadata_plane::snapshot::{Snapshot, TableImage, decode_snapshot};
 use biplane_metadata_plane::state::{MetadataState, Prepared};
 use biplane_metadata_plane::{RECOVERY_MARK, find_damage};
-use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Lack, Sink, StoppedNode};
 use biplane_partition_plane::recovery::{NodeIdentity, kept_writes};
+use biplane_partition_plane::{CommitReplay, GroupSpec, REGISTRY_FILE};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_LIMIT, HEADER_SIZE, Header as _};
 use biplane_wire::{GroupId, Op, PrepareHeader, ReplicaId};
 
@@ -35,6 +35,8 @@ const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 
 struct Node<'a> {
     stopped_cleanly: bool,
+    /// Whether the last build would have listed any partition that had run, and has listed none.
+    has_run_no_partition: bool,
     view: &'a dyn DiskView,
     partitions: StoppedNode<'a>,
     foreign: BTreeMap<GroupId, Foreign>,
@@ -76,7 +78,9 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     });
     let kept = check_writes(&replay, files, &mut findings);
     let with_kept = kept.view(files);
-    let view = replay.view(&with_kept);
+    let commits = check_commits(files, &mut findings);
+    let with_commits = commits.view(&with_kept);
+    let view = replay.view(&with_commits);
     let record = superblock(&path.join("metadata"));
     let cluster = record.map_or_else(|| cluster_of_log(&view), |it| it.identity.cluster);
     match find_damage(&view) {
@@ -118,6 +122,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         findings,
         partitions: &Node {
             stopped_cleanly,
+            has_run_no_partition: !formats::ignored_clean_stop(&outdated)
+                && !path.join(REGISTRY_FILE).exists(),
             view: &view,
             partitions,
             foreign,
@@ -162,6 +168,34 @@ fn check_writes(replay: &Replay, files: &dyn DiskView, findings: &mut Vec<Findin
             Overlay::default()
         }
     }
+}
+
+/// Checks the redo files of a single node. Returns the writes that a start would apply.
+fn check_commits(files: &dyn DiskView, findings: &mut Vec<Finding>) -> Overlay {
+    let replay = CommitReplay::read(files).unwrap_or_else(|error| {
+        findings.push(Finding::new(Data, None, error));
+        None
+    });
+    let Some(replay) = replay else {
+        return Overlay::default();
+    };
+    let severity = if replay.is_incomplete {
+        Data
+    } else {
+        Bookkeeping
+    };
+    for path in &replay.damaged {
+        let text = format!("{path} is damaged or missing");
+        findings.push(Finding::new(severity, None, text));
+    }
+    for unapplied in replay.folders.iter().filter(|it| it.writes.is_none()) {
+        let text = format!(
+            "commits/ has writes for {}, which is missing, unreadable or another copy",
+            unapplied.folder
+        );
+        findings.push(Finding::new(Data, None, text));
+    }
+    replay.overlay()
 }
 
 fn single(cluster: ClusterId) -> Identity {
@@ -304,6 +338,8 @@ impl Node<'_> {
         let found = |severity, text: &str| Finding::new(severity, Some(spec.group), text);
         let mut findings = Vec::new();
         match self.partitions.lack(spec, self.stopped_cleanly) {
+            // The node has crashed while it was creating its first partitions.
+            Some(Lack::Directory) if self.has_run_no_partition => {}
             Some(Lack::Directory) => return vec![found(Data, "its directory is missing")],
             Some(Lack::TailLog) => findings.push(found(Data, Foreign::CopyAfterCrash.words())),
             Some(_) => findings.push(found(Incomplete, "the node was fetching it from its peers")),

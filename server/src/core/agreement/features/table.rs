@@ -35,6 +35,8 @@ pub(in crate::core) enum Feature {
     RecordedLogins,
     /// A topic can let retention delete messages that a consumer has not read.
     StrictRetention,
+    /// The `persisted` partitions of a single node share their syncs through mirrored redo files.
+    SharedCommits,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -71,7 +73,7 @@ pub(super) enum Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 18] = [
+    pub(super) const ALL: [Self; 19] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -84,6 +86,7 @@ impl Feature {
         Self::FileRecords,
         Self::RecordedLogins,
         Self::StrictRetention,
+        Self::SharedCommits,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -119,6 +122,7 @@ impl Feature {
             Self::FileRecords      => ("file records",         Requirement::Level(Level(4))),
             Self::RecordedLogins   => ("recorded logins",      Requirement::Level(Level(4))),
             Self::StrictRetention  => ("strict retention",     Requirement::Level(Level(5))),
+            Self::SharedCommits    => ("shared commits",       Requirement::Level(Level(5))),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),

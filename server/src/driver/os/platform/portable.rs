@@ -191,6 +191,11 @@ pub(crate) fn hides_unsynced(_path: &Path) -> bool {
     false
 }
 
+/// Assumed of every file system, as it holds for APFS. A single node then shares no commits.
+pub(crate) fn copies_on_write(_path: &Path) -> bool {
+    true
+}
+
 /// Assumed of no file system, so a node does not warn of a RAM disk.
 pub(crate) fn is_in_memory(_path: &Path) -> bool {
     false

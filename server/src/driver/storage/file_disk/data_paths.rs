@@ -20,7 +20,7 @@ impl DataPath {
         match parts[..] {
             ["" | "commits" | "kept-writes" | "metadata" | "streams"] => Some(Self::Folder),
             ["partitions.known"]
-            | ["commits", "redo.0" | "redo.1"]
+            | ["commits", "redo.0" | "redo.1" | "redo.a" | "redo.b"]
             | ["metadata", "journal.wal" | "snapshot.bin"]
             | ["metadata", "superblock.a" | "superblock.b"]
             | ["metadata", "recovering" | "restored" | "refilled"]

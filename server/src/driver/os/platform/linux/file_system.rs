@@ -8,11 +8,13 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags, fallocate, fstatfs, syncfs};
 
+const BCACHEFS: FsWord = 0xCA45_1A4E;
 const BTRFS: FsWord = 0x9123_683E;
 const EXT4: FsWord = 0xEF53;
 const RAMFS: FsWord = 0x8584_58F6;
 pub(super) const TMPFS: FsWord = 0x0102_1994;
 const XFS: FsWord = 0x5846_5342;
+const ZFS: FsWord = 0x2FC1_2FC1;
 
 /// A file system whose sync reports a failed write, and so can stand for those of its files.
 #[derive(Debug)]
@@ -86,6 +88,11 @@ pub(crate) fn occupy(file: &File, bytes: u64) -> io::Result<()> {
 /// synced. The sync of a file is not enough.
 pub(crate) fn hides_unsynced(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|stats| stats.f_type == BTRFS)
+}
+
+/// Whether `path` is on a file system that needs free space to overwrite a file.
+pub(crate) fn copies_on_write(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|stats| [BCACHEFS, BTRFS, ZFS].contains(&stats.f_type))
 }
 
 /// Whether `path` is on a file system that has no disk.
