@@ -7,6 +7,7 @@
 
 mod client;
 mod commands;
+mod commits;
 mod contents;
 mod failing_ops;
 mod harm;
@@ -61,6 +62,7 @@ fn check(seed: u64, victims: Victims, ending: Ending, extent: Extent) -> Vec<Str
         let is_sampled = is_first && case.harm.is_in_sample();
         if extent == Extent::Sample && !is_sampled
             || victims != Victims::AllThree && case.harm == Harm::FlipApart
+            || victims != Victims::SingleNode && case.harm == Harm::EraseEnd
             || filter.as_ref().is_some_and(|text| !name.contains(text))
         {
             continue;

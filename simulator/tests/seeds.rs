@@ -73,6 +73,18 @@ fn an_oversized_send_leaves_nothing_behind() {
 
 #[test]
 #[ignore = "a sweep: scripts/test-long sweeps"]
+fn a_single_node_survives_many_seeds() {
+    let mut sweep = Sweep::default();
+    for profile in [Profile::Crash, Profile::All] {
+        for seed in 1..=60 {
+            sweep.run(seed, profile, &["replicas=1", "recovery=true"]);
+        }
+    }
+    sweep.finish();
+}
+
+#[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
 fn three_replicas_survive_many_more_seeds() {
     sweep(Profile::Lite, 11..=80);
     sweep(Profile::Net, 5..=40);

@@ -67,6 +67,12 @@ impl Play {
         Self { world, now, cuts }
     }
 
+    /// Starts a node that is down, and cuts its power if the boot needs more than this many disk
+    /// requests. The node then starts again by itself.
+    pub fn start_until(&mut self, node: u8, requests: u64, mode: crate::disk::CrashMode) {
+        self.world.start_until(node, requests, mode);
+    }
+
     /// Takes the panic or the refused start that has ended the play, so that it can go on.
     pub fn take_failure(&mut self) -> Option<Verdict> {
         self.world.failure.take()

@@ -34,6 +34,16 @@ struct PowerCut {
 impl World {
     /// Starts a node that is down: recovery is the shipped code.
     pub(crate) fn start(&mut self, node: u8) {
+        self.start_with_cut(node, None);
+    }
+
+    /// Starts a node that is down, and cuts its power if the boot needs more than `requests`.
+    pub(crate) fn start_until(&mut self, node: u8, requests: u64, mode: CrashMode) {
+        let power = Power::For(requests);
+        self.start_with_cut(node, Some(PowerCut { power, mode }));
+    }
+
+    fn start_with_cut(&mut self, node: u8, cut: Option<PowerCut>) {
         let now = self.queue.now();
         let this = &mut self.nodes[usize::from(node)];
         if this.machine.is_some() || self.mixups.is_guest(node) {
@@ -43,7 +53,7 @@ impl World {
         this.stopping = false;
         this.boot += 1;
         this.disk.run_until(now);
-        let cut = self.strike_boot(node);
+        let cut = cut.or_else(|| self.strike_boot(node));
         let mut effects = Vec::new();
         match catch_core(|| self.open(node, cut, &mut effects)) {
             Ok(Ok(machine)) => self.started(node, machine, effects),
@@ -171,7 +181,7 @@ impl World {
         }
         let boot = self.nodes[usize::from(node)].boot;
         let mut prng = self.streams.stream(&format!("boot/{node}/{boot}"));
-        if prng.chance(300_000) && self.may_wipe(node) {
+        if prng.chance(300_000) && (self.options.replicas == 1 || self.may_wipe(node)) {
             self.damage_redo(node, &mut prng);
         }
         let requests = prng.exponential(8);
@@ -188,7 +198,14 @@ impl World {
 
     fn damage_redo(&mut self, node: u8, prng: &mut Prng) {
         let disk = &mut self.nodes[usize::from(node)].disk;
-        let path = DiskPath::new(&format!("commits/redo.{}", prng.below(2))).expect("a legal path");
+        // The redo files of a single node mirror each other, so damage to one must cost nothing. A
+        // run keeps to one of them, because a boot that is cut short leaves the damage in place.
+        let name = if self.options.replicas == 1 {
+            ["commits/redo.a", "commits/redo.b"][(self.options.seed % 2) as usize]
+        } else {
+            ["commits/redo.0", "commits/redo.1"][prng.below(2) as usize]
+        };
+        let path = DiskPath::new(name).expect("a legal path");
         // The head, or the first batches: the rest of a large file is empty.
         let end = [24, 64 << 10][prng.index(2)];
         let position = prng.below(end);

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use biplane_partition_plane::ConsumerKey;
 use biplane_simulator::machine::{Answer, Call, PollCall, PollFrom, Reader};
 use biplane_simulator::play::Play;
-use biplane_wire::request::TopicRequest;
+use biplane_wire::request::{CreateStream, CreateTopic, StoreConsumerOffset, TopicRequest};
 use biplane_wire::response::{PolledMessages, SendConfirmations};
 use biplane_wire::{
-    BatchBuilder, ClientId, Codec as _, GroupId, Identifier, Operation, Partitioning, SendMessages,
-    SendMetadata, Verify,
+    AckLevel, BatchBuilder, ClientId, Codec as _, Consumer, ConsumerKind, GroupId, Identifier,
+    Name, Operation, OptionalPartition, Options, Partitioning, SendMessages, SendMetadata,
+    TlvBuilder, TlvKind, Verify,
 };
 
 use super::contents::{Contents, payload, topics_of};
@@ -20,6 +21,13 @@ const ATTEMPTS: u32 = 500;
 
 pub(super) fn partition(topic: u32) -> GroupId {
     GroupId::partition(0, topic, 0).expect("small ids")
+}
+
+pub(super) fn plain_consumer(id: u32) -> Consumer<'static> {
+    Consumer {
+        kind: ConsumerKind::Consumer,
+        id: Identifier::Numeric(id),
+    }
 }
 
 pub(super) struct Client {
@@ -126,6 +134,48 @@ impl Client {
             self.play.run(20);
         }
         None
+    }
+
+    pub(super) fn create_stream(&mut self) -> Option<()> {
+        let (name, options) = (Name::new("s").expect("a name"), Options::EMPTY);
+        let body = CreateStream { name, options }.encode();
+        let reply = self.request(GroupId::METADATA, Operation::CreateStream, &body);
+        reply.map(drop)
+    }
+
+    /// Creates a topic with one partition, whose messages and offsets have this durability.
+    pub(super) fn create_topic(&mut self, name: &str, durability: &str) -> Option<()> {
+        let mut options = TlvBuilder::default();
+        for (key, value) in [
+            ("durability", durability),
+            ("consumer_offset_durability", durability),
+            // The tiny limits make six messages of that.
+            ("segment_size", "1MiB"),
+        ] {
+            options.option(key, TlvKind::STRING, value.as_bytes());
+        }
+        let create = CreateTopic {
+            stream: STREAM,
+            partitions: 1,
+            name: Name::new(name).expect("a name"),
+            options: Options::parse(options.bytes()).expect("options"),
+        };
+        let reply = self.request(GroupId::METADATA, Operation::CreateTopic, &create.encode());
+        reply.map(drop)
+    }
+
+    pub(super) fn store_offset(&mut self, topic: u32, consumer: u32, offset: u64) -> Option<()> {
+        let store = StoreConsumerOffset {
+            consumer: plain_consumer(consumer),
+            stream: STREAM,
+            topic: Identifier::Numeric(topic),
+            partition: OptionalPartition(Some(0)),
+            offset,
+            ack: AckLevel::Quorum,
+        };
+        let operation = Operation::StoreConsumerOffset;
+        let reply = self.request(partition(topic), operation, &store.encode());
+        reply.map(drop)
     }
 
     /// Purges or deletes a topic.

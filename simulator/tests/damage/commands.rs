@@ -45,9 +45,7 @@ fn run(directory: &Path, arguments: &[&str]) -> (Option<i32>, String) {
 
 /// What is wrong with the answers of the two commands.
 pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<String> {
-    // A restore syncs each of its files, which takes no time in memory.
-    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let directory = directory.expect("a temporary directory");
+    let directory = temporary_directory();
     let directory = directory.path();
     write(&directory.join("copy"), folder, case);
     let (verified, report) = run(directory, &["verify", "copy"]);
@@ -68,6 +66,33 @@ pub(super) fn judge(scene: &Scene, case: &Case, folder: &Entries) -> Option<Stri
     problem.map(|problem| format!("verify exits {verified:?} and restore 0, but {problem}"))
 }
 
+/// Runs both commands on an undamaged folder. Returns what the restored one has, or their alarm.
+pub(super) fn restore_intact(folder: &Entries) -> Result<Contents, String> {
+    let directory = temporary_directory();
+    let directory = directory.path();
+    let case = Case {
+        path: String::new(),
+        harm: Harm::Nothing,
+    };
+    write(&directory.join("copy"), folder, &case);
+    for command in [
+        &["verify", "copy"][..],
+        &["restore", "copy", "--data", "restored"],
+    ] {
+        match run(directory, command) {
+            (Some(0), _) => {}
+            (code, text) => return Err(format!("{} exits {code:?}: {text}", command[0])),
+        }
+    }
+    Ok(read_restored(&directory.join("restored")))
+}
+
+fn temporary_directory() -> tempfile::TempDir {
+    // A restore syncs each of its files, which takes no time in memory.
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    directory.expect("a temporary directory")
+}
+
 /// The exception in docs/guarantees.md: a power cut can take a single node's record of how long the
 /// active segment of a `replicated` topic is. A start must still name the file.
 fn hits_unrecorded_end(scene: &Scene, case: &Case) -> bool {
@@ -78,7 +103,7 @@ fn hits_unrecorded_end(scene: &Scene, case: &Case) -> bool {
     scene.ending == Ending::PowerCut
         && matches!(
             case.harm,
-            Harm::CutInHalf | Harm::CutLastByte | Harm::FlipLast
+            Harm::CutInHalf | Harm::CutLastByte | Harm::FlipLast | Harm::EraseEnd
         )
         && folder.keys().rfind(is_segment) == Some(&case.path)
 }

@@ -18,11 +18,14 @@ pub(super) enum Harm {
     FlipLast,
     /// Another bit on each node, so that every byte keeps two good copies.
     FlipApart,
+    /// Zeros over the later half of the content, so that it looks as if it was never written. Only
+    /// a single node gets it, since it has no peer that would know better.
+    EraseEnd,
     EmptyDirectory,
 }
 
 impl Harm {
-    const OF_FILES: [Self; 8] = [
+    const OF_FILES: [Self; 9] = [
         Self::Delete,
         Self::Empty,
         Self::CutInHalf,
@@ -31,6 +34,7 @@ impl Harm {
         Self::FlipMiddle,
         Self::FlipLast,
         Self::FlipApart,
+        Self::EraseEnd,
     ];
 
     pub(super) fn hits_a_file(self) -> bool {
@@ -96,6 +100,7 @@ impl Case {
             Harm::FlipMiddle => _ = flip(at(3)),
             Harm::FlipLast => _ = flip(at(6)),
             Harm::FlipApart => _ = flip(at(3 + node)),
+            Harm::EraseEnd => bytes[at(3).unwrap_or(0)..].fill(0),
             Harm::Nothing | Harm::EmptyDirectory => {}
         }
     }

@@ -1,16 +1,14 @@
 //! A cluster that has stored data of every kind, and the folders that its end leaves.
 
+use biplane_partition_plane::CommitReplay;
 use biplane_simulator::disk::CrashMode;
 use biplane_simulator::options::MachineKind;
 use biplane_simulator::overrides;
 use biplane_simulator::play::{Entries, Play};
-use biplane_wire::request::{CreateStream, CreateTopic, DeleteConsumerOffset, StoreConsumerOffset};
-use biplane_wire::{
-    AckLevel, Codec as _, Consumer, ConsumerKind, GroupId, Identifier, Name, Operation,
-    OptionalPartition, Options, TlvBuilder, TlvKind,
-};
+use biplane_wire::request::DeleteConsumerOffset;
+use biplane_wire::{AckLevel, Codec as _, GroupId, Identifier, Operation, OptionalPartition};
 
-use super::client::{Client, STREAM, partition};
+use super::client::{Client, STREAM, partition, plain_consumer};
 use super::contents::Expected;
 
 /// The topics with messages: a `replicated` and a `persisted` one.
@@ -62,11 +60,14 @@ impl Scene {
             writer.purge_and_snapshot();
         }
         writer.write();
+        writer.client.play.run(SYNCED);
+        if nodes == 1 {
+            writer.write_shared_commits();
+        }
         let Writer {
             mut client,
             mut expected,
         } = writer;
-        client.play.run(SYNCED);
         if !is_odd {
             let sent = WRITTEN.map(|topic| client.send(topic).expect("a send"));
             expected.recent.extend(sent);
@@ -82,6 +83,12 @@ impl Scene {
         }
         let is_down = |play: &Play| (0..nodes).all(|node| !play.is_running(node));
         assert!(play.run_while_not(20_000, is_down), "the nodes stop");
+        let pending = CommitReplay::read(play.disk(0)).expect("a sound disk");
+        assert_eq!(
+            pending.is_some_and(|it| !it.folders.is_empty()),
+            nodes == 1 && ending != Ending::Stop,
+            "a single node crashes with writes that only its redo files have"
+        );
         Self {
             folders: (0..nodes).map(|node| play.folder(node)).collect(),
             play,
@@ -93,9 +100,7 @@ impl Scene {
 
 impl Writer {
     fn create_topics(&mut self) {
-        let (name, options) = (Name::new("s").expect("a name"), Options::EMPTY);
-        let stream = CreateStream { name, options }.encode();
-        self.request(GroupId::METADATA, Operation::CreateStream, &stream);
+        self.client.create_stream().expect("a creation");
         for (topic, durability) in (0..).zip(["replicated", "persisted", "replicated"]) {
             let name = format!("topic-{topic}");
             self.create_topic(&name, durability);
@@ -105,23 +110,8 @@ impl Writer {
     }
 
     fn create_topic(&mut self, name: &str, durability: &str) {
-        let mut options = TlvBuilder::default();
-        for (key, value) in [
-            ("durability", durability),
-            ("consumer_offset_durability", durability),
-            // The tiny limits make six messages of that.
-            ("segment_size", "1MiB"),
-        ] {
-            options.option(key, TlvKind::STRING, value.as_bytes());
-        }
-        let options = options.into_bytes();
-        let topic = CreateTopic {
-            stream: STREAM,
-            partitions: 1,
-            name: Name::new(name).expect("a name"),
-            options: Options::parse(&options).expect("options"),
-        };
-        self.request(GroupId::METADATA, Operation::CreateTopic, &topic.encode());
+        let created = self.client.create_topic(name, durability);
+        created.expect("a creation");
     }
 
     fn create_and_delete_topic(&mut self) {
@@ -166,6 +156,15 @@ impl Writer {
         }
     }
 
+    /// A single node has synced these when it answers, but only in its redo files.
+    fn write_shared_commits(&mut self) {
+        let [_, persisted] = WRITTEN;
+        for offset in [15, 16] {
+            self.send(persisted, 1);
+            self.store(persisted, 1, offset);
+        }
+    }
+
     fn request(&mut self, group: GroupId, operation: Operation, body: &[u8]) {
         let reply = self.client.request(group, operation, body);
         assert!(reply.is_some(), "{operation:?} fails");
@@ -179,19 +178,8 @@ impl Writer {
     }
 
     fn store(&mut self, topic: u32, consumer: u32, offset: u64) {
-        let store = StoreConsumerOffset {
-            consumer: plain_consumer(consumer),
-            stream: STREAM,
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(0)),
-            offset,
-            ack: AckLevel::Quorum,
-        };
-        self.request(
-            partition(topic),
-            Operation::StoreConsumerOffset,
-            &store.encode(),
-        );
+        let stored = self.client.store_offset(topic, consumer, offset);
+        stored.expect("a store");
         self.expected
             .synced
             .offsets
@@ -212,12 +200,5 @@ impl Writer {
             &delete.encode(),
         );
         self.expected.synced.offsets.remove(&(topic, consumer));
-    }
-}
-
-fn plain_consumer(id: u32) -> Consumer<'static> {
-    Consumer {
-        kind: ConsumerKind::Consumer,
-        id: Identifier::Numeric(id),
     }
 }
