@@ -38,6 +38,8 @@ pub(super) struct Breakpoint {
     /// The number of calls after which the disk stalls.
     planned: Option<(u64, Stall)>,
     reached: Option<(QueueId, Stall)>,
+    /// The folders that the stalled request was creating.
+    unsynced_folders: Vec<DiskPath>,
 }
 
 impl Breakpoint {
@@ -55,6 +57,7 @@ impl Breakpoint {
     pub(super) fn clear(&mut self) {
         self.planned = None;
         self.reached = None;
+        self.unsynced_folders.clear();
     }
 }
 
@@ -82,6 +85,9 @@ impl VirtualDisk {
         let allowed = last.saturating_sub(self.calls_made()) as usize;
         if calls.len() <= allowed {
             return false;
+        }
+        if let DiskOp::CreateDirs { path } = &request.op {
+            self.breakpoint.unsynced_folders = self.missing_folders(path);
         }
         self.make_first_calls(&calls, allowed);
         self.breakpoint.planned = None;
@@ -146,17 +152,24 @@ impl VirtualDisk {
                 calls
             }
             DiskOp::CreateDirs { .. } => {
-                // The server syncs only the names that it has made itself.
-                let ancestors = std::iter::successors(Some(path()), DiskPath::parent);
-                let missing: Vec<_> = ancestors
-                    .take_while(|dir| !self.tree.is_directory(dir))
-                    .collect();
+                // The server syncs only the names that it makes here, or in an unfinished request.
+                let missing = self.missing_folders(&path());
+                let unfinished = self.breakpoint.unsynced_folders.iter();
+                let unfinished =
+                    unfinished.filter(|dir| path().is_within(dir) && !missing.contains(dir));
                 let made = missing.iter().rev().cloned().map(Call::MakeDir);
-                let synced = missing.iter().map(parent).map(Call::SyncDir);
+                let synced = missing.iter().chain(unfinished);
+                let synced = synced.map(parent).map(Call::SyncDir);
                 made.chain(synced).collect()
             }
             DiskOp::SyncDir { .. } => vec![Call::SyncDir(path())],
         }
+    }
+
+    /// Returns `path` and those of its ancestors that do not exist, the deepest first.
+    fn missing_folders(&self, path: &DiskPath) -> Vec<DiskPath> {
+        let ancestors = std::iter::successors(Some(path.clone()), DiskPath::parent);
+        Vec::from_iter(ancestors.take_while(|dir| !self.tree.is_directory(dir)))
     }
 
     /// A directory lists its entries in the order of a salted hash, so any order can occur.

@@ -11,6 +11,7 @@ mod folder_watch;
 mod handles;
 mod inventory;
 mod location;
+mod new_folders;
 mod page_cache;
 mod pieces;
 mod pool;
@@ -169,7 +170,7 @@ impl DataFolder {
 /// Creates a directory and its missing ancestors, and syncs the parent of each.
 pub(crate) fn create_durably(path: &Path) -> io::Result<()> {
     let sync = |parent: &Path| File::open(parent)?.sync_all();
-    execute::create_dirs(&std::path::absolute(path)?, sync)
+    new_folders::create_dirs(&std::path::absolute(path)?, sync)
 }
 
 /// Which replica the disk belongs to.

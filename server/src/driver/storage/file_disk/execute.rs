@@ -22,6 +22,7 @@ use super::file_systems::FileSystems;
 use super::handles::Handles;
 use super::inventory::{Inventory, OpenFile};
 use super::location::Location;
+use super::new_folders::create_dirs;
 use super::pieces::Portion;
 use super::reserve_guard::ReserveGuard;
 use super::sync_meter::{SyncMeter, Synced};
@@ -316,37 +317,6 @@ fn is_served_by(replica: ReplicaId, data: &[Chunk]) -> bool {
         && prepare.header::<PrepareHeader>().frame.replica() == replica)
 }
 
-/// Creates what is missing from the top down, then makes each new name durable in its parent by
-/// `sync`. In this order the first sync has the names of all of them in it on file systems with a
-/// journal, and the others find their work done.
-///
-/// If that fails, the new directories are removed. Otherwise a retry would find them, and report as
-/// durable what was never synced.
-pub(super) fn create_dirs(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    let mut made = Vec::new();
-    let sync_parent = |directory: &PathBuf| sync(parent_of(directory)?);
-    let result = make_dirs(path, &mut made).and_then(|()| made.iter().try_for_each(sync_parent));
-    for directory in made.iter().filter(|_| result.is_err()) {
-        // A directory that is in use by now stays.
-        let _ = fs::remove_dir(directory);
-    }
-    result
-}
-
-/// Creates a directory and its ancestors without a sync. `missing` gets those that were not there,
-/// the deepest first, also when it fails.
-pub(super) fn make_dirs(path: &Path, missing: &mut Vec<PathBuf>) -> io::Result<()> {
-    let absent = path.ancestors().take_while(|ancestor| !ancestor.is_dir());
-    missing.extend(absent.map(Path::to_owned));
-    for directory in missing.iter().rev() {
-        match fs::create_dir(directory) {
-            Err(error) if !directory.is_dir() => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
 pub(super) fn sync_or_forget(file: &File, path: &DiskPath) -> io::Result<()> {
     file.sync_data().inspect_err(|_| forget(file, path))
 }
@@ -400,38 +370,4 @@ fn write_slices(file: &File, mut offset: u64, mut rest: &mut [IoSlice<'_>]) -> i
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::*;
-
-    #[test]
-    fn folders_whose_names_could_not_be_synced_are_made_and_synced_again() {
-        let root = tempfile::tempdir().expect("a folder");
-        let path = root.path().join("a/b/c");
-        for failing in 1..=3 {
-            let calls = Cell::new(0);
-            let sync = |_: &Path| {
-                calls.set(calls.get() + 1);
-                match calls.get() {
-                    call if call == failing => Err(io::ErrorKind::StorageFull.into()),
-                    _ => Ok(()),
-                }
-            };
-            create_dirs(&path, sync).expect_err("a sync fails");
-            assert!(!root.path().join("a").exists(), "call {failing}");
-        }
-        let synced = Cell::new(0);
-        let sync = |_: &Path| {
-            synced.set(synced.get() + 1);
-            Ok(())
-        };
-        create_dirs(&path, sync).expect("all is well");
-        create_dirs(&path, sync).expect("nothing to do");
-        assert!(root.path().join("a/b/c").is_dir());
-        assert_eq!(synced.get(), 3);
-    }
 }

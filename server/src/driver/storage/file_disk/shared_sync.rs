@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskError, DiskOp, DiskReply, DiskRequest};
 
-use super::execute::{Files, Route, Worker, make_dirs, parent_of, sync_or_forget};
+use super::execute::{Files, Route, Worker, parent_of, sync_or_forget};
+use super::new_folders::NewFolders;
 use super::{disk_error, race};
 use crate::driver::limits::descriptors::retrying;
 
@@ -18,8 +19,7 @@ use crate::driver::limits::descriptors::retrying;
 struct Staged {
     request: DiskRequest,
     fate: Fate,
-    /// The folders that it has made, the deepest first.
-    made: Vec<PathBuf>,
+    made: NewFolders,
 }
 
 enum Fate {
@@ -50,12 +50,11 @@ impl Staged {
 
     fn sync_alone(&self, phase: Phase, files: &Files) -> io::Result<()> {
         let sync = |place: &Path| retrying(|| File::open(place))?.sync_all();
-        let sync_name = |place: &PathBuf| sync(parent_of(place)?);
         let path = self.request.op.path();
         match self.request.op {
-            _ if phase == Phase::Names => sync_name(&files.real(path)),
+            _ if phase == Phase::Names => sync(parent_of(&files.real(path))?),
             DiskOp::Replace { .. } => sync(&files.temporary(path)),
-            DiskOp::CreateDirs { .. } => self.made.iter().try_for_each(sync_name),
+            DiskOp::CreateDirs { .. } => self.made.sync(sync),
             DiskOp::SyncDir { .. } => sync(&files.real(path)),
             _ => {
                 let file = files.open(self.request.queue, path)?;
@@ -80,7 +79,7 @@ impl Staged {
 
 pub(super) fn execute(requests: Vec<DiskRequest>, worker: &mut Worker) -> Vec<DiskCompletion> {
     let stage = |request| {
-        let mut made = Vec::new();
+        let mut made = NewFolders::default();
         let fate = stage(&request, &mut made, worker).map_or(Fate::Alone, Fate::Shared);
         Staged {
             request,
@@ -102,16 +101,14 @@ pub(super) fn execute(requests: Vec<DiskRequest>, worker: &mut Worker) -> Vec<Di
 
     // A repetition would find them there, and report durable what was never synced.
     let failed = all.iter().rev().filter(|staged| !staged.is_shared());
-    for folder in failed.flat_map(|staged| &staged.made) {
-        let _ = fs::remove_dir(folder);
-    }
+    failed.for_each(|staged| staged.made.undo());
     all.into_iter()
         .map(|staged| staged.complete(worker))
         .collect()
 }
 
 /// Does all of a request that comes before its sync; the device of its file.
-fn stage(request: &DiskRequest, made: &mut Vec<PathBuf>, worker: &mut Worker) -> io::Result<u64> {
+fn stage(request: &DiskRequest, made: &mut NewFolders, worker: &mut Worker) -> io::Result<u64> {
     let place = worker.files().real(request.op.path());
     match &request.op {
         DiskOp::Write {
@@ -124,7 +121,7 @@ fn stage(request: &DiskRequest, made: &mut Vec<PathBuf>, worker: &mut Worker) ->
                 .metadata()?
                 .dev());
         }
-        DiskOp::CreateDirs { .. } => make_dirs(&place, made)?,
+        DiskOp::CreateDirs { .. } => made.make(&place)?,
         DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => {}
         _ => return Err(io::ErrorKind::Unsupported.into()),
     }
