@@ -79,6 +79,10 @@ impl LastSegmentPath {
 }
 
 #[derive(Debug, Default)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each flush an allocation"
+)]
 enum Stage {
     #[default]
     Idle,

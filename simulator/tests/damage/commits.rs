@@ -84,9 +84,9 @@ fn crash_after(way: usize, calls: u64, bug: Option<Bug>) -> Node {
 /// Crashes at every `stride`th call in each way, and returns the problems.
 fn crash_in_script(stride: usize) -> Vec<String> {
     let mut problems = Vec::new();
-    for way in 0..WAYS.len() {
+    for (way, how) in WAYS.into_iter().enumerate() {
         let calls = count_calls(1 + way as u64);
-        println!("seed {}, {:?}: {calls} calls", 1 + way, WAYS[way]);
+        println!("seed {}, {how:?}: {calls} calls", 1 + way);
         let first = (way * stride / WAYS.len()) as u64;
         for (index, call) in (first..calls).step_by(stride).enumerate() {
             let mut node = crash_after(way, call, None);
@@ -96,7 +96,7 @@ fn crash_in_script(stride: usize) -> Vec<String> {
                 result = restored.and_then(|restored| node.compare(&restored));
             }
             let result = result.and_then(|()| node.start_and_check());
-            let name = |problem| format!("{:?} after {call} calls: {problem}", WAYS[way]);
+            let name = |problem| format!("{how:?} after {call} calls: {problem}");
             problems.extend(result.err().map(name));
         }
     }
