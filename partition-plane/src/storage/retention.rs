@@ -44,6 +44,8 @@ pub(crate) struct Retention {
     /// Whether to log the last drop marker again, because a peer may have restarted between
     /// applying it and removing the segments.
     must_repeat_marker: bool,
+    /// Whether the last call stopped at its limit of segments, so that the next removes more.
+    has_more_dropped: bool,
     pub(crate) remover: Remover,
 }
 
@@ -74,12 +76,13 @@ impl Retention {
             candidate: None,
             stuck_since: None,
             must_repeat_marker: false,
+            has_more_dropped: false,
             remover: Remover::default(),
         }
     }
 
     pub(super) fn wake(&self) -> u64 {
-        self.due
+        if self.has_more_dropped { 0 } else { self.due }
     }
 
     /// Whether a pass is due that would miss something unless the unwritten messages are flushed
@@ -109,8 +112,14 @@ impl Retention {
             self.due = cx.now + cx.limits.retention_ticks;
         }
         let dropped = part.state.drop_markers.applied;
-        let mut awaits_sync = dropped > 0
-            && remove_below(dropped, RemovalReason::Dropped, &mut self.remover, part, cx);
+        let mut awaits_sync = false;
+        self.has_more_dropped = false;
+        if dropped > 0 {
+            let count = rule::count_below(&part.segments, dropped);
+            awaits_sync =
+                remove_below(dropped, RemovalReason::Dropped, &mut self.remover, part, cx);
+            self.has_more_dropped = count > cx.limits.retention_segments_max && !awaits_sync;
+        }
         let uses_drop_markers = cx.retention.uses_drop_markers && !mutated!(RetentionUnconfirmed);
         let may_propose = uses_drop_markers
             && generation == PurgeGeneration::Current
