@@ -7,7 +7,7 @@
 use biplane_wire::{ClientId, GroupId, Operation};
 
 use crate::machine::{Answer, Call};
-use crate::options::Options;
+use crate::options::{Options, Variation};
 use crate::prng::{Prng, Streams};
 use crate::time::{MILLISECOND, Nanos, SECOND};
 use crate::workload::{Step, WorkloadKind};
@@ -87,10 +87,11 @@ impl Client {
         }
     }
 
-    /// Whether some of its topics spread their primaries.
-    pub(crate) fn spreading(mut self, spreads: bool) -> Self {
+    /// Sets which further options its topics may have.
+    pub(crate) fn varied(mut self, variation: &Variation) -> Self {
         if let WorkloadKind::Planes(workload) = &mut self.workload {
-            workload.spreads = spreads;
+            workload.spreads = variation.has_spread;
+            workload.uses_strict_retention = variation.has_strict_retention;
         }
         self
     }

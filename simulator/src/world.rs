@@ -214,7 +214,7 @@ impl World {
         let network = Network::new(options.replicas, options.network, &streams);
         let variation = Variation::of(&options, &streams);
         let clients = (0..options.clients)
-            .map(|index| Client::new(index, &options, &streams).spreading(variation.has_spread))
+            .map(|index| Client::new(index, &options, &streams).varied(&variation))
             .collect();
         let nodes = (0..options.replicas)
             .map(|node| Node::new(node, &options, &variation, &streams))

@@ -131,7 +131,7 @@ const PARTS: &[Part] = &[
             "crash=30000",
             "requests=1500",
         ],
-        seeds: 2,
+        seeds: 3,
     },
     Part {
         profile: Profile::Net,

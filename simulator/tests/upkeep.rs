@@ -39,6 +39,50 @@ fn upkeep_goes_on_under_every_profile() {
     table(&Profile::NAMED.map(|(profile, _)| profile));
 }
 
+/// Runs both extensions together, since retention and jumps move the end that a write expects.
+fn with_full_disks(seeds: std::ops::RangeInclusive<u64>) {
+    let mut sweep = Sweep::default();
+    let mut counters = Counters::default();
+    for seed in seeds {
+        let (profile, replicas) = [
+            (Profile::Upkeep, "replicas=3"),
+            (Profile::Crash, "replicas=3"),
+            (Profile::Disk, "replicas=1"),
+            (Profile::Correlated, "replicas=3"),
+        ][seed as usize % 4];
+        let load = "tiny=true upkeep=true groups=true strict=true conditional=true v12=2";
+        let mut settings = Vec::from_iter(load.split(' '));
+        settings.extend(["hold=false", "full=3000", replicas]);
+        counters.merge(&sweep.run(seed, profile, &settings).counters);
+    }
+    for what in [
+        "unread segments removed",
+        "disk requests refused for want of room",
+        "0.12: conditional sends stored",
+        "0.12: conditional sends repeated",
+        "0.12: conditional stores",
+        "0.12: other ends than expected",
+    ] {
+        println!("{:>8} {what}", counters.get(what));
+        if counters.get(what) == 0 {
+            sweep.fail(format!("no {what}"));
+        }
+    }
+    sweep.finish();
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn strict_retention_and_conditional_writes_hold_with_full_disks() {
+    with_full_disks(1..=4);
+}
+
+#[test]
+#[ignore = "a sweep: scripts/test-long sweeps"]
+fn strict_retention_and_conditional_writes_hold_in_many_more_runs() {
+    with_full_disks(5..=4 + 20 * seeds());
+}
+
 fn table(profiles: &[Profile]) {
     let mut sweep = Sweep::default();
     println!("profile     purges  runs  gone  requested  stored deleted  by time purges");

@@ -131,3 +131,29 @@ fn below_level_5_the_refusal_names_the_level() {
     }
     assert_eq!(mode(&site, "t"), "keep-unread");
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn every_node_deletes_also_with_full_disks_and_after_a_failover() {
+    for (nodes, durability) in [(1, "replicated"), (3, "replicated"), (3, "persisted")] {
+        let mut site = start(nodes, &format!("--durability {durability}"));
+        site.cluster.stop_all();
+        site.cluster
+            .set_all("IGGY_PARTITION_MIN_FREE_SPACE", "1000000 GB");
+        site.cluster.start_all();
+        site.cluster.wait_serving();
+        for node in site.cluster.all() {
+            site.cluster.wait("a full disk", |cluster| {
+                let health = cluster.get(node, "/health/ready", None)?.text();
+                health.contains("disk_full").then_some(()).ok_or(health)
+            });
+        }
+        if nodes > 1 {
+            let primary = site.cluster.primary();
+            site.cluster.kill(&[primary]);
+            site.address = site.http((primary + 1) % nodes);
+        }
+        site.run("topic alter s t --retention-mode strict --yes");
+        wait_until_skipped(&mut site, 90.0);
+    }
+}

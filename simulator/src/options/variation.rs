@@ -75,6 +75,10 @@ pub(crate) struct Variation {
     pub(crate) v12_clients: usize,
     /// Their frames that break a link, and as many that stall one, in parts of a million.
     pub(crate) link_fault_parts: u32,
+    /// Those clients also make conditional writes.
+    pub(crate) has_conditional_writes: bool,
+    /// In a run with `upkeep`, topics turn strict retention on and off.
+    pub(crate) has_strict_retention: bool,
     /// Most topics spread their primaries.
     pub(crate) has_spread: bool,
     /// Node reports replace idle heartbeats, as on nodes with many partitions.
@@ -113,6 +117,8 @@ impl Default for Variation {
             has_node_faults: false,
             v12_clients: 0,
             link_fault_parts: 0,
+            has_conditional_writes: false,
+            has_strict_retention: false,
             has_spread: false,
             coalesces_heartbeats: false,
             link_rate: None,
@@ -162,6 +168,8 @@ impl Variation {
         self.has_node_faults = prng.chance(300_000);
         self.v12_clients = streams.stream("options/v12").weighted(&[5, 2, 2, 1]);
         self.jump = [Some(JUMP_MIN), Some(100), None][streams.stream("options/jump").index(3)];
+        self.has_conditional_writes = chance("options/conditional", 300_000);
+        self.has_strict_retention = chance("options/strict", 400_000);
         self.has_spread = chance("options/spread", 150_000);
         self.pins_level = chance("options/hold", 300_000);
         self.is_aged = chance("options/aged", 150_000);
@@ -218,6 +226,8 @@ impl Variation {
             "heldfor" => self.hold_ticks = Some(number(0, 1 << 20)? as u64),
             "v12" => self.v12_clients = number(0, 64)?,
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
+            "conditional" => self.has_conditional_writes = truth()?,
+            "strict" => self.has_strict_retention = truth()?,
             "spread" => self.has_spread = truth()?,
             "hold" => self.pins_level = truth()?,
             "aged" => self.is_aged = truth()?,
@@ -272,6 +282,8 @@ mod tests {
         has(|it| it.has_batches);
         has(|it| it.has_tools);
         has(|it| it.v12_clients > 0);
+        has(|it| it.v12_clients > 0 && it.has_conditional_writes);
+        has(|it| it.has_strict_retention);
         has(|it| it.coalesces_heartbeats);
         has(|variation| variation.link_rate.is_some());
         has(|variation| variation.link_rate.is_some() && variation.narrow.is_some());

@@ -25,12 +25,14 @@ use crate::cipher::decrypted;
 use crate::machine::Machine;
 
 /// The client that the server's own requests name.
-const SERVER: ClientId = ClientId(u128::MAX);
+pub(super) const SERVER: ClientId = ClientId(u128::MAX);
 /// A purge marker deletes the offset of this group; its request number is the generation.
 const PURGE_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX);
 /// The same for retention; the request number is the offset of a drop marker, or [`ROLL`].
 const RETENTION_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 2);
 const ROLL: u64 = 1 << 63;
+/// The same for a drop marker that ignores consumers.
+const STRICT_DROP_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 4);
 /// The same for a jump; the request number is the next offset.
 const JUMP_MARKER: ConsumerKey = ConsumerKey::Group(u32::MAX - 3);
 
@@ -368,7 +370,7 @@ impl Messages {
         let op = header.op();
         let partition = self.partitions.entry(key).or_default();
         let generation = header.request().0;
-        if is_marker(prepare, RETENTION_MARKER)
+        if (is_marker(prepare, RETENTION_MARKER) || is_marker(prepare, STRICT_DROP_MARKER))
             && header.request().0 != ROLL
             && let Some(epoch) = partition.epochs.last_mut()
         {

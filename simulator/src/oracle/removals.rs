@@ -2,7 +2,10 @@
 //!
 //! The oracle sees disk requests, not what a node says of them. It follows the first commit of each
 //! metadata op, and so knows which partitions exist, how often they were purged, and which of their
-//! messages have ever been due under the options that were in force at the time.
+//! messages have ever been due under the options that were in force at the time. Due
+//! messages that a consumer has never read may go only if their topic has had strict retention.
+
+mod readers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +13,8 @@ use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::topology::PartitionSpec;
 use biplane_wire::{Batch, GroupId, Message, Verify};
 
+use self::readers::Readers;
+pub(crate) use self::readers::first_unread;
 use super::messages::Messages;
 use super::{GroupKey, Violation};
 use crate::time::{MICROSECOND, Nanos};
@@ -35,6 +40,9 @@ struct Generation {
     due_below: u64,
     /// A segment that begins below this offset has been over the size limit.
     surplus_below: u64,
+    readers: Readers,
+    /// The messages below this offset have existed while the topic had strict retention.
+    strict_below: u64,
 }
 
 /// What a run's settings mean for the options of topics.
@@ -49,6 +57,8 @@ pub(crate) struct Scale {
 pub(crate) struct Removals {
     scale: Scale,
     topology: BTreeMap<GroupId, PartitionSpec>,
+    /// The partitions whose topics have strict retention now.
+    strict: BTreeSet<GroupId>,
     generations: BTreeMap<(GroupKey, u64), Generation>,
     /// The checksums of all batches that have ever committed, lost ones included.
     checksums: BTreeSet<(GroupKey, u64)>,
@@ -100,7 +110,15 @@ impl Removals {
     /// Metadata has come further than on any node before.
     pub(crate) fn on_metadata(&mut self, state: &MetadataState, now: Nanos) {
         let mut before = std::mem::take(&mut self.topology);
+        self.strict.clear();
         for spec in state.topology() {
+            let found = state.streams().partition(spec.group);
+            if found.is_some_and(|(topic, _)| topic.options.has_strict_retention()) {
+                self.strict.insert(spec.group);
+                let place = (key_of(&spec), spec.purge_generation);
+                let generation = self.generations.entry(place).or_default();
+                generation.strict_below = generation.reached;
+            }
             let earlier = before.remove(&spec.group);
             if let Some(earlier) = earlier.filter(|earlier| *earlier != spec) {
                 self.aged(&earlier, now);
@@ -151,20 +169,38 @@ impl Removals {
         });
     }
 
+    /// Any op of a partition commits for the first time. For a batch this follows `on_batch`.
+    pub(crate) fn on_commit(&mut self, place: (GroupKey, u64), prepare: &Message) {
+        let generation = self.generations.entry(place).or_default();
+        generation.readers.on_commit(prepare, generation.reached);
+        if self.strict.contains(&place.0.group) {
+            generation.strict_below = generation.reached;
+        }
+    }
+
+    /// Returns the partitions with strict retention whose messages expire within `time`.
+    pub(crate) fn strictly_expiring(&self, time: Nanos) -> impl Iterator<Item = GroupId> {
+        self.strict.iter().copied().filter(move |group| {
+            (1..=time / MICROSECOND).contains(&self.topology[group].settings.message_expiry)
+        })
+    }
+
     pub(crate) fn has_committed(&self, key: GroupKey, checksum: u64) -> bool {
         self.checksums.contains(&(key, checksum))
     }
 
-    /// Checks that a node may remove these bytes of a segment.
+    /// Checks that a node may remove these bytes of a segment. By its own consumer offsets, the
+    /// messages below `read_here` are read. Returns whether the removal needs strict retention.
     pub(crate) fn judge(
         &mut self,
         group: GroupId,
         bytes: &[u8],
+        read_here: u64,
         messages: &Messages,
         now: Nanos,
-    ) -> Result<(), Violation> {
+    ) -> Result<bool, Violation> {
         let Some(spec) = self.topology.get(&group).copied() else {
-            return Ok(());
+            return Ok(false);
         };
         let key = key_of(&spec);
         let partition = messages
@@ -176,11 +212,19 @@ impl Removals {
             committed.is_some_and(|value| value.id == batch.id && value.id != 0)
         });
         let Some((oldest, newest)) = live.first().zip(live.last()) else {
-            return Ok(());
+            return Ok(false);
         };
         let generation = self.aged(&spec, now);
         if newest.next <= generation.due_below || oldest.first < generation.surplus_below {
-            return Ok(());
+            let read_below = generation.readers.read_below.max(read_here);
+            if newest.next <= read_below.max(generation.strict_below) {
+                return Ok(newest.next > read_below);
+            }
+            let text = format!(
+                "offsets {}..{} go without strict retention; {read_below} are read",
+                oldest.first, newest.next
+            );
+            return Err(Violation::new(NAME, group, text));
         }
         let text = format!(
             "offsets {}..{} go; {} are due, and {} over the size limit",

@@ -4,7 +4,7 @@
 use biplane_journal::DiskView;
 use biplane_metadata_plane::MetadataPlane;
 use biplane_server::core::{ClientFrame, ClientInput, Input};
-use biplane_wire::{Command, Header as _, Message, ReplyHeader};
+use biplane_wire::{Command, GroupId, Header as _, Message, ReplyHeader};
 
 use super::{BATCH_PARTS, PlanesNode};
 use crate::machine::{Effect, Machine as _};
@@ -44,6 +44,15 @@ impl PlanesNode {
 
     pub(crate) fn metadata_plane(&self) -> &MetadataPlane {
         self.core.metadata()
+    }
+
+    /// The number of messages in a partition; 0 while its shard is at work.
+    pub(crate) fn retained_messages(&self, group: GroupId) -> u64 {
+        let stats = self
+            .core
+            .partition_plane(group)
+            .and_then(|it| it.stats(group));
+        stats.map_or(0, |it| it.messages_count)
     }
 
     pub(crate) fn watch_count(&self) -> usize {

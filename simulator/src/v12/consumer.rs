@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use biplane_wire::request::StoreConsumerOffset;
 use biplane_wire::response::SyncReply;
-use biplane_wire::v12::{Context, DeferredPoll, Fetch, FetchTarget, ReadLimits, code};
+use biplane_wire::v12::{Context, DeferredPoll, Fetch, FetchEntry, FetchTarget, ReadLimits, code};
 use biplane_wire::{AckLevel, ClientCode, Codec as _, GroupId, Operation, PartitionKey};
 
 use super::frames::{Intent, Read, Reply, Request, Target, status};
@@ -246,6 +246,45 @@ impl Reader {
             self.sdk.write(&write).await;
         }
         Ok(())
+    }
+}
+
+/// Polls the last message of a partition, without moving a consumer. The error is a status.
+pub(super) async fn read_last(sdk: &Sdk, key: PartitionKey) -> Result<FetchEntry, u32> {
+    let session = sdk.session().ok_or(status::NOT_ACCEPTED)?;
+    let group = group_of(key);
+    let route = sdk.route(session, group, sdk.deadline()).await?;
+    let from = PollFrom::Last;
+    let target = Target {
+        group,
+        partition: key.partition,
+        from,
+        context: Context::new(route.incarnation, 0, route.metadata_op),
+    };
+    let reader = Reader::new(sdk, 4, false);
+    let read = Read {
+        code: POLL,
+        query: PollCall {
+            from,
+            count: 1,
+            auto_commit: false,
+            ..reader.draw().query
+        },
+        targets: vec![target],
+        wait: 0,
+        min_count: 1,
+        max_bytes: u32::MAX,
+    };
+    let reply = match sdk.link(session, route.primary) {
+        Some(link) => reader.send(session, link, &read).await,
+        None => None,
+    };
+    match reply.and_then(|it| Some(it.entries(&read)?.first()?.0)) {
+        Some(entry) if entry.status == 0 => Ok(entry),
+        refusal => {
+            sdk.drop_route(group);
+            Err(refusal.map_or(status::NOT_ACCEPTED, |entry| entry.status))
+        }
     }
 }
 

@@ -85,7 +85,13 @@ impl Request {
     }
 
     pub(crate) fn incarnation(&self) -> u64 {
-        Context::of(self.header()).incarnation
+        let mut context = Context::of(self.header());
+        context.take_expected_end();
+        context.incarnation
+    }
+
+    pub(crate) fn expected_end(&self) -> Option<u64> {
+        Context::of(self.header()).take_expected_end()
     }
 }
 

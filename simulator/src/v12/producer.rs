@@ -12,15 +12,15 @@ use crate::machine::group_of;
 use crate::requests;
 
 /// Further requests for a batch whose first ended as uncertain.
-const RESENDS: u32 = 3;
+pub(super) const RESENDS: u32 = 3;
 
-struct Batch {
+pub(super) struct Batch {
     key: PartitionKey,
-    ids: Vec<u128>,
+    pub(super) ids: Vec<u128>,
 }
 
 impl Batch {
-    fn draw(state: &mut State, key: PartitionKey) -> Self {
+    pub(super) fn draw(state: &mut State, key: PartitionKey) -> Self {
         let count = 1 + state.prng.exponential(2).min(8);
         let ids =
             (0..count).map(|_| u128::from(state.index + 1) << 64 | u128::from(state.next_number()));
@@ -30,7 +30,7 @@ impl Batch {
         }
     }
 
-    fn write(&self, producer: Option<Producer>, abandons: bool) -> Write {
+    pub(super) fn write(&self, producer: Option<Producer>, abandons: bool) -> Write {
         let mut batch = BatchBuilder::new();
         for &id in &self.ids {
             let payload = id.to_le_bytes().repeat(1 + id as usize % 7);

@@ -14,6 +14,8 @@ pub(super) struct Write {
     pub(super) first_id: Option<u128>,
     /// The context of an earlier read; `None` uses that of the route.
     pub(super) context: Option<Context>,
+    /// Makes the write conditional.
+    pub(super) expected_end: Option<u64>,
     /// Whether the application frees the lane if the write ends as uncertain.
     pub(super) abandons: bool,
 }
@@ -26,6 +28,7 @@ impl Write {
             body,
             first_id: None,
             context: None,
+            expected_end: None,
             abandons: false,
         }
     }
@@ -74,6 +77,9 @@ impl Sdk {
         turn.await.ok_or(status::NOT_ACCEPTED)?;
         let mut outcome = Err(status::NOT_ACCEPTED);
         if self.unblock(session, lane, deadline).await {
+            let context = write
+                .expected_end
+                .map_or(context, |end| context.expecting_end(end));
             let header = self.header(session, write.operation, context);
             let intent = Intent::Write(write.group, write.first_id);
             let request = Request::new(header, &write.body, intent);

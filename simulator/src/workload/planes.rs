@@ -60,6 +60,7 @@ pub struct PlanesWorkload {
     calls: u64,
     options: Options,
     pub(crate) spreads: bool,
+    pub(crate) uses_strict_retention: bool,
     names: u64,
     /// Broker times of batches that were read.
     times: Vec<u64>,
@@ -95,6 +96,7 @@ impl PlanesWorkload {
             calls: 0,
             options: options.clone(),
             spreads: false,
+            uses_strict_retention: false,
             times: Vec::new(),
             burst: None,
             refused_poll: None,
@@ -179,6 +181,7 @@ impl PlanesWorkload {
                 let size = (prng.between(1, 8) << 20).to_le_bytes();
                 options.option("max_topic_size", TlvKind::U64, &size);
             }
+            self.draw_retention_mode(&mut options, prng);
         }
         let options = options.into_bytes();
         let body = CreateTopic {
@@ -284,6 +287,7 @@ impl PlanesWorkload {
         };
         let mut options = TlvBuilder::default();
         options.option(option, TlvKind::U64, &value.to_le_bytes());
+        self.draw_retention_mode(&mut options, prng);
         let name = self.name(prng, 't');
         let body = UpdateTopic {
             stream: Identifier::Numeric(key.stream),
@@ -292,6 +296,13 @@ impl PlanesWorkload {
             options: TlvOptions::parse(options.bytes()).expect("options built here"),
         };
         self.metadata(Operation::UpdateTopic, body)
+    }
+
+    fn draw_retention_mode(&self, options: &mut TlvBuilder, prng: &mut Prng) {
+        if self.uses_strict_retention && prng.chance(400_000) {
+            let mode = ["strict", "strict", "keep-unread"][prng.index(3)];
+            options.option("retention_mode", TlvKind::STRING, mode.as_bytes());
+        }
     }
 
     /// Draws a request that only runs with the option `upkeep` make.

@@ -225,6 +225,7 @@ impl World {
             .or_else(|| self.v12_waiting_for())
             .or_else(|| self.orphaned_partition())
             .or_else(|| self.scattered())
+            .or_else(|| self.awaited_expiry())
     }
 
     /// A member is live while a client goes by its id and has a connection to the core.

@@ -1,4 +1,5 @@
-//! Finds the disk requests by which messages go, for [O31](crate::oracle::removals).
+//! Finds the disk requests by which messages go, for [O31](crate::oracle::removals), and the
+//! messages that strict retention has yet to remove.
 
 use biplane_journal::{DiskOp, DiskPath, DiskView as _};
 use biplane_vsr::TransferStage;
@@ -6,12 +7,14 @@ use biplane_wire::GroupId;
 
 use super::World;
 use crate::options::{Options, Variation};
-use crate::oracle::removals::Scale;
-use crate::oracle::{Violation, durable};
+use crate::oracle::removals::{Scale, first_unread};
+use crate::oracle::{Violation, durable, show_group};
 use crate::planes::TINY_SCALE;
-use crate::time::SECOND;
+use crate::time::{Nanos, SECOND};
 
 const PREPARE_LOG: &str = "prepares.wal";
+/// The longest expiry for which the end of a run waits.
+const AWAITED_EXPIRY: Nanos = 10 * SECOND;
 
 pub(super) fn scale(options: &Options, variation: &Variation) -> Scale {
     let are_clocks_right = options.clock_severity == 0 && !variation.has_node_faults;
@@ -107,12 +110,40 @@ impl World {
         };
         self.counters.add("removals judged", 1);
         let going = bytes.get(kept..).unwrap_or_default();
-        let judged = self
-            .removals
-            .judge(group, going, &self.oracles.messages, self.queue.now());
-        judged.map_err(|violation| Violation {
+        // A node may lack an offset that the log has stored, as after damage.
+        let offsets = self.machine(node).map(|it| it.consumer_offsets(group));
+        let read_here = first_unread(offsets.unwrap_or_default());
+        let (messages, now) = (&self.oracles.messages, self.queue.now());
+        let judged = self.removals.judge(group, going, read_here, messages, now);
+        let was_unread = judged.map_err(|violation| Violation {
             text: format!("n{node} {path}: {}", violation.text),
             ..violation
-        })
+        })?;
+        self.counters
+            .add("unread segments removed", was_unread.into());
+        Ok(())
+    }
+
+    /// Names a partition with strict retention whose primary still has messages that are about to
+    /// expire. No consumer may keep them once all nodes are healed.
+    pub(super) fn awaited_expiry(&mut self) -> Option<String> {
+        // With other limits, a minute passes between two passes of retention.
+        if self.core.contains(&false) || !self.options.tiny_limits || self.script.is_running {
+            return None;
+        }
+        for group in Vec::from_iter(self.removals.strictly_expiring(AWAITED_EXPIRY)) {
+            for node in 0..self.options.replicas {
+                if self.replica(node, group).is_some_and(|it| it.is_primary())
+                    && let Some(planes) = self.nodes[usize::from(node)].planes()
+                    && let count @ 1.. = planes.retained_messages(group)
+                {
+                    let group = show_group(group);
+                    return Some(format!(
+                        "n{node} keeps {count} messages of the strict {group}"
+                    ));
+                }
+            }
+        }
+        None
     }
 }

@@ -65,10 +65,8 @@ impl Clients {
             0
         };
         let client = |index| {
-            (
-                index,
-                Client::new(index, options, streams.numbered("client", index as u64)),
-            )
+            let prng = streams.numbered("client", index as u64);
+            (index, Client::new(index, options, variation, prng))
         };
         Self {
             all: (options.clients as usize..)

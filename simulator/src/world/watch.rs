@@ -357,6 +357,9 @@ impl World {
                     self.removals
                         .on_batch((key, generation), message, stamped.min(now), now);
                 }
+                if let Some(generation) = generation {
+                    self.removals.on_commit((key, generation), message);
+                }
                 let place = (key.incarnation, generation.unwrap_or(0), first);
                 self.history.placed(header, place);
                 // The copies of an op that comes back were counted at its first commit.

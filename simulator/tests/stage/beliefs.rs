@@ -9,9 +9,9 @@ use biplane_wire::{Codec as _, GroupId, Name, Operation, Options, TlvBuilder, Tl
 
 use super::{FIRST, Stage, WAIT_TIMEOUT, partition, perform_seeds};
 
-const TINY: &[&str] = &["tiny=true"];
+pub(super) const TINY: &[&str] = &["tiny=true"];
 /// With tiny limits it holds seven messages.
-const SMALL_SEGMENTS: (&str, &str) = ("segment_size", "1048576");
+pub(super) const SMALL_SEGMENTS: (&str, &str) = ("segment_size", "1048576");
 
 /// `by` is a part of the failure with the bug.
 fn assert_caught(bug: Bug, by: &str, script: fn(&mut Stage)) {
@@ -43,12 +43,12 @@ fn delete_stream(stage: &mut Stage) {
 }
 
 fn set_expiry(stage: &mut Stage, seconds: u64) {
+    set_option(stage, "message_expiry", &format!("{seconds}s"));
+}
+
+pub(super) fn set_option(stage: &mut Stage, key: &str, value: &str) {
     let mut options = TlvBuilder::default();
-    options.option(
-        "message_expiry",
-        TlvKind::U64,
-        &(seconds * 1_000_000).to_le_bytes(),
-    );
+    options.option(key, TlvKind::STRING, value.as_bytes());
     let update = UpdateTopic {
         stream: FIRST,
         topic: FIRST,

@@ -12,6 +12,7 @@ pub(crate) mod lost_files;
 mod pipelines;
 mod removals;
 mod space;
+mod strict_retention;
 mod tail;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
 //! O27: a write of a 0.12 session is executed at most once, in the incarnation that it names, and
 //! its replies tell the truth. O28: only a receipt admits a send that is older than its link.
+//! O36: a conditional write is executed only at the end that it expects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ const NAME: &str = "O27 one copy";
 #[derive(Debug, Default)]
 struct Write {
     incarnation: u64,
+    expected_end: Option<u64>,
     first_id: Option<u128>,
     /// Attempts that reached a node, less those that it refused for certain.
     unrefused: u32,
@@ -62,6 +64,7 @@ impl Writes {
     pub(crate) fn arrived(&mut self, attempt: Attempt<'_>) {
         let write = self.of(attempt);
         (write.incarnation, write.first_id) = (attempt.request.incarnation(), attempt.first_id);
+        write.expected_end = attempt.request.expected_end();
         write.unrefused += 1;
         write.unrefused_on_older_link += u32::from(attempt.is_link_older);
     }
@@ -76,7 +79,7 @@ impl Writes {
         let Some(write) = self.all.get_mut(&(header.client(), header.request().0)) else {
             return Ok(());
         };
-        let wrong = |oracle, text| {
+        let wrong = |oracle, text: &str| {
             Err(Violation::new(
                 oracle,
                 key.group,
@@ -90,6 +93,14 @@ impl Writes {
         }
         if write.incarnation != incarnation(key.incarnation, generation) {
             return wrong(NAME, "names another incarnation");
+        }
+        // Only skipped offsets may lie between the expected end and the next offset.
+        let next = partition.map_or(0, Partition::next_offset);
+        if let Some(end) = write.expected_end
+            && (end > next || partition.is_some_and(|it| !it.may_skip(end..next)))
+        {
+            let text = format!("expects the end {end}, and is executed at {next}");
+            return wrong("O36 expected end", &text);
         }
         let Some(id) = write.first_id else {
             return Ok(());
@@ -156,7 +167,7 @@ impl Writes {
             asked.client(),
             asked.request_checksum(),
             asked.operation_byte(),
-        ) && header.bytes()[224..232] == write.incarnation.to_le_bytes();
+        ) && header.bytes()[224..232] == asked.bytes()[200..208];
         if !echoes || header.op().0 == 0 || header.op() != header.commit() {
             return wrong("in a header that the client rejects");
         }

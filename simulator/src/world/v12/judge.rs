@@ -89,6 +89,7 @@ fn mark_of(intent: &Intent, status: u32) -> &'static str {
         (_, status::TOO_MANY_WAITING) => "0.12: too many reads",
         (_, status::PRODUCER_OUT_OF_ORDER) => "0.12: batches out of order",
         (_, status::PRODUCER_UNKNOWN) => "0.12: unknown producers",
+        (_, status::END_MISMATCH) => "0.12: other ends than expected",
         (_, status::NOT_OWNED) => "0.12: partitions not owned",
         _ => "0.12: other replies",
     }
