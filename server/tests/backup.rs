@@ -22,7 +22,7 @@ mod key_changes;
 mod later_runs;
 mod losses;
 mod lost_site;
-mod mock_s3;
+pub(crate) mod mock_s3;
 mod new_beginnings;
 mod offsets;
 mod owners;

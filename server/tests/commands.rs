@@ -5,6 +5,7 @@ mod apply;
 mod audit;
 mod balancer;
 mod bench;
+mod copy;
 mod daily;
 mod ended_access;
 mod failover;

@@ -134,6 +134,15 @@ impl InPlaceEncryptor<'_> {
     }
 }
 
+/// Decrypts one stored batch with `cipher` or one of its previous keys.
+///
+/// # Errors
+///
+/// Returns the offset of the first message that does not decrypt.
+pub fn decrypt_batch(cipher: &dyn Cipher, batch: &[u8]) -> Result<BodyPart, u64> {
+    decrypt_batches(cipher, &[BodyPart::Bytes(batch.into())])
+}
+
 /// Decrypts the batches of a poll reply, whose body is a list of `BodyPart`s, into one buffer. The
 /// error is the offset of the first message that does not decrypt.
 pub(crate) fn decrypt_batches(cipher: &dyn Cipher, batches: &[BodyPart]) -> Result<BodyPart, u64> {

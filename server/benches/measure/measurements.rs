@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod commits;
+mod copy;
 mod device_writes;
 mod failover;
 mod first_send;
@@ -29,6 +30,8 @@ pub(crate) enum Measurement {
     Commits(commits::Commits),
     /// A replay, the workers of a group and independent readers, beside NATS
     Reads(reads::Reads),
+    /// `biplane topic copy` beside `biplane bench produce`, of many partitions, and over a link
+    Copy(copy::TopicCopy),
     /// What a steady stream of single messages costs the block device
     DeviceWrites(device_writes::DeviceWrites),
     /// Small sends beside a busy topic
@@ -58,6 +61,7 @@ impl Measurement {
             Self::SmallSends(options) => options.run(bench),
             Self::Commits(options) => options.run(bench),
             Self::Reads(options) => options.run(bench),
+            Self::Copy(options) => options.run(bench),
             Self::DeviceWrites(options) => options.run(bench),
             Self::Neighbours(options) => options.run(bench),
             Self::Failover(options) => options.run(bench),

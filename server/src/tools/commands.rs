@@ -34,7 +34,7 @@ enum Command {
     Produce(produce::ProduceArgs),
     /// Print the messages of a topic, one a line
     Consume(consume::ConsumeArgs),
-    /// List, create, describe, alter, purge or delete topics
+    /// List, create, describe, alter, copy, purge or delete topics
     #[command(subcommand)]
     Topic(topic::TopicCommand),
     /// List, describe, move or delete consumer groups
@@ -106,7 +106,7 @@ pub fn run(matches: &ArgMatches) -> Option<ExitCode> {
     let outcome = match Command::from_arg_matches(matches).unwrap_or_else(|error| error.exit()) {
         Command::Produce(args) => produce::run(&args),
         Command::Consume(args) => consume::run(&args),
-        Command::Topic(command) => topic::run(command),
+        Command::Topic(command) => return Some(topic::run(command)),
         Command::Group(command) => group::run(command),
         Command::User(command) => user::run(command),
         Command::Token(command) => token::run(command),

@@ -33,7 +33,7 @@ const SECTIONS: [(&str, &[(&str, &str)]); 5] = [
             ("consume", "Print messages"),
             (
                 "topic",
-                "List, create, describe, alter, purge or delete topics",
+                "List, create, describe, alter, copy, purge or delete topics",
             ),
             ("stream", "List or delete streams"),
             ("group", "List, describe, move or delete consumer groups"),

@@ -16,7 +16,7 @@ use biplane_partition_plane::offline::{Contents, Sink};
 use biplane_wire::GroupId;
 use serde_json::{Value, json};
 
-pub(super) use self::backup::Checked;
+pub(super) use self::backup::{Checked, read_backup_chunk};
 pub(super) use self::foreign::Foreign;
 use super::archive::generations::Generation;
 use super::archive::{Archive, ArchiveError, Manifest};

@@ -162,6 +162,9 @@ impl Scene {
         self.site.run("consume s t --group g");
         self.run("group seek s t g --to -3 --yes");
         assert_eq!(self.site.run("consume s t --group g"), numbers(7..10));
+        self.run("group seek s t g --to 4 --yes");
+        self.run("topic copy s t s copied");
+        assert_eq!(self.site.run("consume s copied --group g"), numbers(4..10));
         self.run("group delete s t g --yes");
         assert_fails(self.site.output("group describe s t g"), 1, "no group");
 

@@ -44,6 +44,16 @@ impl BatchBuilder {
         }
     }
 
+    /// A batch without messages that can grow to `bytes`, header included, without being moved.
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Self {
+        let mut builder = Self::new();
+        builder
+            .bytes
+            .reserve_exact(bytes.saturating_sub(BATCH_HEADER_SIZE));
+        builder
+    }
+
     /// Number of messages so far.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -9,7 +9,7 @@ mod ignored_fields;
 mod input;
 mod record;
 mod sender;
-mod stop;
+pub(super) mod stop;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::tools::{deadline, terminal, words};
 /// The largest payload that the official clients handle.
 const PAYLOAD_MAX: u64 = 64_000_000;
 /// What a request has beside the payload and the headers of its one message, encrypted or not.
-const REQUEST_OVERHEAD: usize = 2048;
+pub(super) const REQUEST_OVERHEAD: usize = 2048;
 /// The time between two checks of the number of partitions.
 const REVIEW_PERIOD: Duration = Duration::from_secs(1);
 

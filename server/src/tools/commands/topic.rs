@@ -1,8 +1,11 @@
-//! `biplane topic`: create, describe, alter, purge and delete.
+//! `biplane topic`: create, describe, alter, copy, purge and delete.
 
+mod copy;
 pub(super) mod declared;
 mod description;
 mod losses;
+
+use std::process::ExitCode;
 
 use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting};
 use biplane_wire::request::OptionScope;
@@ -37,6 +40,9 @@ pub(super) enum TopicCommand {
     /// Change the limits, the name or the number of partitions of a topic. Lower limits, strict
     /// retention and another number of partitions can delete messages
     Alter(AlterArgs),
+    /// Copy the messages, options and groups of a topic from this or another cluster, a backup, or
+    /// Apache Iggy. Exit code 0: complete; 1: run it again; 3: the topics do not match
+    Copy(Box<copy::CopyArgs>),
     /// Delete a topic with its messages and its consumer groups. Stop its consumers first
     Delete(DeleteArgs),
     /// Delete all messages of a topic, and keep the topic. Stop its consumers first
@@ -150,24 +156,27 @@ fn option(text: &str) -> Result<(String, String), String> {
     }
 }
 
-pub(super) fn run(command: TopicCommand) -> Outcome<()> {
-    match command {
+pub(super) fn run(command: TopicCommand) -> ExitCode {
+    words::exit_code(match command {
         TopicCommand::Create(args) => create(&args),
-        TopicCommand::Describe(args) => {
-            let cluster = args.common.connect()?;
-            let topic = details(
-                &cluster,
-                &args.topic_address.resolve(&cluster, Intent::Use)?,
-            )?;
-            args.common
-                .show(&with_numbers(&topic), || description(&topic));
-            Ok(())
-        }
+        TopicCommand::Describe(args) => describe(&args),
         TopicCommand::Alter(args) => alter(&args),
+        TopicCommand::Copy(args) => return copy::run(&args),
         TopicCommand::Delete(args) => delete(&args),
         TopicCommand::Purge(args) => purge(&args),
         TopicCommand::List(args) => list::topics(&args),
-    }
+    })
+}
+
+fn describe(args: &DescribeArgs) -> Outcome<()> {
+    let cluster = args.common.connect()?;
+    let topic = details(
+        &cluster,
+        &args.topic_address.resolve(&cluster, Intent::Use)?,
+    )?;
+    args.common
+        .show(&with_numbers(&topic), || description(&topic));
+    Ok(())
 }
 
 impl Limits {

@@ -3,6 +3,9 @@
 
 use std::path::PathBuf;
 
+use biplane_wire::request::{LoginPassword, LoginToken};
+use biplane_wire::{Codec as _, Name, Text8, Text32};
+
 use super::address::Scheme;
 use super::home::{DevAddressFile, Profile, variable};
 use super::{Address, Error, OtherNodes, Outcome};
@@ -43,6 +46,30 @@ pub(in crate::tools) struct Access {
 pub(in crate::tools) enum Credential {
     Token(String),
     Password { username: String, password: String },
+}
+
+impl Credential {
+    /// Returns the end of a login's body in the client protocol.
+    pub(in crate::tools) fn encode(&self) -> Outcome<Vec<u8>> {
+        let context = Text32("");
+        let encoded = match self {
+            Self::Token(token) => Text8::new(token)
+                .ok()
+                .map(|token| LoginToken { token, context }.encode()),
+            Self::Password { username, password } => {
+                let pair = Name::new(username).ok().zip(Text8::new(password).ok());
+                pair.map(|(username, password)| {
+                    LoginPassword {
+                        username,
+                        password,
+                        context,
+                    }
+                    .encode()
+                })
+            }
+        };
+        encoded.ok_or_else(|| "messages need a password or a personal access token".into())
+    }
 }
 
 /// All that is needed to reach a cluster.
@@ -253,6 +280,38 @@ impl Settings {
             other_nodes: profile.other_nodes.clone(),
             is_dev: false,
             is_from_profile: true,
+        })
+    }
+
+    /// The credential for the source of a copy, which has variables of its own.
+    pub(in crate::tools) fn source_credential() -> Outcome<Credential> {
+        let [token, username, password] =
+            ["TOKEN", "USERNAME", "PASSWORD"].map(|it| variable(&format!("BIPLANE_FROM_{it}")));
+        match (token, username, password) {
+            (Some(token), ..) => Ok(Credential::Token(token.trim().to_owned())),
+            (None, Some(username), Some(password)) => {
+                Ok(Credential::Password { username, password })
+            }
+            _ => Err(
+                "credentials are missing: set BIPLANE_FROM_TOKEN, or BIPLANE_FROM_USERNAME and \
+                      BIPLANE_FROM_PASSWORD"
+                    .into(),
+            ),
+        }
+    }
+
+    /// For the source of a copy at these addresses.
+    pub(in crate::tools) fn of_source(
+        addresses: Vec<Address>,
+        cert_file: Option<PathBuf>,
+    ) -> Outcome<Self> {
+        Ok(Self {
+            addresses,
+            cert_file,
+            credential: Self::source_credential()?,
+            other_nodes: OtherNodes::default(),
+            is_dev: false,
+            is_from_profile: false,
         })
     }
 

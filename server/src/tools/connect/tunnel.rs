@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use biplane_wire::request::{LoginPassword, LoginToken};
-use biplane_wire::{Codec as _, Name, Text8, Text32};
 use futures_rustls::pki_types::ServerName;
 use futures_rustls::rustls;
 
@@ -21,7 +19,7 @@ use super::error::Silence;
 use super::http::{PROBE_LIMIT, refusal};
 use super::link::{self, Client, Link, Stream};
 use super::nodes::{LIST, NodePath};
-use super::{Cluster, Credential, Error, Node, Outcome, Request};
+use super::{Cluster, Error, Node, Outcome, Request};
 use crate::core::cluster_identity::KEYWORD;
 use crate::driver::net::tls::{self, TlsError};
 use crate::driver::os::runtime::block_on;
@@ -48,7 +46,7 @@ impl Cluster {
             return Err(format!("node {:?} {why}", node.name).into());
         }
         let node_path = block_on(self.path_to(node));
-        let credentials = self.credentials()?;
+        let credentials = self.settings.credential.encode()?;
         let link = match (
             self.tunnel(node, node_path),
             self.tcp_address(node, node_path),
@@ -134,27 +132,6 @@ impl Cluster {
         } else {
             error
         })
-    }
-
-    fn credentials(&self) -> Outcome<Vec<u8>> {
-        let context = Text32("");
-        let encoded = match &self.settings.credential {
-            Credential::Token(token) => Text8::new(token)
-                .ok()
-                .map(|token| LoginToken { token, context }.encode()),
-            Credential::Password { username, password } => {
-                let pair = Name::new(username).ok().zip(Text8::new(password).ok());
-                pair.map(|(username, password)| {
-                    LoginPassword {
-                        username,
-                        password,
-                        context,
-                    }
-                    .encode()
-                })
-            }
-        };
-        encoded.ok_or_else(|| "messages need a password or a personal access token".into())
     }
 
     /// None where TCP would lack the TLS that the user asked for, or cannot be checked.

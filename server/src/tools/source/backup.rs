@@ -1,7 +1,7 @@
 //! A generation of a backup as a source.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use biplane_partition_plane::GroupSpec;
@@ -70,6 +70,25 @@ pub(super) fn with<T>(
             checked,
         },
     }))
+}
+
+/// Gives `sink` the batches of one chunk of a generation. Unlike a [`Source`], this can be called
+/// from several threads.
+pub(in crate::tools) fn read_backup_chunk(
+    archive: &Archive,
+    manifest: &Manifest,
+    group: GroupId,
+    chunk: &Chunk,
+    sink: &mut Sink<'_>,
+) -> Result<(), Finding> {
+    let backup = Backup {
+        archive,
+        manifest,
+        downloads: RefCell::new(Downloads::new(archive, VecDeque::new())),
+        merged: RefCell::default(),
+        checked: &Checked::default(),
+    };
+    backup.read_chunk(group, chunk, sink)
 }
 
 impl Part {

@@ -112,6 +112,8 @@ pub(super) const EXAMPLES: &[Example] = &[
     ends("topic describe shop orders"),
     ends("topic alter shop orders --retention forever"),
     destroys("topic alter shop orders --partitions 1 --yes"),
+    ends("topic copy shop orders shop copy"),
+    runs_on("topic copy shop orders shop mirror --follow", "caught up"),
     destroys("topic purge shop orders --yes"),
     destroys("topic delete shop orders --yes"),
     ends("stream list"),

@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use biplane_partition_plane::cipher::{Cipher, NONCE_BYTES, TAG_BYTES};
+
+use super::aes::Key;
 use super::{AcceptedKeys, configured_keys, fingerprints};
 use crate::config::{Config, ConfigError, Variables};
 use crate::driver::node::BootError;
@@ -38,5 +41,27 @@ impl VisibleKeys {
         let retired = self.config.added().encryption.retired_keys;
         self.config.encryption.enabled
             && (fingerprints(&keys).contains(fingerprint) || retired.contains(fingerprint))
+    }
+
+    /// Returns the key and the previous keys, for a command that decrypts stored messages.
+    pub(crate) fn cipher(&self) -> Option<Box<dyn Cipher>> {
+        Some(Box::new(DecryptingKeys(configured_keys(&self.variables)?)))
+    }
+}
+
+/// The key, and then the previous keys.
+struct DecryptingKeys(Vec<Key>);
+
+impl Cipher for DecryptingKeys {
+    fn encrypt(&self, _text: &mut [u8]) -> Option<([u8; NONCE_BYTES], [u8; TAG_BYTES])> {
+        None
+    }
+
+    fn decrypt(&self, nonce: &[u8; NONCE_BYTES], text: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
+        self.0[0].decrypt(nonce, text, tag)
+    }
+
+    fn previous(&self, number: usize) -> Option<&dyn Cipher> {
+        Some(self.0.get(number + 1)?)
     }
 }

@@ -16,14 +16,14 @@ pub(super) const STOPPED: &str = "stopped";
 
 /// A signal, or the end of `--timeout`.
 #[derive(Clone)]
-pub(super) struct Stop {
-    pub(super) interruption: Interruption,
+pub(in crate::tools::commands) struct Stop {
+    pub(in crate::tools::commands) interruption: Interruption,
     /// When a thread first noticed it.
     noticed: Arc<OnceLock<Instant>>,
 }
 
 impl Stop {
-    pub(super) fn listen() -> Outcome<Self> {
+    pub(in crate::tools::commands) fn listen() -> Outcome<Self> {
         let interruption =
             Interruption::defer().map_err(|error| format!("cannot listen for signals: {error}"))?;
         let stop = Self {
@@ -47,7 +47,7 @@ impl Stop {
         has_come.then(|| self.noticed.get_or_init(Instant::now))
     }
 
-    pub(super) fn has_come(&self) -> bool {
+    pub(in crate::tools::commands) fn has_come(&self) -> bool {
         self.since().is_some()
     }
 

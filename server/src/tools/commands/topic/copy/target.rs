@@ -1,0 +1,175 @@
+//! The topic that a copy writes to: what is refused about it, and the changes to its metadata.
+
+use biplane_metadata_plane::options::REQUEST_PARTITIONS_MAX;
+use biplane_wire::ErrorCode;
+use serde_json::{Value, json};
+
+use super::client::Client;
+use super::description::Description;
+use super::failure::{Failure, Result};
+use super::live_topic::LiveTopic;
+use super::positions::Positions;
+use crate::tools::commands::topic::{Shape, change_once, ensure};
+use crate::tools::commands::topic_address::{FAILOVER_TIMEOUT, TopicAddress};
+use crate::tools::connect::{Cluster, Error, Outcome};
+use crate::tools::status::table::{items, number};
+use crate::tools::words;
+
+/// The level from which a cluster stores external offsets.
+const FEATURE_LEVEL_MIN: u64 = 2;
+
+pub(super) fn below_feature_level() -> Failure {
+    Failure::of_target(format!(
+        "a copy needs feature level {FEATURE_LEVEL_MIN}; see `biplane status`"
+    ))
+}
+
+/// Refuses a cluster that cannot check the condition of a send, or cannot store a checkpoint.
+pub(super) fn check_cluster(cluster: &Cluster) -> Result<()> {
+    let older = cluster.nodes_without(|node| node.conditional_sends);
+    if !older.is_empty() {
+        return Err(Failure::of_target(format!(
+            "these nodes run an older release, which cannot take a copy: {}. Upgrade them first",
+            older.join(", ")
+        )));
+    }
+    // A refused request would count towards an alert, so the rights are read first. A user without
+    // this right gets the refusal at the first checkpoint.
+    let read = |path| cluster.with_retries(FAILOVER_TIMEOUT, || cluster.read(path));
+    let rights = read("/users/me").map_err(Failure::Target)?["permissions"]["global"].take();
+    if rights["read_servers"] == true || rights["manage_servers"] == true {
+        let level = read("/status").map_err(Failure::Target)?["feature_level"].take();
+        // A cluster that has just started raises its level within seconds.
+        let is_capped =
+            items(&level["obstacles"]).any(|it| it.to_string().contains("feature_level_max"));
+        if number(&level["cluster"]) < FEATURE_LEVEL_MIN && is_capped {
+            return Err(below_feature_level());
+        }
+    }
+    Ok(())
+}
+
+pub(super) struct Target<'a> {
+    topic: LiveTopic<'a>,
+    address: &'a TopicAddress,
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn find(cluster: &'a Cluster, address: &'a TopicAddress) -> Result<Option<Self>> {
+        let topic = LiveTopic::find(cluster, address).map_err(Failure::Target)?;
+        Ok(topic.map(|topic| Self { topic, address }))
+    }
+
+    /// Creates the topic and its stream, unless a second run has just done so.
+    pub(super) fn create(
+        cluster: &'a Cluster,
+        address: &'a TopicAddress,
+        source: &Description,
+    ) -> Result<Self> {
+        let shape = Shape {
+            partitions: Some(REQUEST_PARTITIONS_MAX.min(source.partitions.len() as u32)),
+            ..source.shape()
+        };
+        ensure(cluster, address, &shape).map_err(Failure::Target)?;
+        Self::find(cluster, address)?.ok_or_else(replaced)
+    }
+
+    pub(super) fn client(&self) -> Result<Client<'a>> {
+        Client::new(self.topic.cluster, self.topic.ids()).map_err(Failure::Target)
+    }
+
+    /// Warns of each of the source's options that the topic does not have.
+    pub(super) fn warn_of_differences(&self, source: &Description) {
+        for difference in source.shape().differences(&self.topic.record) {
+            words::complain(format_args!(
+                "the target differs from the source: {difference}"
+            ));
+        }
+    }
+
+    pub(super) fn describe(&self) -> Result<Description> {
+        let record = self.topic.read().map_err(Failure::Target)?;
+        Ok(self.topic.description_of(&record.ok_or_else(replaced)?))
+    }
+
+    /// Refuses a target whose number of partitions is not the source's, unless a copy has made it
+    /// and can add the missing ones.
+    pub(super) fn check_partitions(&self, has: usize, wanted: usize, group: &str) -> Result<()> {
+        // One request creates only so many, and a run may have been killed after it.
+        let is_unfinished = has == REQUEST_PARTITIONS_MAX as usize;
+        let may_grow = || Outcome::Ok(is_unfinished || self.topic.has_group(group)?);
+        if has == wanted || has < wanted && may_grow().map_err(Failure::Target)? {
+            return Ok(());
+        }
+        Err(Failure::Mismatch(format!(
+            "the target has {}, and the source {wanted}. A copy keeps each message in its \
+             partition; name a new topic, and the copy creates it",
+            words::counted(has as u64, "partition")
+        )))
+    }
+
+    /// Adds partitions until the topic has `wanted`.
+    pub(super) fn grow(&self, wanted: usize) -> Result<()> {
+        loop {
+            let record = self
+                .topic
+                .read()
+                .map_err(Failure::Target)?
+                .ok_or_else(replaced)?;
+            let has = number(&record["partitions_count"]);
+            let count = (wanted as u64)
+                .saturating_sub(has)
+                .min(REQUEST_PARTITIONS_MAX.into());
+            if count == 0 {
+                return Ok(());
+            }
+            let path = format!("{}/partitions", self.topic.path());
+            let change = ("POST", path.as_str(), json!({ "partitions_count": count }));
+            let is_done = |now: &Value| number(&now["partitions_count"]) > has;
+            change_once(self.topic.cluster, self.address, &record, change, is_done)
+                .map_err(Failure::Target)?;
+        }
+    }
+
+    /// Looks first, because a refused creation would be a warning in the audit log at every run.
+    pub(super) fn ensure_checkpoint_group(&self, name: &str) -> Result<()> {
+        if self.topic.has_group(name).map_err(Failure::Target)? {
+            return Ok(());
+        }
+        self.ensure_group(name)
+    }
+
+    pub(super) fn ensure_group(&self, name: &str) -> Result<()> {
+        let cluster = self.topic.cluster;
+        let (path, body) = (
+            format!("{}/consumer-groups", self.topic.path()),
+            json!({ "name": name }),
+        );
+        match cluster.repeat(|| cluster.change(&self.topic.record, "POST", &path, &body)) {
+            Err(error) if error.code() == Some(ErrorCode::ConsumerGroupNameAlreadyExists) => Ok(()),
+            created => created.map(drop).map_err(Failure::Target),
+        }
+    }
+
+    pub(super) fn positions(&self) -> Result<Positions> {
+        self.topic.positions().map_err(Failure::Target)
+    }
+
+    /// Moves a group in one partition. Returns false if it has members.
+    pub(super) fn seek(&self, group: u32, partition: u32, next: u64) -> Result<bool> {
+        let path = format!("{}/consumer-groups/{group}/offsets", self.topic.path());
+        let body = json!({ "partition_id": partition, "next_offset": next });
+        match self
+            .topic
+            .cluster
+            .change(&self.topic.record, "PUT", &path, &body)
+        {
+            Err(Error::Refused { id: 409, .. }) => Ok(false),
+            moved => moved.map(|_| true).map_err(Failure::Target),
+        }
+    }
+}
+
+pub(super) fn replaced() -> Failure {
+    Failure::of_target("the topic was purged or deleted during the copy; a new run starts over")
+}
