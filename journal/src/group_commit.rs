@@ -72,10 +72,9 @@ const ALLOWANCE_BYTES_PER_TICK: u64 = 10_000;
 /// The disk queues of the redo files and of the write-back. No plane uses these ids.
 const QUEUE_REDO: QueueId = QueueId(0b11 << 62);
 const QUEUE_FILES: QueueId = QueueId((0b11 << 62) | 1);
-/// The further queues of a node without peers: that of its second mirror, and those of its
-/// write-back.
-const QUEUE_MIRROR: QueueId = QueueId((0b11 << 62) | 2);
-const WRITE_BACK_QUEUES: Range<u64> = QUEUE_MIRROR.0 + 1..QUEUE_REDO.0 + (1 << 16);
+/// The queues of a node without peers: two for each of its mirrors, and those of its write-back.
+const MIRROR_QUEUES: Range<u64> = QUEUE_REDO.0 + 2..QUEUE_REDO.0 + 6;
+const WRITE_BACK_QUEUES: Range<u64> = MIRROR_QUEUES.end..QUEUE_REDO.0 + (1 << 16);
 
 /// Ticks between attempts to write an epoch's files after a failure.
 const RETRY_TICKS: u64 = 10;
@@ -299,7 +298,7 @@ impl GroupCommit {
     /// thread of its own.
     #[must_use]
     pub fn is_urgent(queue: QueueId) -> bool {
-        queue == QUEUE_REDO || queue == QUEUE_MIRROR
+        queue == QUEUE_REDO || MIRROR_QUEUES.contains(&queue.0)
     }
 
     /// The bytes of a write that could be gathered.

@@ -7,6 +7,7 @@ mod crash_points;
 mod garbage;
 mod golden;
 mod group_commit;
+mod mirrors;
 mod no_room;
 mod paired;
 mod recovery_decisions;

@@ -5,10 +5,9 @@
 //! [`DiskOp`]: a plane cannot tell it from a disk that syncs quickly. The plane marks the requests
 //! that may be shared. A *commit* is one or two such requests, which become durable together:
 //!
-//! | Commit | Requests |
-//! |---|---|
-//! | a small flush | the write of its batches, which the segment already has unsynced, and the write of `segments.end` |
-//! | an offset store | the replacement of an offset file by one of the same length |
+//! - For a small flush: the write of its messages, which the segment already has unsynced, and the
+//!   write of `segments.end`.
+//! - For an offset store: the replacement of an offset file by one of the same length.
 //!
 //! A write is *pending* from its batch until a later batch records that its own file has synced it.
 //! A start applies all pending writes again, so it must never find one that is out of date:
@@ -101,8 +100,8 @@ struct InFlight {
 
 /// Lets the small synced writes of all partitions share syncs, on a node without peers.
 ///
-/// The host gives it every disk request of its planes, in order, and passes its answers back. Before
-/// the host creates it, a [`CommitReplay`] must have applied what the last process left.
+/// The host gives it every disk request of its planes, in order, and passes its answers back.
+/// Before the host creates it, a [`CommitReplay`] must have applied what the last process left.
 #[derive(Debug)]
 pub struct SharedCommits {
     redo: Redo,
@@ -212,7 +211,7 @@ impl SharedCommits {
             .tick(if is_full { 0 } else { conditions.disk_room });
     }
 
-    /// For a stop: syncs all pending writes in their own files, and removes the redo files for good.
+    /// For a stop: syncs all pending writes in their own files, and removes the redo files.
     /// Call [`Self::flush`] afterwards.
     pub fn close(&mut self) {
         self.redo.close();

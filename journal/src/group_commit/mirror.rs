@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::{self, BLOCK_BYTES, Batch, Head};
-use super::{GroupCommitConfig, QUEUE_MIRROR, QUEUE_REDO, WRITE_BACK_QUEUES, replay};
+use super::{GroupCommitConfig, MIRROR_QUEUES, WRITE_BACK_QUEUES, replay};
 use crate::disk::{Chunk, DiskError, DiskOp, DiskView, QueueId};
 use crate::path::DiskPath;
 use crate::scan::{MEDIUM_ERROR, read_around_damage};
@@ -48,8 +48,11 @@ pub struct Mirrors {
 }
 
 impl Mirrors {
-    /// The disk queue of each mirror, so that both are written at the same time.
-    pub const QUEUES: [QueueId; 2] = [QUEUE_REDO, QUEUE_MIRROR];
+    /// The disk queue for the creation and the removal of the files.
+    pub const QUEUE: QueueId = QueueId(MIRROR_QUEUES.start);
+    /// The most batches that may be in flight, all of one epoch. A batch counts as durable only
+    /// once the previous one does.
+    pub const BATCHES_IN_FLIGHT_MAX: usize = 2;
 
     /// Returns mirrors of about `config.file_bytes` each, which do not exist yet.
     #[must_use]
@@ -138,13 +141,15 @@ impl Mirrors {
         (self.epoch, self.batch, self.used) = (self.epoch + 1, 0, 0);
     }
 
-    /// Returns the synced write of the next batch for each mirror. `retires_previous` says that the
-    /// writes of the previous epoch are synced in their own files.
+    /// Returns the synced write of the next batch for each mirror, with a queue on which it waits
+    /// for no other. `retires_previous` says that the writes of the previous epoch are synced in
+    /// their own files.
     pub fn append<'a>(
         &mut self,
         writes: impl Iterator<Item = (&'a DiskPath, u64, &'a [Chunk])>,
         retires_previous: bool,
-    ) -> [DiskOp; 2] {
+    ) -> [(QueueId, DiskOp); 2] {
+        let first_queue = MIRROR_QUEUES.start + self.batch % 2 * 2;
         let unretired = if retires_previous { 1 } else { 2 };
         let head = Head {
             epoch: self.epoch,
@@ -156,11 +161,14 @@ impl Mirrors {
         self.batch += 1;
         self.used += Chunk::total(&data);
         debug_assert!(self.used <= self.half_bytes, "a batch stays in its half");
-        self.paths.clone().map(|path| DiskOp::Write {
-            path,
-            offset,
-            data: data.clone(),
-            sync: true,
+        [0, 1].map(|mirror| {
+            let write = DiskOp::Write {
+                path: self.paths[mirror].clone(),
+                offset,
+                data: data.clone(),
+                sync: true,
+            };
+            (QueueId(first_queue + mirror as u64), write)
         })
     }
 }
@@ -236,15 +244,23 @@ impl MirrorContent {
         }
         let retired = batches.values().map(|it| it.head.retired).max();
         let first = (retired.unwrap_or(0) + 1, 0);
-        let batches = batches.split_off(&first);
-        content.is_incomplete |= !is_contiguous(first, batches.keys().copied());
+        let mut batches = batches.split_off(&first);
+        // The last batch may have overtaken the one before it. Neither was reported durable then.
+        if let Some(&(epoch, last @ 1..)) = batches.keys().next_back()
+            && !batches.contains_key(&(epoch, last - 1))
+            && (last == 1 || batches.contains_key(&(epoch, last - 2)))
+        {
+            batches.pop_last();
+        }
+        let has_hole = !is_contiguous(first, batches.keys().copied());
+        content.is_incomplete |= has_hole;
 
         let is_leftover = !has_marker && mirrors.len() < MIRRORS.len();
         let mut ranked = Vec::new();
         for (mirror, numbers) in mirrors.into_iter().zip(numbers_by_mirror) {
-            // A crash may have come between the two writes of the last batch.
-            let mut settled = batches.keys().rev().skip(1);
-            let is_intact = mirror.is_whole && settled.all(|it| numbers.contains(it));
+            // A crash may have come between the two writes of a batch.
+            let mut settled = batches.keys().rev().skip(Mirrors::BATCHES_IN_FLIGHT_MAX);
+            let is_intact = mirror.is_whole && !has_hole && settled.all(|it| numbers.contains(it));
             if !is_intact {
                 content.damaged.push(mirror.path.clone());
             }

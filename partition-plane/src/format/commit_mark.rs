@@ -34,7 +34,7 @@ impl CommitMark {
         newest.is_some_and(|(_, mark)| mark.is_some_and(|mark| mark.is_open))
     }
 
-    /// Whether this `segments.end` has the mark of a run, or is too damaged to show that it has not.
+    /// Whether this `segments.end` has the mark of a run, or is too damaged to tell.
     pub(crate) fn may_be_of_run(end_file: &[u8], run_id: u32) -> bool {
         let marks = Vec::from_iter(segment_manifest::commit_marks(end_file));
         let is_of_run = |mark: &Option<Self>| mark.is_some_and(|mark| mark.run_id == run_id);

@@ -149,7 +149,7 @@ impl KeptCommits {
             found.kept_commits = writes;
         }
         if is_usable && !is_whole {
-            tracing::error!(%folder, %file, "kept commits are damaged, incomplete or of another copy");
+            tracing::error!(%folder, %file, "kept commits are incomplete, or of another copy");
             found.lose_commits(file.clone());
         }
         let fenced = self

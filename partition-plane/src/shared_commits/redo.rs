@@ -26,6 +26,7 @@ use super::SHARED_BYTES_MAX;
 use super::kept::KeptCommits;
 use super::pending::{ReadPatch, Writes};
 use crate::format::{paths, removal};
+use crate::node::disk::queues::take_token;
 
 /// The pause before a failed write-back, or a failed removal of the redo files, is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(500);
@@ -33,6 +34,11 @@ const RETRY_TICKS: u64 = ticks_from_millis(500);
 const RECREATE_TICKS: u64 = ticks_from_secs(60);
 /// The redo files are created only while the free space is this many times the size of one.
 const FREE_SPACE_FACTOR: u64 = 8;
+
+/// The next batch need not wait for one with at most this many commits. Otherwise a producer and a
+/// consumer would each wait for the other's sync before their own. Under more load, waiting makes
+/// batches larger and saves device writes.
+const SMALL_BATCH_COMMITS: usize = 2;
 
 /// Requests of one queue that become durable together.
 pub(super) type Commit = Vec<DiskRequest>;
@@ -78,13 +84,13 @@ impl Steps {
     }
 }
 
-/// The batch in flight.
+/// A batch that does not count as durable yet.
 #[derive(Debug)]
 struct Batch {
     commits: Vec<Commit>,
     retires_previous: bool,
-    /// The number of mirrors whose write has not completed.
-    writes_left: usize,
+    /// The tokens of its writes that have not completed.
+    writes: Vec<u64>,
     has_failed: bool,
 }
 
@@ -100,7 +106,7 @@ pub(super) struct Redo {
     is_stopping: bool,
     /// The commits that wait for the next batch.
     queued: VecDeque<Commit>,
-    batch: Option<Batch>,
+    batches: VecDeque<Batch>,
     /// The pending writes of the present epoch, and the tick at which it ends at the latest.
     current: Writes,
     current_ends_at: u64,
@@ -154,7 +160,7 @@ impl Redo {
             wants_files: false,
             is_stopping: false,
             queued: VecDeque::new(),
-            batch: None,
+            batches: VecDeque::new(),
             current: Writes::default(),
             current_ends_at: 0,
             epoch_ticks_max,
@@ -251,12 +257,12 @@ impl Redo {
         blocked: impl Iterator<Item = &'a DiskOp>,
         out: &mut Vec<DiskRequest>,
     ) -> VecDeque<Commit> {
-        if self.batch.is_some() {
-            return VecDeque::new();
-        }
         self.leave_resting_phase();
         if matches!(self.phase, Phase::Open) {
             self.continue_epochs(blocked, out);
+            return VecDeque::new();
+        }
+        if !self.batches.is_empty() {
             return VecDeque::new();
         }
         let may_retry = self.writing_back.is_empty() && self.now >= self.retry_at;
@@ -293,12 +299,20 @@ impl Redo {
         mut blocked: impl Iterator<Item = &'a DiskOp>,
         out: &mut Vec<DiskRequest>,
     ) {
+        let is_large = |batch: &Batch| batch.commits.len() > SMALL_BATCH_COMMITS;
+        if self.batches.len() == Mirrors::BATCHES_IN_FLIGHT_MAX || self.batches.iter().any(is_large)
+        {
+            return;
+        }
         if self.retiring.is_empty() && !self.current.is_empty() {
             let is_full = |next: &Commit| !self.mirrors.has_space(entry_bytes(next));
             if self.now >= self.current_ends_at
                 || self.queued.front().is_some_and(is_full)
                 || blocked.any(|op| matches!(self.conflict(op), Conflict::Retirement))
             {
+                if !self.batches.is_empty() {
+                    return;
+                }
                 self.mirrors.begin_epoch();
                 self.retiring = std::mem::take(&mut self.current);
                 self.write_back(out);
@@ -311,22 +325,21 @@ impl Redo {
         });
         let count = fitting.count();
         let retires_previous = self.writing_back.is_empty() || mutated!(EpochRetiredBeforeSync);
-        if count == 0 && (self.retiring.is_empty() || !retires_previous) {
+        let must_retire = retires_previous && !self.retiring.is_empty() && self.batches.is_empty();
+        if count == 0 && !must_retire {
             return;
         }
         let commits = Vec::from_iter(self.queued.drain(..count));
         let writes = commits.iter().flatten().map(write_of);
         let ops = self.mirrors.append(writes, retires_previous);
         self.may_have_batches = true;
-        self.batch = Some(Batch {
+        let writes = ops.map(|(queue, op)| self.submit(queue, op, out));
+        self.batches.push_back(Batch {
             commits,
             retires_previous,
-            writes_left: ops.len(),
+            writes: writes.into(),
             has_failed: false,
         });
-        for (queue, op) in Mirrors::QUEUES.into_iter().zip(ops) {
-            self.submit(queue, op, out);
-        }
     }
 
     fn submit(&mut self, queue: QueueId, op: DiskOp, out: &mut Vec<DiskRequest>) -> u64 {
@@ -392,7 +405,7 @@ impl Redo {
             return self.end_steps();
         };
         steps.is_running = true;
-        self.submit(Mirrors::QUEUES[0], op, out);
+        self.submit(Mirrors::QUEUE, op, out);
     }
 
     /// Enters the next phase after the last step has succeeded.
@@ -427,12 +440,13 @@ impl Redo {
                     self.give_up_files();
                 }
             }
-        } else if let Some(batch) = &mut self.batch {
-            batch.writes_left -= 1;
-            batch.has_failed |= error.is_some();
-            if let Some(batch) = self.batch.take_if(|batch| batch.writes_left == 0) {
-                return self.on_batch(batch);
+        } else if !self.batches.is_empty() {
+            for batch in &mut self.batches {
+                if take_token(&mut batch.writes, done.token) {
+                    batch.has_failed |= error.is_some();
+                }
             }
+            return self.take_durable_commits();
         } else {
             // The folder of the redo files or of the kept commits may never have been created.
             let error = done.result.as_ref().err();
@@ -458,14 +472,27 @@ impl Redo {
         }
     }
 
-    fn on_batch(&mut self, batch: Batch) -> Vec<Commit> {
-        if batch.has_failed {
-            self.give_up_files();
-            for commit in batch.commits.into_iter().rev() {
-                self.queued.push_front(commit);
-            }
-            return Vec::new();
+    /// Ends the batches whose writes have completed, in their order. A failed one takes the later
+    /// ones with it.
+    fn take_durable_commits(&mut self) -> Vec<Commit> {
+        let mut durable = Vec::new();
+        let is_durable = |batch: &Batch| batch.writes.is_empty() && !batch.has_failed;
+        while self.batches.front().is_some_and(is_durable)
+            && let Some(batch) = self.batches.pop_front()
+        {
+            durable.extend(self.on_durable(batch));
         }
+        if self.batches.iter().any(|batch| batch.has_failed) {
+            self.give_up_files();
+            if self.batches.iter().all(|batch| batch.writes.is_empty()) {
+                let commits = self.batches.drain(..).flat_map(|batch| batch.commits);
+                self.queued = commits.chain(self.queued.drain(..)).collect();
+            }
+        }
+        durable
+    }
+
+    fn on_durable(&mut self, batch: Batch) -> Vec<Commit> {
         if batch.retires_previous {
             self.retiring = Writes::default();
         }

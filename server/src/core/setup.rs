@@ -46,7 +46,7 @@ pub struct Setup {
     /// Whether the file system needs no free space to overwrite a file. Shared commits rely on that
     /// when the disk is full.
     pub(crate) overwrites_in_place: bool,
-    /// Whether the node uses shared commits. Only a start that can apply them after a crash sets it.
+    /// Whether the node uses shared commits. Only `Core::boot`, which replays them, sets it.
     pub(super) shares_commits: bool,
     /// The disk space that the driver releases when the disk is full.
     pub(crate) reserve_bytes: u64,

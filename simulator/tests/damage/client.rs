@@ -30,6 +30,18 @@ pub(super) fn plain_consumer(id: u32) -> Consumer<'static> {
     }
 }
 
+fn store_request(topic: u32, consumer: u32, offset: u64) -> Vec<u8> {
+    let store = StoreConsumerOffset {
+        consumer: plain_consumer(consumer),
+        stream: STREAM,
+        topic: Identifier::Numeric(topic),
+        partition: OptionalPartition(Some(0)),
+        offset,
+        ack: AckLevel::Quorum,
+    };
+    store.encode()
+}
+
 pub(super) struct Client {
     pub(super) play: Play,
     pub(super) nodes: u8,
@@ -37,6 +49,7 @@ pub(super) struct Client {
     pub(super) timeout: u64,
     /// Client id and session, by node.
     logins: BTreeMap<u8, (ClientId, u64)>,
+    second_login: Option<(ClientId, u64)>,
     /// The last client id, request number or message id.
     serial: u64,
 }
@@ -50,6 +63,7 @@ impl Client {
             nodes,
             timeout: u64::MAX,
             logins,
+            second_login: None,
             serial,
         }
     }
@@ -85,6 +99,7 @@ impl Client {
     }
 
     pub(super) fn forget_logins(&mut self) {
+        self.second_login = None;
         self.logins.clear();
     }
 
@@ -165,17 +180,36 @@ impl Client {
     }
 
     pub(super) fn store_offset(&mut self, topic: u32, consumer: u32, offset: u64) -> Option<()> {
-        let store = StoreConsumerOffset {
-            consumer: plain_consumer(consumer),
-            stream: STREAM,
-            topic: Identifier::Numeric(topic),
-            partition: OptionalPartition(Some(0)),
-            offset,
-            ack: AckLevel::Quorum,
-        };
-        let operation = Operation::StoreConsumerOffset;
-        let reply = self.request(partition(topic), operation, &store.encode());
+        let body = store_request(topic, consumer, offset);
+        let reply = self.request(partition(topic), Operation::StoreConsumerOffset, &body);
         reply.map(drop)
+    }
+
+    /// Sends a store to node 0 from a second session, and returns the token of its answer.
+    pub(super) fn begin_store(&mut self, topic: u32, consumer: u32, offset: u64) -> Option<u64> {
+        if self.second_login.is_none() {
+            let first = self.logins.remove(&0);
+            self.second_login = self.login(0);
+            self.logins.remove(&0);
+            self.logins.extend(first.map(|login| (0, login)));
+        }
+        let (client, session) = self.second_login?;
+        let call = Call::Request {
+            group: partition(topic),
+            client,
+            user_id: 0,
+            session,
+            request: self.next(),
+            operation: Operation::StoreConsumerOffset,
+            body: store_request(topic, consumer, offset),
+        };
+        Some(self.play.call(0, call))
+    }
+
+    pub(super) fn await_store(&mut self, token: u64) -> Option<()> {
+        let is_answered = |play: &Play| play.answer(token).is_some();
+        self.play.run_while_not(self.timeout, is_answered);
+        matches!(self.play.answer(token)?, Answer::Replied { code: 0, .. }).then_some(())
     }
 
     /// Purges or deletes a topic.

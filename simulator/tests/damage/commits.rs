@@ -30,7 +30,7 @@ const COMMANDS_STRIDE: usize = 5;
 /// and by its age, a purge, a topic that is created again, and a stop.
 fn script() -> Vec<Step> {
     use Step::*;
-    let work = |rounds| [Send(0), Send(1), Store(0), Send(1), Store(1)].repeat(rounds);
+    let work = |rounds| [Send(0), Send(1), Store(0), SendAndStore(0, 1)].repeat(rounds);
     let mut steps = work(8);
     steps.push(DeleteSegment(0));
     steps.extend(work(2));

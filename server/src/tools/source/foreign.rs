@@ -16,7 +16,7 @@ use crate::driver::storage::file_disk::FileView;
 pub(in crate::tools) enum Foreign {
     /// The folder of the same partition from another cluster history.
     Copy,
-    /// Like `Copy`, from a node whose tail log or redo files may have had the partition's newest ops.
+    /// Like `Copy`, from a node whose tail log or redo files may have had its newest ops.
     CopyAfterCrash,
     OtherPartition,
 }

@@ -25,6 +25,8 @@ pub(super) enum Step {
     Send(u32),
     /// Stores the offset of the topic's newest message.
     Store(u32),
+    /// Sends to one topic and stores the offset of the other, from two sessions at once.
+    SendAndStore(u32, u32),
     DeleteSegment(u32),
     Purge(u32),
     Delete(u32),
@@ -101,6 +103,15 @@ impl Node {
                 let offset = self.last_offset(topic).expect("a send comes first");
                 self.client.store_offset(topic, CONSUMER, offset)?;
                 self.promises.offsets.insert(topic, offset);
+            }
+            Step::SendAndStore(topic, other) => {
+                let offset = self.last_offset(other).expect("a send comes first");
+                let store = self.client.begin_store(other, CONSUMER, offset)?;
+                let sent = self.client.send(topic);
+                self.promises.messages.extend(sent);
+                self.client.await_store(store)?;
+                self.promises.offsets.insert(other, offset);
+                sent?;
             }
             Step::DeleteSegment(topic) => {
                 let messages = &mut self.promises.messages;
