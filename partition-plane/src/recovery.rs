@@ -37,6 +37,7 @@ use biplane_journal::{
 use biplane_wire::{Checksum, Op, PartitionKey, View};
 
 use self::error::Unreadable;
+use self::file_state::Sharing;
 pub use self::kept_writes::{KeptWrites, kept_writes};
 pub use self::outcome::Recovered;
 pub(crate) use self::outcome::{RecoveryOutcome, Views};
@@ -110,6 +111,15 @@ pub(crate) fn recover_with(
     };
     if node.replica_count > 1 || !spec.options.needs_prepare_log() {
         return recover(disk);
+    }
+    if let Some(&run_id) = options.runs_of_kept_commits.get(paths.dir()) {
+        // `disk` shows those writes, and the host puts them in place. A later partition with the
+        // same ids has nothing to do with them.
+        let mut found = recover(disk);
+        if found.manifest.needs_end_sync_at_stop {
+            found.manifest.sharing = Sharing::Inherited(run_id);
+        }
+        return found;
     }
     let found = KeptCommits::read(paths.dir(), disk).and_then(|kept| match kept {
         Some(kept) => kept.recover(paths.dir(), spec.is_new, disk, recover),

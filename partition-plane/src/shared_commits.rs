@@ -30,10 +30,11 @@ mod replay;
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{
-    DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply, DiskRequest, GroupCommit,
-    GroupCommitConfig, Overlay, QueueId,
+    DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskReply, DiskRequest, DiskView,
+    GroupCommit, GroupCommitConfig, Overlay, QueueId,
 };
 
+use self::kept::KeptCommits;
 use self::pending::ReadPatch;
 use self::redo::{Commit, Conflict, Redo};
 pub use self::replay::{CommitReplay, FolderReplay};
@@ -113,16 +114,27 @@ pub struct SharedCommits {
     /// The pending bytes in the range of each read in flight, by its queue and token.
     patches: BTreeMap<(QueueId, u64), ReadPatch>,
     answers: VecDeque<DiskCompletion>,
+    is_closed: bool,
 }
 
 impl SharedCommits {
     /// Creates it, and changes `options` so that a plane that starts with them marks its commits.
-    /// No file is created before the first commit.
+    /// No file is created before the first commit. It reads the kept commits from `disk`, and so
+    /// blocks on it.
     #[must_use]
-    pub fn new(config: &GroupCommitConfig, options: &mut RecoveryOptions) -> Self {
+    pub fn open(
+        config: &GroupCommitConfig,
+        options: &mut RecoveryOptions,
+        disk: &dyn DiskView,
+    ) -> Self {
         // The other half of the delay is left for the write-back.
-        let redo = Redo::new(config, options.sync_delay_ticks / 2);
+        let mut redo = Redo::new(config, options.sync_delay_ticks / 2);
         options.commit_run_id = Some(redo.run_id());
+        for (folder, commits) in KeptCommits::read_applicable(disk) {
+            let runs = &mut options.runs_of_kept_commits;
+            runs.insert(folder.clone(), commits.run_id);
+            redo.resume_kept(folder, &commits);
+        }
         Self {
             redo,
             first_of_pair: None,
@@ -130,6 +142,7 @@ impl SharedCommits {
             waiting: BTreeMap::new(),
             patches: BTreeMap::new(),
             answers: VecDeque::new(),
+            is_closed: false,
         }
     }
 
@@ -203,8 +216,12 @@ impl SharedCommits {
         self.resume_all(out);
     }
 
-    /// Advances time by one tick. Call [`Self::flush`] afterwards.
-    pub fn tick(&mut self, conditions: &Conditions) {
+    /// Advances time by one tick, and adds to `conditions` what the planes must learn with theirs.
+    /// Call [`Self::flush`] afterwards.
+    pub fn tick(&mut self, conditions: &mut Conditions) {
+        self.is_closed = self.redo.is_closed();
+        conditions.are_commits_closed = self.is_closed;
+        conditions.features.shared_commits &= !self.redo.has_kept_commits();
         self.in_flight.retain(|_, it| *it != InFlight::default());
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         self.redo
@@ -217,10 +234,10 @@ impl SharedCommits {
         self.redo.close();
     }
 
-    /// Whether no redo files exist.
+    /// Whether that work is done, and a tick has told the planes. They then close their marks.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        !self.redo.may_have_files()
+        self.is_closed
     }
 
     /// Returns the pending writes, for a reader that does not submit its reads here.

@@ -2,7 +2,7 @@
 //! scrub progress that it gets back. The options carry what the plane cannot find out itself, such
 //! as how the last process ended and which losses an operator accepts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use biplane_journal::DiskPath;
@@ -77,6 +77,8 @@ pub struct RecoveryOptions {
     pub(crate) is_tail_log_damaged: bool,
     /// Identifies this run in the commit marks, if the host has `SharedCommits`, which sets it.
     pub(crate) commit_run_id: Option<u32>,
+    /// The folders whose kept commits it has taken over, each with the run that made them.
+    pub(crate) runs_of_kept_commits: BTreeMap<DiskPath, u32>,
 }
 
 impl Default for RecoveryOptions {
@@ -99,6 +101,7 @@ impl Default for RecoveryOptions {
             jump_lease: JUMP_LEASE,
             is_tail_log_damaged: false,
             commit_run_id: None,
+            runs_of_kept_commits: BTreeMap::new(),
         }
     }
 }

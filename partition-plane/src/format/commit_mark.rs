@@ -12,7 +12,8 @@ use super::segment_manifest;
 pub(crate) struct CommitMark {
     /// Identifies the run of the node that wrote the record.
     pub(crate) run_id: u32,
-    /// Whether later commits than this record may exist. A stop clears it.
+    /// Whether later commits than this record may exist. A stop clears it once they are all synced
+    /// in their own files, and the redo files are gone.
     pub(crate) is_open: bool,
 }
 
@@ -28,10 +29,20 @@ impl CommitMark {
         }
     }
 
-    /// Whether the newest intact record of this `segments.end` has an open mark.
+    /// Returns the mark of the newest intact record of this `segments.end`.
+    fn newest_in(end_file: &[u8]) -> Option<Self> {
+        let marks = segment_manifest::commit_marks(end_file);
+        marks.max_by_key(|(sequence, _)| *sequence)?.1
+    }
+
     pub(crate) fn is_open_in(end_file: &[u8]) -> bool {
-        let newest = segment_manifest::commit_marks(end_file).max_by_key(|(sequence, _)| *sequence);
-        newest.is_some_and(|(_, mark)| mark.is_some_and(|mark| mark.is_open))
+        Self::newest_in(end_file).is_some_and(|mark| mark.is_open)
+    }
+
+    /// Whether a stop of this run has closed the mark, so that its commits are all in place.
+    pub(crate) fn is_closed_by_run(end_file: &[u8], run_id: u32) -> bool {
+        let is_open = false;
+        Self::newest_in(end_file) == Some(Self { run_id, is_open })
     }
 
     /// Whether this `segments.end` has the mark of a run, or is too damaged to tell.

@@ -265,15 +265,24 @@ impl Group {
             // An install that began after this would invalidate the saved log.
             self.step_transfer(PullCommand::Cancel, cx);
             self.storage.begin_stop();
-            if cx.is_stopping {
-                self.part.end_sharing();
-                // On a single node, the last write of `segments.end` may be unsynced or marked.
-                if self.part.manifest.needs_end_sync_at_stop {
-                    self.storage.syncer.schedule_now(cx);
-                }
+            // On a single node, the last write of `segments.end` may still be unsynced.
+            if cx.is_stopping && self.part.manifest.needs_end_sync_at_stop {
+                self.storage.syncer.schedule_now(cx);
             }
         }
+        // A group may open late in a stop.
+        if cx.are_commits_closed {
+            self.close_commit_mark(cx);
+        }
         self.sync_committed(cx);
+    }
+
+    /// Records in `segments.end` that the folder is complete without the redo files.
+    pub(crate) fn close_commit_mark(&mut self, cx: &mut Context) {
+        if self.part.end_sharing(cx) {
+            self.storage.syncer.schedule_now(cx);
+            self.sync_committed(cx);
+        }
     }
 
     /// Starts to flush and sync everything committed, without the usual delays.

@@ -161,6 +161,10 @@ impl Group {
         {
             storage.syncer.schedule(&part, cx);
         }
+        // With the open commit mark of a crash, a later loss of redo files would count here too.
+        if part.manifest.needs_end_sync_at_stop {
+            storage.syncer.on_written(None, &part, cx);
+        }
         let mut group = Self {
             storage,
             clients: Clients::default(),

@@ -42,10 +42,13 @@ impl Partition {
         manifest.sequence += if manifest.is_end_unsynced { 2 } else { 1 };
         manifest.written_end = manifest.written_end.max(self.segments.next_offset());
         manifest.is_end_unsynced = cx.has_peers() && !sync;
-        let is_open = matches!(manifest.sharing, Sharing::Starting | Sharing::On);
-        manifest.needs_end_sync_at_stop = !cx.has_peers() && !sync || is_open;
-        let run_id = cx.options.commit_run_id;
-        let run_id = run_id.filter(|_| manifest.sharing != Sharing::Off);
+        manifest.needs_end_sync_at_stop = !cx.has_peers() && !sync;
+        let commit_mark = match manifest.sharing {
+            Sharing::Off => None,
+            Sharing::Starting | Sharing::On => cx.options.commit_run_id.map(|id| (id, true)),
+            Sharing::Inherited(id) => Some((id, true)),
+            Sharing::Ended(id) => Some((id, false)),
+        };
         EndRecord {
             sequence: manifest.sequence,
             page_cache_id: cx.options.page_cache_id,
@@ -55,7 +58,7 @@ impl Partition {
             sum: manifest.synced_sum,
             scrubbed: manifest.scrub_position,
             checkpoint_op: manifest.checkpoint_op,
-            commit_mark: run_id.map(|run_id| CommitMark { run_id, is_open }),
+            commit_mark: commit_mark.map(|(run_id, is_open)| CommitMark { run_id, is_open }),
         }
     }
 
@@ -63,18 +66,24 @@ impl Partition {
     /// call only starts the sharing, which needs a sync round.
     pub(crate) fn try_share_commit(&mut self, cx: &Context) -> bool {
         let sharing = &mut self.manifest.sharing;
-        if cx.shares_commits && *sharing == Sharing::Off && !cx.is_stopping {
+        let may_start = matches!(sharing, Sharing::Off | Sharing::Inherited(_));
+        if cx.shares_commits && may_start && !cx.is_stopping {
             *sharing = Sharing::Starting;
         }
         cx.shares_commits && *sharing == Sharing::On
     }
 
-    /// Closes the commit mark with the next write of the end file. No client may get an answer to a
-    /// write afterwards.
-    pub(crate) fn end_sharing(&mut self) {
-        if self.manifest.sharing != Sharing::Off {
-            self.manifest.sharing = Sharing::Ended;
+    /// Closes the commit mark with the next write of the end file. Returns whether it was open.
+    pub(crate) fn end_sharing(&mut self, cx: &Context) -> bool {
+        let run_id = match self.manifest.sharing {
+            Sharing::Off | Sharing::Ended(_) => None,
+            Sharing::Starting | Sharing::On => cx.options.commit_run_id,
+            Sharing::Inherited(id) => Some(id),
+        };
+        if let Some(run_id) = run_id {
+            self.manifest.sharing = Sharing::Ended(run_id);
         }
+        run_id.is_some()
     }
 
     pub(crate) fn segment_table(&self) -> SegmentTable {

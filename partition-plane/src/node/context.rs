@@ -81,6 +81,8 @@ pub(crate) struct Context {
     pub(crate) lists_required_files: bool,
     /// Whether small synced writes may be marked as shared commits.
     pub(crate) shares_commits: bool,
+    /// Whether a stop has put all shared commits in place, and has removed the redo files.
+    pub(crate) are_commits_closed: bool,
     /// The latest writes that were refused, so that the sends that follow them are refused too.
     pub(crate) refused_writes: RefusedWrites,
     /// The outputs that the current call has produced for the host.
@@ -169,6 +171,7 @@ impl Context {
             has_tail_log: false,
             lists_required_files: false,
             shares_commits: false,
+            are_commits_closed: false,
             refused_writes: RefusedWrites::default(),
             out: Vec::new(),
             now: 0,

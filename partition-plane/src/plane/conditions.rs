@@ -72,6 +72,8 @@ pub struct Conditions {
     /// lowers it, so that it does not skip the next purge.
     #[doc(hidden)]
     pub rounds_confirm_purges: bool,
+    /// Whether a stop has put all shared commits in place. `SharedCommits::tick` sets it.
+    pub(crate) are_commits_closed: bool,
 }
 
 impl Conditions {
@@ -97,6 +99,7 @@ impl Conditions {
             others_scrubbing: 0,
             past_revision: None,
             rounds_confirm_purges: false,
+            are_commits_closed: false,
         }
     }
 }

@@ -188,6 +188,12 @@ impl PartitionPlane {
         self.cx.shares_commits = features.shared_commits
             && self.cx.options.commit_run_id.is_some()
             && !self.cx.has_peers();
+        if conditions.are_commits_closed && !self.cx.are_commits_closed {
+            self.cx.are_commits_closed = true;
+            for id in Vec::from_iter(self.slots.keys().copied()) {
+                self.call_group(id, Group::close_commit_mark);
+            }
+        }
         self.cx.read_index.confirms_purges = conditions.rounds_confirm_purges;
         self.cx.peers.quick_to_transfer = features.eager_peers.unwrap_or(self.cx.identity.peers());
         self.loss_detector.past_revision = conditions.past_revision;

@@ -21,8 +21,10 @@ pub(crate) enum Sharing {
     /// The next sync round writes the mark into both slots.
     Starting,
     On,
-    /// The node is stopping, so the mark is no longer open.
-    Ended,
+    /// The mark of this earlier run stays open, because commits of that run may still be kept.
+    Inherited(u32),
+    /// The node is stopping, and has all commits of this run in place. So the mark is closed.
+    Ended(u32),
 }
 
 /// The in-memory state from which two files are written: `segments.end`, which says how far the
@@ -43,8 +45,8 @@ pub(crate) struct SegmentManifest {
     /// In a cluster: whether that write had no sync of its own, and no background sync has followed
     /// yet.
     pub(crate) is_end_unsynced: bool,
-    /// On a single node: whether that write had no sync or has an open commit mark, so that a stop
-    /// has to write and sync the file.
+    /// On a single node: whether that write had no sync, or is an earlier run's with an open commit
+    /// mark, so that a stop has to write and sync the file.
     pub(crate) needs_end_sync_at_stop: bool,
     pub(crate) sharing: Sharing,
     /// The offset after the last message that was submitted to the disk.

@@ -1,7 +1,8 @@
 //! *Kept commits*: acknowledged writes that have left the redo files although their own files lack
 //! them, because those fail or their folder is missing. Each partition has one file of them beside
 //! the cluster's kept writes, in the same format and with the same
-//! flag file. The partition applies them when it next opens.
+//! flag file. The next start resumes their write-back. If their folder returns only later, or they
+//! are incomplete, the recovery of their partition applies them.
 //!
 //! The first entry is a header. Its path is the partition's folder, its offset the id of the run
 //! that made the writes, and its one byte says whether further writes may be lost.
@@ -70,6 +71,20 @@ impl KeptCommits {
         }))
     }
 
+    /// Returns the kept commits that are complete, and whose folders are there to take them.
+    pub(super) fn read_applicable(disk: &dyn DiskView) -> BTreeMap<DiskPath, Self> {
+        // Whatever cannot be read here is left to the recovery of its partition, which reports it.
+        let entries = disk.list(&paths::kept_writes_dir()).unwrap_or_default();
+        let read = |name: &str| {
+            let name = name.strip_suffix(paths::KEPT_COMMITS_SUFFIX)?;
+            let folder = DiskPath::new(&name.replace('-', "/")).ok()?;
+            let mut commits = Self::read(&folder, disk).ok()??;
+            commits.writes = commits.applicable_writes(&folder, false, disk).ok()??;
+            (!commits.is_incomplete && !commits.writes.is_empty()).then_some((folder, commits))
+        };
+        entries.iter().filter_map(|it| read(&it.name)).collect()
+    }
+
     /// Returns the operations that durably create or replace the file of these commits.
     pub(super) fn save(&self, folder: &DiskPath) -> Vec<DiskOp> {
         let mut bytes = Vec::new();
@@ -98,11 +113,12 @@ impl KeptCommits {
         take_away(flag, RemovalReason::Covered.remove_file(file))
     }
 
-    /// Returns those of the writes whose files exist, or `None` if `folder` is not the one that got
-    /// them: it is missing, or is another copy. A missing file is damage, which recovery reports.
+    /// Returns the writes that `folder` needs, or `None` if it is not the folder that got them: it
+    /// is missing, or is another copy. Writes to a missing file are left out, since that is damage
+    /// which recovery reports.
     ///
-    /// Only a folder's `segments.end` can show that. If damage has emptied that file, the answer is
-    /// `assumed_if_empty`, because the folder then looks like that of a new partition.
+    /// Only a folder's `segments.end` can identify it. If damage has emptied that file, the answer
+    /// is `assumed_if_empty`, because the folder then looks like that of a new partition.
     pub(super) fn applicable_writes(
         &self,
         folder: &DiskPath,
@@ -111,6 +127,10 @@ impl KeptCommits {
     ) -> Result<Option<Vec<DiskOp>>, DiskError> {
         let end_file = folder.join(END_NAME).expect("a legal name");
         let end = scan::read(disk, &end_file, 0, END_BYTES_MAX)?;
+        // A closed mark is found if the folder was copied over an earlier copy of the running node.
+        if self.writes.is_empty() || CommitMark::is_closed_by_run(&end, self.run_id) {
+            return Ok(Some(Vec::new()));
+        }
         let is_own = if end.is_empty() {
             assumed_if_empty && !scan::list(disk, folder)?.is_empty()
         } else {

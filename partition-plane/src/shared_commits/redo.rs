@@ -115,8 +115,8 @@ pub(super) struct Redo {
     retiring: Writes,
     /// The pending writes that only the files of kept commits have.
     kept: Writes,
-    /// The partition folders that may have such a file.
-    kept_folders: BTreeSet<DiskPath>,
+    /// The partition folders that may have such a file, each with the run that made its writes.
+    kept_folders: BTreeMap<DiskPath, u32>,
     /// Whether those files may differ from `kept`, because their update has failed.
     are_kept_files_stale: bool,
     /// The file of each write-back request in flight, by token.
@@ -166,7 +166,7 @@ impl Redo {
             epoch_ticks_max,
             retiring: Writes::default(),
             kept: Writes::default(),
-            kept_folders: BTreeSet::new(),
+            kept_folders: BTreeMap::new(),
             are_kept_files_stale: false,
             writing_back: BTreeMap::new(),
             failed: BTreeSet::new(),
@@ -183,8 +183,25 @@ impl Redo {
         self.mirrors.run_id()
     }
 
-    pub(super) fn may_have_files(&self) -> bool {
-        self.may_have_files
+    /// Takes over the kept commits of an earlier run, and so tries to write them back.
+    pub(super) fn resume_kept(&mut self, folder: DiskPath, commits: &KeptCommits) {
+        for write in &commits.writes {
+            if let DiskOp::Write {
+                path, offset, data, ..
+            } = write
+            {
+                self.kept.put_chunks(path, *offset, data);
+            }
+        }
+        self.kept_folders.insert(folder, commits.run_id);
+    }
+
+    pub(super) fn has_kept_commits(&self) -> bool {
+        !self.kept.is_empty()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_stopping && !self.may_have_files && !self.has_kept_commits()
     }
 
     /// Whether the redo files are on their way out. They may have a batch that has failed, which a
@@ -378,9 +395,12 @@ impl Redo {
         }
         let mut steps = Vec::new();
         if self.are_kept_files_stale || !kept.files().eq(self.kept.files()) {
-            let by_folder = KeptCommits::by_folder(self.run_id(), kept.ops());
-            self.kept_folders.extend(by_folder.keys().cloned());
-            for folder in &self.kept_folders {
+            let mut by_folder = KeptCommits::by_folder(self.run_id(), kept.ops());
+            for (folder, commits) in &mut by_folder {
+                let known = self.kept_folders.entry(folder.clone());
+                commits.run_id = *known.or_insert(commits.run_id);
+            }
+            for folder in self.kept_folders.keys() {
                 steps.extend(match by_folder.get(folder) {
                     Some(commits) => commits.save(folder),
                     None => KeptCommits::remove(folder),
@@ -418,7 +438,9 @@ impl Redo {
         self.may_have_batches = false;
         self.current = Writes::default();
         self.retiring = Writes::default();
-        self.kept_folders = kept.files().filter_map(paths::partition_folder).collect();
+        let folders = BTreeSet::from_iter(kept.files().filter_map(paths::partition_folder));
+        self.kept_folders
+            .retain(|folder, _| folders.contains(folder));
         self.are_kept_files_stale = false;
         let kept_files = BTreeSet::from_iter(kept.files());
         self.errors.retain(|file, _| kept_files.contains(file));

@@ -50,6 +50,12 @@ impl FolderReplay {
         Some((writes, kept::syncs_of(writes).collect()))
     }
 
+    /// Whether the redo files have any write for the folder, or only show a possible loss.
+    #[must_use]
+    pub fn has_writes(&self) -> bool {
+        !self.commits.writes.is_empty()
+    }
+
     /// Returns the operations that save the commits until the partition can open, in order.
     #[must_use]
     pub fn keep(&self) -> Vec<DiskOp> {
@@ -58,14 +64,20 @@ impl FolderReplay {
 }
 
 impl CommitReplay {
-    /// Reads the redo files, and the folders that they have writes for. Returns `None` if the last
-    /// process has left no such files. It blocks on the disk.
+    /// The folder of the redo files. The host creates it before it shares commits, and nothing
+    /// removes it, so that a start notices if it is gone with everything in it.
+    pub const FOLDER: &str = "commits";
+
+    /// Reads the redo files, and the folders that they have writes for. Returns `None` if there is
+    /// nothing to do. `stopped_cleanly` says that the folder has the record of a clean stop. It
+    /// blocks on the disk.
     ///
     /// # Errors
     ///
     /// The redo files or the kept commits cannot be read, for another reason than damage.
-    pub fn read(disk: &dyn DiskView) -> Result<Option<Self>, DiskError> {
-        let Some(mut content) = MirrorContent::read(disk)? else {
+    pub fn read(disk: &dyn DiskView, stopped_cleanly: bool) -> Result<Option<Self>, DiskError> {
+        let found = MirrorContent::read(disk)?;
+        let Some(mut content) = found.or_else(|| lost_with_their_folder(disk)) else {
             return Ok(None);
         };
         if mutated!(CommitsReplayedInReverse) {
@@ -78,7 +90,7 @@ impl CommitReplay {
         let run_id = content.run_id.unwrap_or(0);
         let mut by_folder = KeptCommits::by_folder(run_id, writes.ops());
         if content.is_incomplete {
-            for folder in folders_with_open_commits(disk) {
+            for folder in folders_with_open_marks(true, disk) {
                 by_folder.entry(folder).or_default().run_id = run_id;
             }
         }
@@ -97,7 +109,11 @@ impl CommitReplay {
                 commits.writes.splice(..0, earlier.writes);
             }
             // If the folder cannot be read, its partition reports that.
-            let writes = commits.applicable_writes(&folder, true, disk);
+            let writes = commits.applicable_writes(&folder, !stopped_cleanly, disk);
+            // A clean stop removes the redo files, so these are left from an earlier copy.
+            if stopped_cleanly && matches!(writes, Ok(None)) {
+                continue;
+            }
             folders.push(FolderReplay {
                 folder,
                 writes: writes.unwrap_or(None),
@@ -124,13 +140,30 @@ impl CommitReplay {
     }
 }
 
+/// Returns the content of redo files that are gone with their folder and their marker, if some
+/// partition has shared commits. A copy of the data folder may have left those out.
+fn lost_with_their_folder(disk: &dyn DiskView) -> Option<MirrorContent> {
+    let folder = DiskPath::new(CommitReplay::FOLDER).expect("a legal name");
+    // A folder that exists has an error instead of a length.
+    let is_missing = disk.len(&folder) == Ok(None);
+    (is_missing && folders_with_open_marks(false, disk).next().is_some()).then(|| {
+        let mut content = MirrorContent::default();
+        content.is_incomplete = true;
+        content.damaged.push(folder);
+        content
+    })
+}
+
 /// Lists the partition folders whose newest commits may have been only in the redo files.
-fn folders_with_open_commits(disk: &dyn DiskView) -> impl Iterator<Item = DiskPath> {
+fn folders_with_open_marks(
+    if_unreadable: bool,
+    disk: &dyn DiskView,
+) -> impl Iterator<Item = DiskPath> {
     let groups = orphan_folders::list(disk).groups.into_iter();
     let all = groups.filter_map(|group| group.unpack()).map(Paths::new);
-    all.filter(|paths| {
+    all.filter(move |paths| {
         let end = scan::read(disk, &paths.end_file(), 0, END_BYTES_MAX);
-        end.map_or(true, |end| CommitMark::is_open_in(&end))
+        end.map_or(if_unreadable, |end| CommitMark::is_open_in(&end))
     })
     .map(|paths| paths.dir().clone())
 }

@@ -19,7 +19,7 @@ mod shared_commits;
 
 use std::io;
 
-use biplane_journal::{DiskOp, DiskView};
+use biplane_journal::{DiskOp, DiskView, MirrorContent};
 use biplane_metadata_plane::{RECOVERY_MARK, RESTORED_MARK};
 use biplane_partition_plane::{CommitReplay, FolderOwner, Loss, PartitionPlane, REGISTRY_FILE};
 use tracing::warn;
@@ -71,8 +71,11 @@ impl Core {
         // If redo files are damaged, keep the writes that are still readable. The result lists the
         // files whose loss must be reported.
         let mut lost_files = salvage::salvage_redo_files(folder, setup.metadata.seed)?;
-        lost_files.extend(shared_commits::replay(folder)?);
-        setup.shares_commits = nodes == 1 && setup.overwrites_in_place;
+        if nodes == 1 {
+            lost_files.extend(shared_commits::replay(folder)?);
+            let has_folder = shared_commits::create_folder(folder);
+            setup.shares_commits = has_folder && setup.overwrites_in_place;
+        }
         let force_lead = Order::read(folder, OrderKind::ForceLead)?;
         if nodes > 1 {
             reconcile_counters(folder, is_new || force_lead.covers_metadata())?;
@@ -173,12 +176,12 @@ fn check_metadata_exists(folder: &dyn Folder) -> Result<(), FileError> {
 
 /// Refuses a folder whose shared commits are not applied, which only [`Core::boot`] can do.
 pub(super) fn check_replayed(disk: &dyn DiskView) -> Result<(), FileError> {
-    if CommitReplay::read(disk)?.is_none() {
+    if MirrorContent::read(disk)?.is_none() {
         return Ok(());
     }
     let text = "a single node has crashed on this folder: start and stop `biplane serve` on it";
     Err(FileError {
-        path: folder::path("commits"),
+        path: folder::path(CommitReplay::FOLDER),
         source: io::Error::new(io::ErrorKind::InvalidData, text),
     })
 }

@@ -94,7 +94,7 @@ impl Core {
         boot::check_replayed(disk)?;
         let mut disk_out = Vec::new();
         let commit = if setup.shares_commits {
-            let commits = SharedCommits::new(&setup.commit, &mut setup.partition_options);
+            let commits = SharedCommits::open(&setup.commit, &mut setup.partition_options, disk);
             Commit::SingleNode(Box::new(commits))
         } else {
             let mut commit = GroupCommit::open(setup.commit, replay, &mut disk_out);

@@ -364,7 +364,7 @@ fn adopt(
              that cluster, then copy and adopt them again."
     };
     let loss = match after_crash {
-        Some(_) => "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG IS LOST.",
+        Some(_) => "\nWHAT THE COPIED NODE HAD ONLY IN ITS TAIL LOG OR REDO FILES IS LOST.",
         None => "",
     };
     let text = format!(

@@ -54,13 +54,13 @@ fn count_calls(seed: u64) -> u64 {
         shared_steps += usize::from(has_pending_commits(&mut node));
     }
     assert!(2 * shared_steps > script().len(), "commits are not shared");
-    let left = CommitReplay::read(node.play().disk(0)).expect("a sound disk");
+    let left = CommitReplay::read(node.play().disk(0), false).expect("a sound disk");
     assert!(left.is_none(), "a stop leaves the redo files");
     node.play().disk_calls(0) - before
 }
 
 fn has_pending_commits(node: &mut Node) -> bool {
-    let replay = CommitReplay::read(node.play().disk(0)).expect("a sound disk");
+    let replay = CommitReplay::read(node.play().disk(0), false).expect("a sound disk");
     replay.is_some_and(|it| !it.folders.is_empty())
 }
 

@@ -83,7 +83,7 @@ impl Scene {
         }
         let is_down = |play: &Play| (0..nodes).all(|node| !play.is_running(node));
         assert!(play.run_while_not(20_000, is_down), "the nodes stop");
-        let pending = CommitReplay::read(play.disk(0)).expect("a sound disk");
+        let pending = CommitReplay::read(play.disk(0), false).expect("a sound disk");
         assert_eq!(
             pending.is_some_and(|it| !it.folders.is_empty()),
             nodes == 1 && ending != Ending::Stop,

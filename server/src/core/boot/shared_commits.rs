@@ -15,12 +15,13 @@ const SHARED_SYNC_PARTITIONS_MIN: usize = 32;
 /// Applies the commits and removes the redo files. Returns the files whose damage may have cost
 /// acknowledged writes.
 pub(super) fn replay(folder: &mut dyn Folder) -> Result<Vec<DiskPath>, FileError> {
-    let Some(replay) = CommitReplay::read(folder.view())? else {
+    let stopped_cleanly = folder::read(folder, super::CLEAN_STOP)?.is_some();
+    let Some(replay) = CommitReplay::read(folder.view(), stopped_cleanly)? else {
         return Ok(Vec::new());
     };
     for path in &replay.damaged {
         if replay.is_incomplete {
-            error!(%path, "both redo files are damaged or missing, so recent writes may be lost");
+            error!(%path, "no redo file is intact: recent messages and offsets may be lost");
         } else {
             warn!(%path, "a redo file is damaged or missing; the other one has all its writes");
         }
@@ -55,6 +56,14 @@ pub(super) fn replay(folder: &mut dyn Folder) -> Result<Vec<DiskPath>, FileError
     Ok(lost.filter(|_| replay.is_incomplete).collect())
 }
 
+/// Creates the folder of the redo files, and returns whether it exists.
+pub(super) fn create_folder(folder: &mut dyn Folder) -> bool {
+    let path = folder::path(CommitReplay::FOLDER);
+    let result = folder::execute(folder, DiskOp::CreateDirs { path });
+    let log = |error: &FileError| warn!(%error, "partitions will not share their syncs");
+    result.inspect_err(log).is_ok()
+}
+
 /// Runs operations until one fails, and returns whether all have succeeded.
 fn try_all(ops: &[DiskOp], folder: &mut dyn Folder) -> bool {
     let result = ops
@@ -65,10 +74,10 @@ fn try_all(ops: &[DiskOp], folder: &mut dyn Folder) -> bool {
 }
 
 fn keep(partition: &FolderReplay, folder: &mut dyn Folder) -> Result<(), FileError> {
-    warn!(
-        folder = %partition.folder,
-        "writes of the redo files are saved in kept-writes/ until their partition opens"
-    );
+    if partition.has_writes() {
+        let folder = &partition.folder;
+        warn!(%folder, "writes of the redo files are saved in kept-writes/");
+    }
     let mut steps = partition.keep().into_iter();
     steps.try_for_each(|step| folder::execute(folder, step))
 }

@@ -42,7 +42,8 @@ impl Commit {
         }
     }
 
-    pub(super) fn tick(&mut self, conditions: &Conditions, out: &mut Vec<DiskRequest>) {
+    /// Runs a tick before the planes, and completes their `conditions`.
+    pub(super) fn tick(&mut self, conditions: &mut Conditions, out: &mut Vec<DiskRequest>) {
         match self {
             Self::PrepareLogs(commit) => {
                 // If the feature level allows it, the group commit records which of its files must

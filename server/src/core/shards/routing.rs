@@ -49,7 +49,7 @@ impl Shards {
         let count = self.slots.len();
         match input {
             Input::Disk(done) => self.commit.complete(done, &mut self.disk_out),
-            Input::Tick(conditions) => self.tick(&conditions, out),
+            Input::Tick(mut conditions) => self.tick(&mut conditions, out),
             Input::Plane(Peer { replica, connected }) => {
                 self.deliver_to_all(|| Input::Plane(Peer { replica, connected }), out);
             }
@@ -129,7 +129,8 @@ impl Shards {
         }
     }
 
-    fn tick(&mut self, conditions: &plane::Conditions, out: &mut Vec<Output>) {
+    fn tick(&mut self, conditions: &mut plane::Conditions, out: &mut Vec<Output>) {
+        self.commit.tick(conditions, &mut self.disk_out);
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
         // The shards that are scrubbing share one rate, so each is told how many others are.
         let scrubbing = self.count_scrub_passes();
@@ -142,7 +143,6 @@ impl Shards {
         }
         // Deliver the inputs that `commit` and the shards have produced for other shards.
         self.relay_inputs(out);
-        self.commit.tick(conditions, &mut self.disk_out);
     }
 
     /// Asks each shard that has a part of the question, or the first shard if none has.

@@ -78,7 +78,7 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
     });
     let kept = check_writes(&replay, files, &mut findings);
     let with_kept = kept.view(files);
-    let commits = check_commits(files, &mut findings);
+    let commits = check_commits(files, path.join(boot::CLEAN_STOP).exists(), &mut findings);
     let with_commits = commits.view(&with_kept);
     let view = replay.view(&with_commits);
     let record = superblock(&path.join("metadata"));
@@ -171,21 +171,28 @@ fn check_writes(replay: &Replay, files: &dyn DiskView, findings: &mut Vec<Findin
 }
 
 /// Checks the redo files of a single node. Returns the writes that a start would apply.
-fn check_commits(files: &dyn DiskView, findings: &mut Vec<Finding>) -> Overlay {
-    let replay = CommitReplay::read(files).unwrap_or_else(|error| {
+fn check_commits(
+    files: &dyn DiskView,
+    stopped_cleanly: bool,
+    findings: &mut Vec<Finding>,
+) -> Overlay {
+    let replay = CommitReplay::read(files, stopped_cleanly).unwrap_or_else(|error| {
         findings.push(Finding::new(Data, None, error));
         None
     });
     let Some(replay) = replay else {
         return Overlay::default();
     };
-    let severity = if replay.is_incomplete {
-        Data
+    let (severity, effect) = if replay.is_incomplete {
+        (Data, "recent messages and consumer offsets may be lost")
     } else {
-        Bookkeeping
+        (
+            Bookkeeping,
+            "the other redo file has all its writes, and a start needs no more",
+        )
     };
     for path in &replay.damaged {
-        let text = format!("{path} is damaged or missing");
+        let text = format!("{path} is damaged or missing: {effect}");
         findings.push(Finding::new(severity, None, text));
     }
     for unapplied in replay.folders.iter().filter(|it| it.writes.is_none()) {

@@ -1,11 +1,13 @@
 //! A power cut leaves commits in the redo files, and the next start finds other files than before.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb};
+use biplane_partition_plane::offline::uses_shared_commits;
 use biplane_simulator::disk::{BrokenAccess, CrashMode};
 use biplane_simulator::play::Entries;
 
 use super::has_pending_commits;
 use super::node::{Node, Step};
+use crate::damage::client::partition;
 use crate::damage::harm::{Case, Harm};
 
 const FOLDER: &str = "streams/0/topics/0/partitions/0";
@@ -129,6 +131,54 @@ fn the_loss_of_both_redo_files_is_reported_although_the_next_start_is_cut_short(
             break;
         }
     }
+}
+
+#[test]
+fn a_copy_that_has_left_out_the_redo_files_with_their_folder_reports_a_loss() {
+    let (node, mut entries) = crashed();
+    entries.retain(|path, _| !path.starts_with("commits") && path != "redo.mirrored");
+    expect_loss(node.on_folder(&entries), "no trace of the redo files");
+}
+
+#[test]
+fn redo_files_that_an_earlier_copy_has_left_are_not_applied() {
+    use Step::{Purge, Send, Stop, Store, Wait};
+    for later in [&[][..], &[Purge(0), Wait(300), Send(0)]] {
+        let mut node = Node::with_topics(1);
+        write(&mut node);
+        let mut entries = node.play().folder(0);
+        perform(&mut node, &[Send(0), Store(0), Send(1)]);
+        perform(&mut node, later);
+        perform(&mut node, &[Stop]);
+        // Only the redo files of the first copy stay.
+        entries.retain(|path, _| path.contains("redo"));
+        entries.extend(node.play().folder(0));
+        node.on_folder(&entries).start_and_check().unwrap();
+    }
+}
+
+#[test]
+fn a_partition_with_kept_commits_serves_after_a_restart_and_is_never_recorded_as_complete() {
+    let offset_file = DiskPath::new(&format!("{FOLDER}/offsets/consumers/1")).unwrap();
+    let mut node = Node::with_topics(1);
+    write(&mut node);
+    let access = (DiskVerb::Write, offset_file);
+    let broken = BrokenAccess::new(access, DiskErrorKind::Permission, 0);
+    node.play().break_disk_access(0, Some(broken));
+    for _ in 0..2 {
+        node.play().crash(0, CrashMode::LoseAll);
+        node.start().unwrap();
+        let served = node.client.read(0);
+        node.compare(&served).unwrap();
+        perform(&mut node, &[Step::Send(0), Step::Wait(3_000)]);
+    }
+    node.play().stop(0);
+    assert!(node.play().run_while_not(30_000, |it| !it.is_running(0)));
+    assert!(uses_shared_commits(partition(0), node.play().disk(0)));
+    node.play().break_disk_access(0, None);
+    node.start_and_check().unwrap();
+    perform(&mut node, &[Step::Stop]);
+    assert!(!uses_shared_commits(partition(0), node.play().disk(0)));
 }
 
 #[test]

@@ -11,6 +11,9 @@
 //!
 //! The page cache takes a burst faster than most disks, so unsynced flushes use it.
 //!
+//! Two batches of a single node's redo files may be in flight at once. The page cache can keep both
+//! in one large folio, and would then write the second only after the first. So they bypass it too.
+//!
 //! What a peer catches up with is read once. A large read of which the page cache has all comes
 //! from there; any other comes around it as well.
 
@@ -46,6 +49,11 @@ impl Direct {
     /// Whether a write of `len` bytes should use direct I/O.
     pub(super) fn is_worth(&self, len: usize) -> bool {
         len >= DIRECT_BYTES_MIN && !self.is_refused
+    }
+
+    /// Whether the file system has not refused direct I/O so far.
+    pub(super) fn is_possible(&self) -> bool {
+        !self.is_refused
     }
 
     /// Frees the buffer; the next write allocates it again.

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use biplane_journal::{
-    Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, QueueId, ReadBuffer, ReadBytes,
+    Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, GroupCommit, QueueId,
+    ReadBuffer, ReadBytes,
 };
 use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
@@ -262,9 +263,10 @@ impl Worker {
             }
             return Ok(file);
         }
+        let is_redo_batch = files.replica.is_alone && GroupCommit::is_urgent(queue);
         let is_direct = route == Route::Any
             && len < BACKLOG_MIN
-            && self.direct.is_worth(len)
+            && (self.direct.is_worth(len) || is_redo_batch && self.direct.is_possible())
             && !is_served_by(files.replica.id, data);
         let write_cached = || write_at(&file, offset, data);
         let written = match is_direct.then(|| self.direct.write(&file, offset, data)) {
