@@ -11,6 +11,7 @@ mod checkpoint;
 mod error;
 pub(crate) mod file_state;
 mod gaps;
+pub(crate) mod kept_commits;
 pub(crate) mod kept_writes;
 mod offsets;
 pub(crate) mod orphan_folders;
@@ -38,6 +39,7 @@ use biplane_wire::{Checksum, Op, PartitionKey, View};
 
 use self::error::Unreadable;
 use self::file_state::Sharing;
+use self::kept_commits::KeptCommits;
 pub use self::kept_writes::{KeptWrites, kept_writes};
 pub use self::outcome::Recovered;
 pub(crate) use self::outcome::{RecoveryOutcome, Views};
@@ -54,7 +56,6 @@ use crate::format::marker::Marker;
 use crate::format::owner::OwnerRecord;
 use crate::format::paths::{self, INSTALL_BEGUN_FILE, Paths, sync_dir};
 use crate::format::removal::{self, RemovalReason};
-use crate::shared_commits::kept::KeptCommits;
 
 const SUPERBLOCKS: [&str; 2] = ["superblock.a", "superblock.b"];
 /// The maximum number of bytes that are read from a file with one small record.

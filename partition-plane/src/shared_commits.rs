@@ -18,11 +18,10 @@
 //!
 //! While there are no redo files, the requests of a commit go to the disk one after the other.
 //!
-//! `redo` writes the batches and retires them, `pending` stores the pending writes, `kept` saves
-//! those that their files cannot take, and `replay` plans the work of a start.
+//! `redo` writes the batches and retires them, `pending` stores the pending writes, and `replay`
+//! plans the work of a start. `recovery::kept_commits` saves the writes that their files refuse.
 //! `docs/protocol/shared-commits.md` has the formats and the reasons.
 
-pub(crate) mod kept;
 mod pending;
 mod redo;
 mod replay;
@@ -34,13 +33,13 @@ use biplane_journal::{
     GroupCommit, GroupCommitConfig, Overlay, QueueId,
 };
 
-use self::kept::KeptCommits;
 use self::pending::ReadPatch;
 use self::redo::{Commit, Conflict, Redo};
 pub use self::replay::{CommitReplay, FolderReplay};
+use crate::config::options::RecoveryOptions;
 use crate::node::context::Context;
 use crate::node::io::Output;
-use crate::{Conditions, RecoveryOptions};
+use crate::recovery::kept_commits::KeptCommits;
 
 /// The largest flush that is shared, in bytes. A shared byte is written three times, which a cloud
 /// volume cannot afford for more than a few pages.
@@ -216,16 +215,15 @@ impl SharedCommits {
         self.resume_all(out);
     }
 
-    /// Advances time by one tick, and adds to `conditions` what the planes must learn with theirs.
-    /// Call [`Self::flush`] afterwards.
-    pub fn tick(&mut self, conditions: &mut Conditions) {
+    /// The part of [`Self::tick`] that does not depend on the planes' conditions.
+    pub(crate) fn advance(&mut self, disk_room: u64) {
         self.is_closed = self.redo.is_closed();
-        conditions.are_commits_closed = self.is_closed;
-        conditions.features.shared_commits &= !self.redo.has_kept_commits();
         self.in_flight.retain(|_, it| *it != InFlight::default());
-        let is_full = conditions.is_disk_full || conditions.lacks_inodes;
-        self.redo
-            .tick(if is_full { 0 } else { conditions.disk_room });
+        self.redo.tick(disk_room);
+    }
+
+    pub(crate) fn has_kept_commits(&self) -> bool {
+        self.redo.has_kept_commits()
     }
 
     /// For a stop: syncs all pending writes in their own files, and removes the redo files.

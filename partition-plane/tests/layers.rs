@@ -4,11 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// From the bottom up. A part is a folder, a file of the same name, or both.
-const PARTS: [&str; 14] = [
+const PARTS: [&str; 15] = [
     "config",
     "format",
     "recovery",
     "node",
+    "shared_commits",
     "log",
     "storage",
     "clients",

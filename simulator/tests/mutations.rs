@@ -155,6 +155,7 @@ fn each_bug_has_a_seed_budget_or_a_scenario() {
     const { assert!(biplane_vsr::mutation::COMPILED_IN || !cfg!(debug_assertions)) };
     let scenarios = scenarios();
     let staged = concat!(
+        include_str!("damage/commits.rs"),
         include_str!("stage/beliefs.rs"),
         include_str!("stage/groups.rs"),
         include_str!("stage/tail.rs")

@@ -9,6 +9,7 @@ use super::handovers::Lead;
 use crate::node::cluster::clock::MajorityClock;
 use crate::node::disk::producer_throttle::DiskGrant;
 use crate::node::disk::write_backlog::DiskPace;
+use crate::shared_commits::SharedCommits;
 
 /// The input of [`PartitionPlane::tick`](crate::PartitionPlane::tick). The fields that
 /// [`Conditions::new`] does not ask for have defaults that are safe if all nodes run this release.
@@ -188,4 +189,15 @@ impl Features {
         file_records: true,
         shared_commits: true,
     };
+}
+
+impl SharedCommits {
+    /// Advances time by one tick, and adds to `conditions` what the planes must learn with theirs.
+    /// Call [`Self::flush`] afterwards.
+    pub fn tick(&mut self, conditions: &mut Conditions) {
+        conditions.features.shared_commits &= !self.has_kept_commits();
+        let is_full = conditions.is_disk_full || conditions.lacks_inodes;
+        self.advance(if is_full { 0 } else { conditions.disk_room });
+        conditions.are_commits_closed = self.is_closed();
+    }
 }

@@ -10,7 +10,7 @@
 //!
 //! A stop and every failure take the same way out: all pending writes are written back, and the
 //! redo files are removed. The writes of a file that still fails are saved as [kept
-//! commits](super::kept) first. So that file stops only its own partition, and the others continue
+//! commits](KeptCommits) first. So that file stops only its own partition, and the others continue
 //! with syncs of their own until it works again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,10 +23,10 @@ use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 use biplane_vsr::mutated;
 
 use super::SHARED_BYTES_MAX;
-use super::kept::KeptCommits;
 use super::pending::{ReadPatch, Writes};
 use crate::format::{paths, removal};
 use crate::node::disk::queues::take_token;
+use crate::recovery::kept_commits::KeptCommits;
 
 /// The pause before a failed write-back, or a failed removal of the redo files, is repeated.
 const RETRY_TICKS: u64 = ticks_from_millis(500);

@@ -3,11 +3,11 @@
 use biplane_journal::{DiskError, DiskOp, DiskPath, DiskView, MirrorContent, Overlay};
 use biplane_vsr::mutated;
 
-use super::kept::{self, KeptCommits};
 use super::pending::Writes;
 use crate::format::commit_mark::CommitMark;
 use crate::format::paths::Paths;
 use crate::format::segment_manifest::END_BYTES_MAX;
+use crate::recovery::kept_commits::{self, KeptCommits};
 use crate::recovery::{orphan_folders, scan};
 
 /// The work that must be done before any plane of a node without peers opens: first that of each
@@ -47,7 +47,7 @@ impl FolderReplay {
     #[must_use]
     pub fn apply(&self) -> Option<(&[DiskOp], Vec<DiskOp>)> {
         let writes = self.writes.as_ref().filter(|_| !self.must_keep)?;
-        Some((writes, kept::syncs_of(writes).collect()))
+        Some((writes, kept_commits::syncs_of(writes).collect()))
     }
 
     /// Whether the redo files have any write for the folder, or only show a possible loss.

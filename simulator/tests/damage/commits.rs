@@ -153,18 +153,20 @@ fn no_crash_during_the_replay_takes_a_shared_commit() {
     expect_none(&crash_in_replay(41));
 }
 
+/// Crashes at every third of the script's `calls`, until a check fails.
+fn assert_caught(bug: Bug, calls: u64) {
+    let mut crashes = (0..calls).step_by(3);
+    let found = crashes.find_map(|call| crash_after(0, call, Some(bug)).start_and_check().err());
+    mutation::activate(None);
+    println!("{bug:?}: {}", found.expect("the bug survives"));
+}
+
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_wrong_order_of_the_writes_or_of_their_replay_is_found() {
-    if !COMPILED_IN {
-        return;
-    }
-    let calls = count_calls(1);
-    for bug in [Bug::EpochRetiredBeforeSync, Bug::CommitsReplayedInReverse] {
-        let mut crashes = (0..calls).step_by(3);
-        let found =
-            crashes.find_map(|call| crash_after(0, call, Some(bug)).start_and_check().err());
-        mutation::activate(None);
-        println!("{bug:?}: {}", found.expect("the bug survives"));
+    if COMPILED_IN {
+        let calls = count_calls(1);
+        assert_caught(Bug::EpochRetiredBeforeSync, calls);
+        assert_caught(Bug::CommitsReplayedInReverse, calls);
     }
 }

@@ -21,17 +21,17 @@ use crate::recovery::{Recovered, RecoveryOutcome, kept_writes, scan};
 /// The kept commits of one partition.
 #[derive(Debug, Default)]
 pub(crate) struct KeptCommits {
-    pub(super) run_id: u32,
+    pub(crate) run_id: u32,
     /// Whether acknowledged writes may be missing from `writes`.
-    pub(super) is_incomplete: bool,
-    pub(super) writes: Vec<DiskOp>,
+    pub(crate) is_incomplete: bool,
+    pub(crate) writes: Vec<DiskOp>,
     /// The checksum of the file that these were read from, if one exists.
     file_hash: Option<u64>,
 }
 
 impl KeptCommits {
     /// Sorts `writes` by the folder of their partition.
-    pub(super) fn by_folder(
+    pub(crate) fn by_folder(
         run_id: u32,
         writes: impl Iterator<Item = DiskOp>,
     ) -> BTreeMap<DiskPath, Self> {
@@ -72,7 +72,7 @@ impl KeptCommits {
     }
 
     /// Returns the kept commits that are complete, and whose folders are there to take them.
-    pub(super) fn read_applicable(disk: &dyn DiskView) -> BTreeMap<DiskPath, Self> {
+    pub(crate) fn read_applicable(disk: &dyn DiskView) -> BTreeMap<DiskPath, Self> {
         // Whatever cannot be read here is left to the recovery of its partition, which reports it.
         let entries = disk.list(&paths::kept_writes_dir()).unwrap_or_default();
         let read = |name: &str| {
@@ -86,7 +86,7 @@ impl KeptCommits {
     }
 
     /// Returns the operations that durably create or replace the file of these commits.
-    pub(super) fn save(&self, folder: &DiskPath) -> Vec<DiskOp> {
+    pub(crate) fn save(&self, folder: &DiskPath) -> Vec<DiskOp> {
         let mut bytes = Vec::new();
         let flags = [Chunk::from(vec![u8::from(self.is_incomplete)])];
         kept_writes::encode(folder, self.run_id.into(), &flags, &mut bytes);
@@ -108,7 +108,7 @@ impl KeptCommits {
     }
 
     /// Returns the operations that durably remove a partition's kept commits, if it has any.
-    pub(super) fn remove(folder: &DiskPath) -> Vec<DiskOp> {
+    pub(crate) fn remove(folder: &DiskPath) -> Vec<DiskOp> {
         let [flag, file] = paths::kept_commits(folder);
         take_away(flag, RemovalReason::Covered.remove_file(file))
     }
@@ -119,7 +119,7 @@ impl KeptCommits {
     ///
     /// Only a folder's `segments.end` can identify it. If damage has emptied that file, the answer
     /// is `assumed_if_empty`, because the folder then looks like that of a new partition.
-    pub(super) fn applicable_writes(
+    pub(crate) fn applicable_writes(
         &self,
         folder: &DiskPath,
         assumed_if_empty: bool,
@@ -189,7 +189,7 @@ impl KeptCommits {
 }
 
 /// Returns one sync for each file of `writes`.
-pub(super) fn syncs_of(writes: &[DiskOp]) -> impl Iterator<Item = DiskOp> {
+pub(crate) fn syncs_of(writes: &[DiskOp]) -> impl Iterator<Item = DiskOp> {
     let files = BTreeSet::from_iter(writes.iter().map(|write| write.path().clone()));
     files.into_iter().map(|path| DiskOp::Sync { path })
 }
