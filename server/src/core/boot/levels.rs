@@ -63,3 +63,9 @@ pub(super) fn record_new_folder(folder: &mut dyn Folder, nodes: u8) -> Result<()
         None => folder::write(folder, FILE, &LevelRecord::of_new_folder(nodes).encode()),
     }
 }
+
+/// Whether the folder's cluster has left the first level, after which no release without feature
+/// levels uses the folder.
+pub(crate) fn is_above_first(view: &dyn DiskView) -> bool {
+    LevelRecord::read(view).unwrap_or_default().level > Level::FIRST
+}

@@ -122,7 +122,8 @@ pub(super) fn with<T>(path: &Path, work: impl FnOnce(Source<'_>) -> T) -> Result
         findings,
         partitions: &Node {
             stopped_cleanly,
-            has_run_no_partition: !formats::ignored_clean_stop(&outdated)
+            // The earliest release has no registry, and never runs above the first level.
+            has_run_no_partition: boot::levels::is_above_first(files)
                 && !path.join(REGISTRY_FILE).exists(),
             view: &view,
             partitions,
