@@ -76,6 +76,14 @@ pub(super) enum Intent {
 }
 
 impl Numbers {
+    /// For words that the user has not typed, and that are known to be names.
+    pub(super) fn as_names() -> Self {
+        Self {
+            by_id: None,
+            by_name: Some(Vec::new()),
+        }
+    }
+
     pub(super) fn resolver<'a>(&'a self, cluster: &'a Cluster, intent: Intent) -> Resolver<'a> {
         Resolver {
             numbers: self,

@@ -3,6 +3,7 @@
 mod faults;
 mod following;
 mod kills;
+mod positions;
 mod refusals;
 mod scene;
 mod sources;
@@ -10,7 +11,7 @@ mod sources;
 use serde_json::json;
 
 use self::scene::{HOUR, assert_copied, copy, messages, pins, position, send, send_to_all};
-use super::site::{Site, printed};
+use super::site::{Site, assert_fails, printed};
 
 #[test]
 fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
@@ -66,10 +67,11 @@ fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
     send(&site, "t", 2, 200..210, 1);
     site.run("group seek s t billing --to 1 --partition 0 --yes");
     site.run("group seek s t billing --to 30 --partition 1 --yes");
-    assert!(
-        site.run("topic copy s/t other/u")
-            .starts_with("Copied 10 messages")
-    );
+    let result = site.json("topic copy s/t other/u");
+    assert_eq!(result["messages"], 10);
+    let ahead =
+        "group \"billing\" is further at the target than at the source, and is not moved back";
+    assert_eq!(result["position_warnings"], json!([ahead]));
     assert_eq!(
         [0, 1].map(|id| position(&site, "other/u", "billing", id)),
         [3, 30]
@@ -79,6 +81,25 @@ fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
     assert_eq!(scene::consumers(&site, "s/third").len(), 5);
     site.run("topic copy s t s/bare --no-positions");
     assert_eq!(scene::consumers(&site, "s/bare").len(), 1);
+}
+
+#[test]
+fn a_source_whose_name_is_a_number_is_not_copied_into_the_topic_with_that_id() {
+    let [old, new] = [(); 2].map(|()| Site::start(1));
+    let create = |site: &Site| {
+        site.run("topic create s other");
+        let topic = json!({ "name": "0", "partitions_count": 1 });
+        let answer = site.call(0, site.token(), "POST /streams/s/topics", &topic);
+        assert!(answer.status < 300);
+    };
+    create(&old);
+    old.produce("s 1", "message\n");
+    new.run("topic create s unrelated");
+    let run = || copy(&old, &new, "s 1").output().unwrap();
+    assert_fails(run(), 1, "name a target");
+    create(&new);
+    assert!(printed(run()).contains("to topic \"0\""));
+    assert_eq!(new.run("consume s unrelated"), "");
 }
 
 #[test]

@@ -19,7 +19,7 @@ const KEYS: [&str; 2] = [
     "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=",
     "ZmVkY2JhOTg3NjU0MzIxMGZlZGNiYTk4NzY1NDMyMTA=",
 ];
-const QUICK_RETENTION: &str = "[data_maintenance.messages]\ninterval = \"200ms\"";
+pub(super) const QUICK_RETENTION: &str = "[data_maintenance.messages]\ninterval = \"200ms\"";
 
 #[track_caller]
 fn succeeds(mut command: Command) -> String {
@@ -183,7 +183,7 @@ fn batches_fit_the_requests_of_the_target() {
 }
 
 /// Lets retention delete all messages of a topic of the stream `s`.
-fn expire(site: &Site, topic: &str, flags: &str) {
+pub(super) fn expire(site: &Site, topic: &str, flags: &str) {
     site.run(&format!(
         "topic alter s {topic} --retention 1s --yes{flags}"
     ));

@@ -124,6 +124,26 @@ fn host_and_port(text: &str) -> std::result::Result<String, String> {
 /// The stream and topic of the source, and those of the target if the command line has them.
 type Words<'a> = ([&'a str; 2], Option<[&'a str; 2]>);
 
+fn resolve(numbers: &Numbers, cluster: &Cluster, words: [&str; 2]) -> Outcome<TopicAddress> {
+    let resolver = numbers.resolver(cluster, Intent::SendOrPoll);
+    cluster.with_retries(FAILOVER_TIMEOUT, || {
+        TopicAddress::within(resolver, resolver.stream(words[0])?, words[1])
+    })
+}
+
+/// Resolves the source's names at the target. A name that is a number must not be taken for the id
+/// of another topic there.
+fn resolve_default_target(cluster: &Cluster, names: [&str; 2]) -> Outcome<TopicAddress> {
+    let has_number = names.iter().any(|name| name.parse::<u32>().is_ok());
+    resolve(&Numbers::as_names(), cluster, names).map_err(|error| {
+        if has_number && !error.is_transient() {
+            format!("{error}; a new name cannot be a number, so name a target").into()
+        } else {
+            error
+        }
+    })
+}
+
 impl CopyArgs {
     /// Each side may be one word, as in `shop/orders`. Four words are never split.
     fn words(&self) -> Outcome<Words<'_>> {
@@ -141,13 +161,6 @@ impl CopyArgs {
                 _ => ([first, second], None),
             }),
         }
-    }
-
-    fn resolve(&self, cluster: &Cluster, [stream, topic]: [&str; 2]) -> Outcome<TopicAddress> {
-        let resolver = self.numbers.resolver(cluster, Intent::SendOrPoll);
-        cluster.with_retries(FAILOVER_TIMEOUT, || {
-            TopicAddress::within(resolver, resolver.stream(stream)?, topic)
-        })
     }
 
     /// `cluster` is the source's if that is another one, and else the target's.
@@ -178,7 +191,7 @@ impl CopyArgs {
             };
             return Ok(Box::new(IggySource::open(server, resolver, words)?));
         }
-        let address = self.resolve(cluster, words).map_err(Failure::Source)?;
+        let address = resolve(&self.numbers, cluster, words).map_err(Failure::Source)?;
         Ok(Box::new(ClusterSource::open(
             cluster,
             address,
@@ -189,15 +202,20 @@ impl CopyArgs {
     /// The flags that name the source's cluster in another command.
     fn source_flags(&self) -> String {
         let access = &self.common.access;
-        let (profile, addresses) = match (&self.from.from_profile, &self.from.from_address[..]) {
-            (None, []) => (&access.profile, &access.address[..]),
-            source => source,
+        let from = &self.from;
+        let (profile, addresses, cert_file) = match (&from.from_profile, &from.from_address[..]) {
+            (None, []) => (&access.profile, &access.address[..], &access.cert_file),
+            (profile, addresses) => (profile, addresses, &from.from_cert_file),
         };
         let addresses = Vec::from_iter(addresses.iter().map(Address::to_string));
         let profile = profile.iter().map(|name| format!(" --profile {name}"));
         let address =
             (!addresses.is_empty()).then(|| format!(" --address {}", addresses.join(",")));
-        profile.chain(address).collect()
+        let quoted = |path: &PathBuf| path.to_string_lossy().replace('\'', r"'\''");
+        let cert_file = cert_file
+            .iter()
+            .map(|path| format!(" --cert-file '{}'", quoted(path)));
+        profile.chain(address).chain(cert_file).collect()
     }
 }
 
@@ -242,10 +260,11 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
     let source = args.open_source(other_cluster.as_ref().unwrap_or(&cluster), source_words)?;
     let description = source.describe()?;
     let (source_stream, source_topic) = (description.stream.clone(), description.name.clone());
-    let target_words = target_words.unwrap_or([&source_stream, &source_topic]);
-    let address = args
-        .resolve(&cluster, target_words)
-        .map_err(Failure::Target)?;
+    let address = match target_words {
+        Some(words) => resolve(&args.numbers, &cluster, words),
+        None => resolve_default_target(&cluster, [&source_stream, &source_topic]),
+    };
+    let address = address.map_err(Failure::Target)?;
     let tally = Tally::default();
     let request_size_max = cluster.list().request_size_max as usize;
     let cx = Context {
@@ -265,8 +284,8 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
     let target = job.prepare(&cluster, &address)?;
     let release = source.release_advice(job.cx.consumer).map(|advice| {
         format!(
-            "the source's retention waits for this copy until a run is complete; if you give the \
-             copy up, {advice}"
+            "until a run is complete, this copy has offsets at the source, for which retention \
+             waits unless it is strict; if you give the copy up, {advice}"
         )
     });
     deadline::ask_for_grace(
@@ -283,11 +302,8 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
     if tally.has_pinned.load(Relaxed) {
         release.iter().for_each(words::complain);
     }
-    for name in &job.busy_groups {
-        words::complain(format_args!(
-            "group {name:?} has members at the target, so its position is not copied"
-        ));
-    }
+    let position_warnings = job.position_warnings();
+    position_warnings.iter().for_each(words::complain);
     let shifted = job.partitions().filter_map(|it| it.cursor());
     let shifted = shifted.filter(|cursor| cursor.next != cursor.end).count() as u64;
     let [messages, bytes, missing, positions] = [
@@ -303,7 +319,8 @@ fn copy(args: &CopyArgs, stop: &Stop) -> Result<()> {
             "stream": address.stream.word(), "topic": address.topic.word(),
             "partitions": job.partitions().count(), "shifted_partitions": shifted,
             "messages": messages, "bytes": bytes, "missing_offsets": missing,
-            "positions_moved": positions, "complete": outcome.is_ok(),
+            "positions_moved": positions, "position_warnings": position_warnings,
+            "complete": outcome.is_ok(),
         });
         println!("{}", terminal::json(&result));
     } else if outcome.is_ok() {

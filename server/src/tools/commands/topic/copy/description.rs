@@ -32,6 +32,11 @@ pub(super) fn end_of(current_offset: u64, has_messages: bool) -> u64 {
 }
 
 impl Description {
+    pub(super) fn has_strict_retention(&self) -> bool {
+        let mode = self.options.get("retention_mode");
+        mode.is_some_and(|mode| mode == "strict")
+    }
+
     /// From a topic's record in the HTTP API.
     pub(super) fn of_record(cluster: u64, stream: &str, record: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();

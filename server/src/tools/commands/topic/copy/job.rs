@@ -6,6 +6,7 @@
 //! 4. **Review** before the first round, periodically, and at the end: notice changes of either
 //!    topic, and bring the checkpoints, the source's offsets and the positions up to date.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
@@ -50,7 +51,7 @@ pub(super) struct Job<'a> {
     workers: Vec<Worker<'a>>,
     copies_positions: bool,
     /// The groups that the last review has left alone, because they have members at the target.
-    pub(super) busy_groups: Vec<String>,
+    busy_groups: Vec<String>,
     pub(super) cx: Context<'a>,
 }
 
@@ -97,6 +98,17 @@ impl<'a> Job<'a> {
 
     pub(super) fn partitions(&self) -> impl Iterator<Item = &PartitionCopy> {
         self.workers.iter().flat_map(|worker| &worker.partitions)
+    }
+
+    /// Says which positions differ between the two sides, and why.
+    pub(super) fn position_warnings(&self) -> Vec<String> {
+        let busy = self.busy_groups.iter().map(|name| {
+            format!("group {name:?} has members at the target, so its position is not copied")
+        });
+        let others = self.partitions().flat_map(PartitionCopy::position_problems);
+        let others = BTreeSet::from_iter(others).into_iter();
+        busy.chain(others.map(|(owner, problem)| problem.describe(owner, self.cx.consumer)))
+            .collect()
     }
 
     fn partition(&mut self, id: usize) -> Option<&mut PartitionCopy> {
@@ -306,6 +318,17 @@ impl<'a> Job<'a> {
         })
     }
 
+    fn pin_progress(&mut self) -> Result<()> {
+        let cx = &self.cx;
+        let has_moved = |it: &Worker<'a>| it.partitions.iter().any(|it| it.due_pin().is_some());
+        in_parallel(&mut self.workers, cx, has_moved, |worker| {
+            for partition in &mut worker.partitions {
+                partition.pin_progress(&mut worker.links, cx);
+            }
+            Ok(())
+        })
+    }
+
     /// Copies until all is done, or with `--follow` until a failure.
     pub(super) fn run(&mut self, target: &Target<'_>) -> Result<()> {
         match self.copy(target) {
@@ -335,6 +358,10 @@ impl<'a> Job<'a> {
         loop {
             let began = Instant::now();
             self.round()?;
+            // Strict retention would report the copied messages as deleted before they were read.
+            if self.description.has_strict_retention() {
+                self.pin_progress()?;
+            }
             let is_caught_up = self.is_caught_up();
             let is_last = is_caught_up && !self.cx.follows;
             let has_grown = self.description.partitions.len() > self.partitions().count();

@@ -17,7 +17,7 @@ use super::client::{AGAIN, Client, OffsetKey};
 use super::context::Context;
 use super::failure::{Failure, Result};
 use super::page::Batch;
-use super::positions::{PositionCopy, PositionSync};
+use super::positions::{Owner, PositionCopy, PositionSync, Problem};
 use super::resume::{Found, Knowledge, Pair};
 use super::source::{Amount, Partition, Reader};
 use crate::tools::connect::{Attempts, Error, Outcome};
@@ -269,16 +269,30 @@ impl PartitionCopy {
         {
             return Ok(());
         }
-        // A consumer cannot store that it has read nothing, so offset 0 itself is not kept.
-        let last_read = cursor.next.saturating_sub(1);
-        if self.until.max(cursor.next) > 0 && self.pinned != Some(last_read) {
-            self.pin(last_read, links, cx);
-        }
+        self.pin_progress(links, cx);
         if let Some(positions) = positions {
             let mut pair = self.pair(links);
             self.is_stale |= !self.positions.copy(&mut pair, cursor, positions, cx)?;
         }
         Ok(())
+    }
+
+    pub(super) fn position_problems(&self) -> impl Iterator<Item = (&Owner, Problem)> {
+        self.positions.problems()
+    }
+
+    /// Returns the offset to store at the source, if the stored one is behind the cursor.
+    pub(super) fn due_pin(&self) -> Option<u64> {
+        let next = self.cursor?.next;
+        // A consumer cannot store that it has read nothing, so offset 0 itself is not kept.
+        let last_read = next.saturating_sub(1);
+        (self.until.max(next) > 0 && self.pinned != Some(last_read)).then_some(last_read)
+    }
+
+    pub(super) fn pin_progress(&mut self, links: &mut Links<'_>, cx: &Context<'_>) {
+        if let Some(last_read) = self.due_pin() {
+            self.pin(last_read, links, cx);
+        }
     }
 
     /// Makes the source's retention wait for the copy. Without that the copy can go on, since it
@@ -384,6 +398,8 @@ impl PartitionCopy {
             };
             self.cursor = Some(cursor);
             cx.record_sent(&batch);
+            self.positions
+                .update_hold(writer, self.target, cursor, cx)?;
             if self.confirms_checkpoint || !self.has_checkpoint_for(cursor) {
                 if !self.store(cursor, writer, cx)? {
                     break;

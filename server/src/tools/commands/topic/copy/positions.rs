@@ -4,21 +4,23 @@
 //! between it and the copy's cursor is counted back from the target's end. The message found there
 //! must be the one that the consumer would read next at the source. A position only moves forward,
 //! and never beyond the copied messages.
+//!
+//! A consumer outside a group cannot store that it has read nothing. While one is in that state at
+//! the target, the copy's own consumer keeps the messages from retention. That is the *hold*.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::checkpoint::Cursor;
-use super::client::OffsetKey;
+use super::client::{Client, OffsetKey};
 use super::context::Context;
 use super::failure::{Failure, Result};
 use super::resume::Pair;
-use super::source::Amount;
+use super::source::{self, Amount, Partition};
 use super::target::Target;
 use crate::tools::commands::checkpoint_group::is_checkpoint_group;
-use crate::tools::words;
 
 /// The consumers of all copies have ids in this range, so that no copy takes another's offsets for
 /// a position. A server keeps only a consumer's id, and not its name.
@@ -47,6 +49,37 @@ impl fmt::Display for Owner {
     }
 }
 
+/// Why an owner does not continue at the target where it would at the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Problem {
+    Ahead,
+    Deleted,
+    Different,
+    NothingRead,
+}
+
+impl Problem {
+    pub(super) fn describe(self, owner: &Owner, copy_consumer: u32) -> String {
+        match self {
+            Self::Ahead => format!(
+                "{owner} is further at the target than at the source, and is not moved back"
+            ),
+            Self::Deleted => {
+                format!("the target's retention has deleted messages that {owner} has not read")
+            }
+            Self::Different => format!(
+                "the position of {owner} is not copied where the target's messages differ from \
+                 the source's"
+            ),
+            Self::NothingRead => format!(
+                "{owner} has read none of the copied messages of a partition, and has no offset \
+                 there. Consumer {copy_consumer} keeps them from the target's retention; once \
+                 {owner} has read some, remove it with `biplane release`"
+            ),
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Group {
     pub(super) id: u32,
@@ -58,6 +91,8 @@ pub(super) struct Group {
 pub(super) struct Positions {
     pub(super) groups: BTreeMap<String, Group>,
     by_partition: BTreeMap<u32, BTreeMap<Owner, u64>>,
+    /// The partitions and ids of the offsets of copies' consumers.
+    of_copies: BTreeSet<(u32, u32)>,
 }
 
 impl Positions {
@@ -69,7 +104,11 @@ impl Positions {
 
     pub(super) fn add(&mut self, partition: u32, owner: Owner, next: u64) {
         let is_of_copy = match &owner {
-            Owner::Consumer(id) => COPY_CONSUMERS.contains(id),
+            Owner::Consumer(id) if COPY_CONSUMERS.contains(id) => {
+                self.of_copies.insert((partition, *id));
+                true
+            }
+            Owner::Consumer(_) => false,
             Owner::Group(name) | Owner::External(name) => is_checkpoint_group(name),
         };
         if !is_of_copy {
@@ -94,6 +133,8 @@ pub(super) struct PositionSync<'a> {
 
 enum Translation {
     To(u64),
+    /// The consumer's next message is deleted at the target, and the oldest one is at this offset.
+    Oldest(u64),
     /// A second run has moved the target's end.
     Stale,
     /// The target has another message where the consumer's next one should be.
@@ -109,6 +150,8 @@ pub(super) struct PositionCopy {
     known_from: u64,
     /// The source's positions that need no more work.
     settled: BTreeMap<Owner, u64>,
+    problems: BTreeMap<Owner, Problem>,
+    is_held: bool,
 }
 
 impl PositionCopy {
@@ -153,32 +196,69 @@ impl PositionCopy {
                 continue;
             };
             let present = sync.at_target.get(id, owner);
-            match self.translate(next, pair, cursor, cx)? {
+            self.problems.remove(owner);
+            let (to, problem) = match self.translate(next, pair, cursor, cx)? {
                 Translation::Stale => return Ok(false),
-                Translation::Unknown => words::complain(format_args!(
-                    "the position of {owner} in partition {id} is not copied: the target's \
-                     messages differ from the source's there"
-                )),
-                Translation::To(to) if present >= Some(to) => {}
-                Translation::To(to) => {
-                    let is_moved = match owner {
-                        Owner::Group(_) => sync.target.seek(group.id, id, to)?,
-                        Owner::External(name) => store(pair, OffsetKey::External(name), Some(to))?,
-                        Owner::Consumer(id) => {
-                            store(pair, OffsetKey::Consumer(*id), to.checked_sub(1))?
-                        }
-                    };
-                    cx.tally.positions.fetch_add(is_moved.into(), Relaxed);
-                    if !is_moved && to > 0 {
-                        continue;
+                Translation::Unknown => (None, Some(Problem::Different)),
+                Translation::To(to) | Translation::Oldest(to) if present >= Some(to) => {
+                    (None, (present > Some(to)).then_some(Problem::Ahead))
+                }
+                Translation::To(0) if matches!(owner, Owner::Consumer(_)) => {
+                    self.problems.insert(owner.clone(), Problem::NothingRead);
+                    continue;
+                }
+                Translation::To(to) => (Some(to), None),
+                Translation::Oldest(to) => (Some(to), Some(Problem::Deleted)),
+            };
+            self.problems.extend(problem.map(|it| (owner.clone(), it)));
+            if let Some(to) = to {
+                let is_moved = match owner {
+                    Owner::Group(_) => sync.target.seek(group.id, id, to)?,
+                    Owner::External(name) => store(pair, OffsetKey::External(name), Some(to))?,
+                    Owner::Consumer(id) => {
+                        store(pair, OffsetKey::Consumer(*id), to.checked_sub(1))?
                     }
+                };
+                cx.tally.positions.fetch_add(is_moved.into(), Relaxed);
+                if !is_moved && to > 0 {
+                    continue;
                 }
             }
             if next <= cursor.next {
                 self.settled.insert(owner.clone(), next);
             }
         }
+        // A run that is halted has not looked at every consumer.
+        if !cx.is_halted() {
+            self.problems
+                .retain(|owner, _| sync.at_source.get(id, owner).is_some());
+            self.is_held = sync.at_target.of_copies.contains(&(id, cx.consumer));
+            self.update_hold(pair.writer, pair.target, cursor, cx)?;
+        }
         Ok(true)
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = (&Owner, Problem)> {
+        // Until the hold is stored, the partition has no message to read.
+        let problems = self.problems.iter().map(|(owner, it)| (owner, *it));
+        problems.filter(|(_, problem)| *problem != Problem::NothingRead || self.is_held)
+    }
+
+    /// Stores or deletes the hold, as the consumers need it. An empty partition takes no offset.
+    pub(super) fn update_hold(
+        &mut self,
+        writer: &mut Client<'_>,
+        target: Partition,
+        cursor: Cursor,
+        cx: &Context<'_>,
+    ) -> Result<()> {
+        let is_needed = self.problems.values().any(|it| *it == Problem::NothingRead);
+        if is_needed != self.is_held && cursor.end > 0 {
+            let (key, offset) = (OffsetKey::Consumer(cx.consumer), is_needed.then_some(0));
+            let written = writer.with_retries(|it| it.write_offset(target, key, offset, None));
+            self.is_held = source::is_pinned(written).map_err(Failure::Target)? && is_needed;
+        }
+        Ok(())
     }
 
     fn translate(
@@ -222,7 +302,7 @@ impl PositionCopy {
                 .first()
                 .is_none_or(|it| it.offset >= found.offset);
             return Ok(if is_oldest {
-                Translation::To(found.offset)
+                Translation::Oldest(found.offset)
             } else {
                 Translation::Unknown
             });
