@@ -212,9 +212,13 @@ impl<'a> StoppedNode<'a> {
             }
         }
         if let Some(active) = found.segments.last().filter(|_| !stopped_cleanly) {
-            // The index of the active segment is not synced, so a power cut can garble it.
-            let index = index_name(active.start);
-            damage.retain(|it| it.file != index);
+            // An index is not synced until its segment's seal is complete, so a power cut can
+            // garble that of the active segment, and those of the segments that were being sealed.
+            let first_unsealed = active.start.min(found.manifest.synced.start);
+            let starts = found.segments.iter().map(|segment| segment.start);
+            for index in starts.filter(|it| *it >= first_unsealed).map(index_name) {
+                damage.retain(|it| it.file != index);
+            }
         }
         let tail = self.damaged_segment_end(spec, &found);
         damage.extend(tail.map_err(|error| error.to_string())?);

@@ -142,6 +142,17 @@ fn some_crashes_of_a_single_node_take_no_shared_commit() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_torn_index_of_a_segment_that_was_being_sealed_is_no_damage() {
+    for call in 720..740 {
+        let mut node = crash_after(4, call, None);
+        let restored = commands::restore_intact(&node.play().folder(0));
+        assert_eq!(restored.and_then(|it| node.compare(&it)), Ok(()), "{call}");
+        assert_eq!(node.start_and_check(), Ok(()), "{call}");
+    }
+}
+
+#[test]
 #[ignore = "slow: scripts/test-long sweeps"]
 fn no_crash_of_a_single_node_takes_a_shared_commit() {
     expect_none(&crash_in_script(1));
