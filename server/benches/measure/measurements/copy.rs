@@ -126,12 +126,20 @@ fn copy(turn: &Turn<'_>, source: Side<'_>, target: Side<'_>) -> (f64, Report) {
     (rate, report)
 }
 
+/// Touches and frees the memory that the page cache will need. The host of a virtual machine may
+/// take free pages back, and only the load would otherwise find some that were in use just before.
+fn touch_free_memory(turn: &Turn<'_>) {
+    std::hint::black_box(vec![1_u8; (turn.scaled(3000) * MB) as usize]);
+}
+
 fn loopback(turn: &Turn<'_>, partitions: u32) -> Report {
     let node = filled(turn, partitions, 2000);
+    touch_free_memory(turn);
     let (rate, report) = copy(turn, Side::near(&node), Side::near(&node));
     drop(node);
     // The load gets a node that has stored as much as the copy's had at its start.
     let node = filled(turn, partitions, 2000);
+    touch_free_memory(turn);
     let output = Command::new(turn.program())
         .args([
             "bench",
