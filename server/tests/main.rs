@@ -8,6 +8,7 @@ mod boot_failures;
 mod catch_up;
 mod checker_rules;
 mod commands;
+mod compression;
 mod crash;
 mod damage;
 mod deploy;

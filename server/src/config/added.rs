@@ -69,6 +69,7 @@ pub(crate) struct Partition {
     pub(crate) min_free_space: Option<ConfigSize>,
     pub(crate) scrub_rate: ConfigSize,
     pub(crate) scrub_interval: ConfigDuration,
+    pub(crate) compress: bool,
 }
 
 #[derive(Deserialize)]

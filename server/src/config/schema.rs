@@ -458,6 +458,12 @@ const CORE: &[Key] = &[
          the file system; zero: no check",
     ),
     key(
+        "partition.compress",
+        Flag,
+        "false",
+        "compress sealed segments in the background, from feature level 5 on",
+    ),
+    key(
         "partition.wal_bytes_max",
         Size,
         "\"256 MiB\"",

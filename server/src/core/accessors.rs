@@ -6,6 +6,7 @@ use biplane_metadata_plane::MetadataPlane;
 use biplane_partition_plane::PartitionPlane;
 use biplane_wire::{ErrorCode, GroupId, Identifier, ReplicaId};
 
+use super::agreement::Feature;
 use super::monitor::Planes;
 use super::network::{LinkStats, RoundTrips};
 use super::{Account, ConnectionId, Core, ExpiringToken, JobOwner, MemberRow, clients, shard};
@@ -26,6 +27,12 @@ impl Core {
     #[doc(hidden)]
     pub fn has_unsaved(&self) -> bool {
         self.stop.has_unsaved()
+    }
+
+    /// Whether the cluster has agreed on a feature level with compressed segments, and this node
+    /// has stored it. Builds that cannot read such segments then refuse the folder.
+    pub(crate) fn has_compression_level(&self) -> bool {
+        self.agreement.has_feature(Feature::Compression)
     }
 
     /// Returns for whom the [`Output::Job`](super::Output::Job) with this token runs: for a client

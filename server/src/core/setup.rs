@@ -229,6 +229,7 @@ impl Setup {
 fn reported_keys(config: &Config) -> Settings {
     let metadata = &config.metadata;
     let partition = &config.partition;
+    let added = config.added();
     let limits = [
         (
             "message_bus.max_message_size",
@@ -243,7 +244,8 @@ fn reported_keys(config: &Config) -> Settings {
         limits: limits
             .map(|(key, value)| (key.to_owned(), value as u64))
             .into(),
-        level_max: config.added().node.feature_level_max.map(Level),
+        level_max: added.node.feature_level_max.map(Level),
+        compresses: added.partition.compress,
         ..Settings::default()
     }
 }

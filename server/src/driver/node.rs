@@ -114,6 +114,8 @@ pub struct Node {
     folder: DataFolder,
     disk: Option<FileDisk>,
     space: SpaceWatch,
+    /// The setting `partition.compress`.
+    compresses: bool,
     /// Tick of the last warning about a full disk.
     full_warned: Option<u64>,
     key_watch: Option<encryption::Watch>,

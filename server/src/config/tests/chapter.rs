@@ -30,6 +30,7 @@ const OWN_KEYS: [&str; 21] = [
     "partition.min_free_space",
     "partition.scrub_rate",
     "partition.scrub_interval",
+    "partition.compress",
 ];
 
 /// Key and default, as the chapter has them; empty where the chapter says "unset".

@@ -334,11 +334,30 @@ impl Features {
         }
     }
 
-    /// Returns warnings about nodes whose older builds turn features off, and about a cap that was
-    /// set after the level had risen above it.
+    /// Returns the warning of a node whose `partition.compress` cannot take effect yet.
+    fn compression_warning(&self, peers: &Peers) -> Option<OperatorWarning> {
+        if !peers.settings().compresses {
+            return None;
+        }
+        let reason = match self.gate(Feature::Compression) {
+            FeatureGate::Open => return None,
+            FeatureGate::ClosedBy(node) => format!("replica {node} runs an older build"),
+            FeatureGate::Undecided => format!("the cluster is at level {}", self.level()),
+        };
+        Some(OperatorWarning::new(
+            "compression_waits",
+            format!(
+                "partition.compress needs feature level 5, and {reason}: nothing is compressed"
+            ),
+            "upgrade and start all nodes, and remove node.feature_level_max",
+        ))
+    }
+
+    /// Returns warnings about nodes whose older builds turn features off, about a cap that was set
+    /// after the level had risen above it, and about a setting that waits for the level.
     pub(super) fn warnings(&self, peers: &Peers) -> Vec<OperatorWarning> {
         let level = self.level();
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.compression_warning(peers));
         if let FeatureGate::ClosedBy(peer) = self.gate(Feature::ClientProtocol12) {
             let message =
                 format!("replica {peer} does not serve client protocol 0.12, so no node does");

@@ -60,6 +60,9 @@ pub(in crate::core) struct Settings {
     /// The setting `node.feature_level_max`, which caps the feature level.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::core) level_max: Option<Level>,
+    /// The setting `partition.compress`.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(in crate::core) compresses: bool,
 }
 
 impl Settings {

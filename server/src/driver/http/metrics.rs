@@ -181,6 +181,7 @@ fn node(page: &mut Page, report: &NodeReport) {
         "older_peer",
         "below_feature_level",
         "feature_level_not_held",
+        "compression_waits",
         "retention_blocked",
         "reload_failed",
         "certificate_expired",

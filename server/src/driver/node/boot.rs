@@ -270,6 +270,7 @@ impl Node {
             folder,
             disk: Some(disk),
             space,
+            compresses: config.added().partition.compress,
             full_warned: None,
             key_watch: None,
         };

@@ -142,6 +142,7 @@ impl Node {
             self.step(Input::InodesLow(self.space.lacks_inodes()));
             self.step(Input::DiskRoom(self.space.space_for_messages()));
             if let Some(disk) = &self.disk {
+                disk.allow_compression(self.compresses && self.core.has_compression_level());
                 self.step(Input::Syncs(disk.sync_totals()));
             }
             self.step(Input::SinceBoot(clock::since_boot_micros()));

@@ -27,6 +27,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use biplane_journal::{
     DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
@@ -228,6 +229,7 @@ impl FileDisk {
             systems: Arc::clone(&folder.systems),
             syncs_max,
             throttles_reads: false.into(),
+            may_compress: false.into(),
             meter: SyncMeter::default(),
             guard: Arc::clone(guard),
             memory: Arc::clone(memory),
@@ -285,6 +287,14 @@ impl FileDisk {
     pub(crate) fn hand_over(&mut self) {
         if !self.gathered.is_empty() {
             self.pool.submit(self.gathered.drain(..));
+        }
+    }
+
+    /// Sets whether segments may be compressed from now on.
+    pub(crate) fn allow_compression(&self, is_allowed: bool) {
+        let files = self.caller.files();
+        if files.may_compress() != is_allowed {
+            files.may_compress.store(is_allowed, Ordering::Relaxed);
         }
     }
 

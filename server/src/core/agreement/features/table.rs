@@ -37,6 +37,8 @@ pub(in crate::core) enum Feature {
     StrictRetention,
     /// The `persisted` partitions of a single node share their syncs through mirrored redo files.
     SharedCommits,
+    /// A node may store segments as zstd files, which an older build would take for missing ones.
+    Compression,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -73,7 +75,7 @@ pub(super) enum Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 19] = [
+    pub(super) const ALL: [Self; 20] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -87,6 +89,7 @@ impl Feature {
         Self::RecordedLogins,
         Self::StrictRetention,
         Self::SharedCommits,
+        Self::Compression,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -123,6 +126,7 @@ impl Feature {
             Self::RecordedLogins   => ("recorded logins",      Requirement::Level(Level(4))),
             Self::StrictRetention  => ("strict retention",     Requirement::Level(Level(5))),
             Self::SharedCommits    => ("shared commits",       Requirement::Level(Level(5))),
+            Self::Compression      => ("compression",          Requirement::Level(Level(5))),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),

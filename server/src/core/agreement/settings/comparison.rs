@@ -158,6 +158,12 @@ impl SettingsComparison {
                 advice,
             ));
         }
+        let differs = |it: &Report| it.settings.compresses != peers.settings().compresses;
+        found.extend(notice(
+            "partition.compress",
+            peers.with_report(differs).minus(absent),
+            "give all nodes the same value: a node without it needs more disk space than its peers",
+        ));
         found
     }
 

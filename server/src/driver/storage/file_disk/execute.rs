@@ -58,6 +58,8 @@ pub(super) struct Files {
     pub(super) syncs_max: usize,
     /// Whether the scheduler throttles reads, so that they are split into pieces.
     pub(super) throttles_reads: AtomicBool,
+    /// See [`Self::may_compress`].
+    pub(super) may_compress: AtomicBool,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
     /// The memory pool for large reads.
@@ -67,6 +69,11 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn real(&self, path: &DiskPath) -> PathBuf {
         self.location.current().join(path.as_str())
+    }
+
+    /// Whether `partition.compress` is on, and the folder has the feature level that it needs.
+    pub(super) fn may_compress(&self) -> bool {
+        self.may_compress.load(Ordering::Relaxed)
     }
 
     pub(super) fn open(&self, queue: QueueId, path: &DiskPath) -> io::Result<Arc<OpenFile>> {

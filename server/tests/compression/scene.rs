@@ -1,0 +1,156 @@
+//! The fixture of these tests: nodes with the topic `shop/events`, whose one partition has small
+//! segments of messages that compress well.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::path::PathBuf;
+
+use biplane_wire::Operation;
+use serde_json::json;
+
+use crate::support::Random;
+use crate::support::deployment::{Deployment, Setup, success};
+use crate::support::raw_client::send_body;
+
+/// The variable of the setting `partition.compress`.
+pub(super) const COMPRESS: &str = "IGGY_PARTITION_COMPRESS";
+/// So many messages fill a segment.
+pub(super) const PER_SEGMENT: u64 = 16;
+const PAYLOAD_BYTES: usize = 64 << 10;
+/// A sync round makes a sealed segment a candidate, so rounds follow each other quickly.
+const SECTIONS: &str = "[partition]\nflush_delay = \"10ms\"\nsync_delay = \"100ms\"\n\
+                        [data_maintenance.messages]\ninterval = \"200ms\"\n";
+
+/// Returns the payload of the message with this offset: lines of JSON.
+pub(super) fn payload(offset: u64) -> Vec<u8> {
+    let mut random = Random::new(offset);
+    let mut text = String::new();
+    while text.len() < PAYLOAD_BYTES {
+        let user = random.between(1, 999);
+        let _ = writeln!(
+            text,
+            r#"{{"batch":{offset},"user":{user},"kind":"page_view","path":"/shop/cart"}}"#
+        );
+    }
+    text.truncate(PAYLOAD_BYTES);
+    text.into_bytes()
+}
+
+pub(super) struct Scene {
+    pub(super) nodes: Deployment,
+    /// The offset of the next message.
+    pub(super) sent: u64,
+}
+
+impl Scene {
+    /// Starts `count` nodes that all have the setting.
+    pub(super) fn compressing(count: usize) -> Self {
+        let mut nodes = Self::deployment(Setup::new(count));
+        nodes.set_all(COMPRESS, "true");
+        Self::start(nodes)
+    }
+
+    /// Returns nodes for [`Self::start`], which do not run yet and lack the setting.
+    pub(super) fn deployment(setup: Setup) -> Deployment {
+        let sections = format!("{SECTIONS}{}", setup.sections);
+        Deployment::new(Setup { sections, ..setup })
+    }
+
+    /// Starts the nodes, and creates the topic.
+    pub(super) fn start(mut nodes: Deployment) -> Self {
+        nodes.start_all();
+        nodes.wait_all_ready();
+        let token = nodes.renew_token(0);
+        let primary = nodes.primary();
+        let topic = json!({
+            "name": "events", "partitions_count": 1, "compression_algorithm": "none",
+            "message_expiry": 0, "max_topic_size": 0, "options": { "segment_size": "1 MiB" },
+        });
+        let stream = json!({ "name": "shop" });
+        for (path, body) in [("/streams", stream), ("/streams/shop/topics", topic)] {
+            let answer = nodes.post(primary, path, Some(&token), &body);
+            answer.and_then(success).expect("a creation");
+        }
+        Self { nodes, sent: 0 }
+    }
+
+    /// Sends the messages that fill so many segments.
+    pub(super) fn fill(&mut self, segments: u64) {
+        self.send(segments * PER_SEGMENT, payload);
+    }
+
+    /// Sends `count` messages, each with the payload for its offset.
+    pub(super) fn send(&mut self, count: u64, payload: impl Fn(u64) -> Vec<u8>) {
+        let primary = self.nodes.primary();
+        let mut client = self.nodes.raw(primary);
+        for offset in self.sent..self.sent + count {
+            let body = send_body("shop", "events", 0, (offset + 1).into(), &payload(offset));
+            client.next_request();
+            self.nodes.wait("an acknowledged send", |_| {
+                let reply = client.write(Operation::SendMessages, &body);
+                reply.map_err(|error| error.to_string())
+            });
+        }
+        self.sent += count;
+    }
+
+    /// Waits until `node` serves all messages from offset `first` on, with their [`payload`].
+    pub(super) fn check_polls(&mut self, node: usize, first: u64) {
+        let mut client = self.nodes.raw(node);
+        let mut next = first;
+        while next < self.sent {
+            let messages = self.nodes.wait(&format!("offset {next}"), |_| {
+                let polled = client.poll("shop", "events", 0, next, 10);
+                let messages = polled.map_err(|error| error.to_string())?.messages;
+                let found = Some(messages).filter(|it| !it.is_empty());
+                found.ok_or("an empty poll".to_owned())
+            });
+            for message in messages {
+                assert_eq!(message.offset, next);
+                assert!(message.payload == payload(next), "offset {next} differs");
+                next += 1;
+            }
+        }
+    }
+
+    /// Returns the partition's folder.
+    pub(super) fn folder(&self, node: usize) -> PathBuf {
+        let data = self.nodes.data(node);
+        data.join("streams/0/topics/0/partitions/0")
+    }
+
+    /// Returns the files of that folder whose names have this ending, sorted.
+    pub(super) fn files(&self, node: usize, ending: &str) -> Vec<PathBuf> {
+        files_in(&self.folder(node), ending)
+    }
+
+    /// Waits until `node` has exactly so many compressed segments, and no plain form of them.
+    pub(super) fn wait_compressed(&mut self, node: usize, count: usize) {
+        let folder = self.folder(node);
+        self.nodes.wait("compressed segments", |_| {
+            let found = files_in(&folder, ".log.zst");
+            let has_both = found.iter().any(|path| path.with_extension("").exists());
+            let is_done = found.len() == count && !has_both;
+            is_done.then_some(()).ok_or(format!("{found:?}"))
+        });
+    }
+
+    /// Waits until `node` reports a warning with this code, and returns its message.
+    pub(super) fn wait_warning(&mut self, node: usize, code: &str) -> String {
+        self.nodes.wait(code, |nodes| {
+            let warnings = &nodes.report(node)?["warnings"];
+            let mut all = warnings.as_array().into_iter().flatten();
+            let found = all.find(|warning| warning["code"] == code);
+            let message = found.and_then(|warning| warning["message"].as_str());
+            message.map(str::to_owned).ok_or(warnings.to_string())
+        })
+    }
+}
+
+fn files_in(folder: &std::path::Path, ending: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut files = Vec::from_iter(entries.map(|entry| entry.path()));
+    files.retain(|path| path.to_string_lossy().ends_with(ending));
+    files.sort();
+    files
+}
