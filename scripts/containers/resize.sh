@@ -1,13 +1,14 @@
 # shellcheck shell=bash disable=SC2154
 # The check "resize" of scripts/check-containers, which sources this file. It runs the units
-# biplane-feed and biplane-standby@ with the commands of "Resize a cluster" in docs/backup.md.
+# biplane-feed and biplane-standby@ with the commands of "Resize a cluster" in
+# docs/reference/standbys.md.
 #
 # A cluster is a list of hosts, in the order of their replica ids.
 
 # The commands of step $1 in the manual, for replica $2.
 step() {
     local commands
-    commands=$(sed -n '/^## Resize a cluster/,/^## Rehearse/p' "$root/docs/backup.md" |
+    commands=$(sed -n '/^## Resize a cluster/,/^## Rehearse/p' "$root/docs/reference/standbys.md" |
         awk -v step="$1." '/^[0-9]\. /{ here = $1 == step } /^ *```/{ code = !code; next } here && code')
     [[ -n $commands ]] || fail "step $1 of the manual has no commands"
     sed -E "s,(@|next-|standby-|--replica-id |/biplane/)0\b,\1${2:-0},g" <<<"$commands"

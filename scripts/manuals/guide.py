@@ -1,4 +1,4 @@
-"""Runs README.md, docs/getting-started.md and docs/applications.md, as printed.
+"""Runs README.md, docs/getting-started.md and the guide for applications, as printed.
 
 Only the addresses change, to free loopback ports, and rustc stands in for cargo: it links the Rust
 programs with the libraries that `cargo test --workspace` has built.
@@ -20,6 +20,7 @@ from first_pages import getting_started, readme
 from lines import DEV_PORTS, NODE, configure, serve, start_dev
 from project import Project, write_python
 from sandbox import Broken, Job, Sandbox, wait
+from setups import certificate_commands
 
 PRODUCERS = {"python": ".venv/bin/python producer.py", "rust": "cargo run --bin producer"}
 WORKERS = {
@@ -34,14 +35,6 @@ ORDERS = """n=0; until [ -e enough ]; do
     if ((n - finished < 8)); then echo {language}-$((n % 16)) $n; n=$((n + 1)); fi
     sleep 0.05
 done"""
-CERTIFICATES = """
-    set -e
-    key='-config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
-    openssl req $key -x509 -subj /CN=ca -addext basicConstraints=CA:TRUE -keyout ca.key -out ca.pem
-    openssl req $key -subj /CN=node -keyout node.key -out node.csr
-    echo subjectAltName=IP:127.0.0.1 > names
-    openssl x509 -req -in node.csr -CA ca.pem -CAkey ca.key -set_serial 1 -extfile names > node.pem
-"""
 # A body for `bill` of dead_letters.py.
 FAILS_TWICE = """
     bill.calls = getattr(bill, "calls", 0) + 1
@@ -124,13 +117,13 @@ def first_steps(box: Sandbox, project: Project) -> None:
 
 
 def tls(box: Sandbox, project: Project) -> None:
-    box.run(CERTIFICATES)
+    box.run(certificate_commands())
     port = configure(box, "cluster.toml", 1)
     box.places["one.example:8090"] = f"127.0.0.1:{port}"
     box.variables |= {
         "IGGY_TCP_TLS_ENABLED": "true",
-        "IGGY_TCP_TLS_CERT_FILE": "node.pem",
-        "IGGY_TCP_TLS_KEY_FILE": "node.key",
+        "IGGY_TCP_TLS_CERT_FILE": "one/node.pem",
+        "IGGY_TCP_TLS_KEY_FILE": "one/node.key",
     }
     serve(box, 0)
     set_up(box, project)

@@ -3,6 +3,7 @@
 Scripts rely on these lines, so a release adds its own and changes none. Hosts and paths become
 loopback ports and a temporary folder, https:// becomes http://, and loads are cut short. The lines
 for systemd, Kubernetes and S3 are left to check-deploy, check-chart and check-s3.
+procedures.py and setups.py take their lines from the present pages.
 """
 
 import base64
@@ -14,6 +15,7 @@ from pathlib import Path
 from chapters import parse_arguments, run_chapter
 from procedures import Procedure, Units
 from sandbox import Broken, Job, Sandbox
+from setups import new_address, one_node_to_three, tls_cluster
 
 CAPTURE = Path(__file__).resolve().parents[2] / "wire/tests/golden/replica-frames.jsonl"
 NODE = "--config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"
@@ -461,6 +463,9 @@ CHAPTERS = [
     root_password,
     key_change,
     operations,
+    tls_cluster,
+    new_address,
+    one_node_to_three,
     backup,
     adoption,
     resize,

@@ -1,4 +1,4 @@
-"""The numbered procedures of docs/backup.md, read from the page and run as printed."""
+"""The numbered procedures of docs/reference/standbys.md, read from the page and run as printed."""
 
 import re
 import textwrap
@@ -42,7 +42,7 @@ class Procedure:
 
     def __init__(self, units: Units, heading: str) -> None:
         self.units = units
-        page = (ROOT / "docs/backup.md").read_text()
+        page = (ROOT / "docs/reference/standbys.md").read_text()
         section = page.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
         self.steps: dict[int, str] = {}
         for number, step in enumerate(re.split(r"\n\d\. ", section)[1:], 1):

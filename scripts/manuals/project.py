@@ -1,4 +1,4 @@
-"""The application that docs/applications.md prints: its files and commands, installed and built."""
+"""The application that the guide prints: its files and commands, installed and built."""
 
 import json
 import os
@@ -9,6 +9,7 @@ from pathlib import Path
 from sandbox import Broken, Sandbox
 
 ROOT = Path(__file__).resolve().parents[2]
+GUIDE = ["docs/applications.md", "docs/reference/clients.md", "docs/reference/application-tests.md"]
 
 
 def blocks(page: str) -> list[tuple[str, str]]:
@@ -71,7 +72,7 @@ class Project:
         self.folder = folder
         self.commands: list[str] = []
         self.files: dict[str, str] = {}
-        for language, text in blocks("docs/applications.md"):
+        for language, text in (block for page in GUIDE for block in blocks(page)):
             if language == "sh":
                 self.commands.append(text.strip())
             elif name := re.match(r"(?:#|//) (\S+\.(?:py|rs|toml))\n", text):

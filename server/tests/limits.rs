@@ -1,4 +1,5 @@
-//! What clients cannot take from a node: descriptors, memory, disk, and its log (docs/limits.md).
+//! What clients cannot take from a node: descriptors, memory, disk, and its log
+//! (docs/reference/limits.md).
 
 mod descriptors;
 mod http;

@@ -1,4 +1,5 @@
-//! "Resize a cluster" of docs/backup.md, under official clients that are never replaced.
+//! "Resize a cluster" of docs/reference/standbys.md, under official clients that are never
+//! replaced.
 
 mod applications;
 mod kills;

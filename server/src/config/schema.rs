@@ -352,7 +352,7 @@ const CORE: &[Key] = &[
         Kind::Whole(255),
         "",
         "holds the cluster's feature level, so that nodes can go back to an older build; at least \
-         1, which is that of 0.2.0; unset: the level rises once all nodes are upgraded",
+         1; unset: the level rises once all nodes are upgraded",
     ),
     key(
         "message_bus.max_batch",

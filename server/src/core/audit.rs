@@ -1,6 +1,6 @@
 //! The audit log, which records who did what. Every change gets a line. Refusals are counted, and
 //! their lines are rate limited so that a client cannot flood the log. Exports to a backup are
-//! summed up for the same reason. docs/security.md lists the fields.
+//! summed up for the same reason. docs/reference/audit.md lists the fields.
 //!
 //! A line never contains what a client sent as a credential. A name that matches no user or token
 //! may be a mistyped secret, so it is left out too.

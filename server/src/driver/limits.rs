@@ -1,4 +1,5 @@
-//! Limits the clients' use of a node's descriptors, connections and memory (docs/limits.md).
+//! Limits the clients' use of a node's descriptors, connections and memory
+//! (docs/reference/limits.md).
 //!
 //! Nothing here knows a transport, and all of it may be used from any thread. A listener registers
 //! each connection in a [`Table`], calls [`Limits::admit_request`] before it allocates a request,

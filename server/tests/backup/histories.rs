@@ -66,7 +66,7 @@ fn nor_does_a_node_on_an_old_copy_of_its_folder() {
     assert_says(&ends_with(1, &mut site.backup(&backup)), "another history");
 }
 
-/// The steps of "Resize a cluster" in docs/backup.md.
+/// The steps of "Resize a cluster" in docs/reference/standbys.md.
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_resize_loses_nothing() {

@@ -36,7 +36,7 @@ impl Nginx {
 
     /// The configuration of the manual, with these nodes.
     fn of_manual(site: &mut Site, upstream: &str) -> Self {
-        let manual = include_str!("../../../docs/commands.md");
+        let manual = include_str!("../../../docs/reference/proxies.md");
         let (_, rest) = manual.split_once("```nginx").unwrap();
         let (config, _) = rest.split_once("```").unwrap();
         let (_, behind_upstream) = config.split_once('}').unwrap();

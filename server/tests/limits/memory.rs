@@ -232,7 +232,7 @@ fn the_default_budget_follows_the_host_and_the_manual_lists_every_limit() {
     let names = metrics.split("{limit=\"").skip(1);
     let measured: std::collections::BTreeSet<_> =
         names.filter_map(|it| it.split('"').next()).collect();
-    let rows = include_str!("../../../docs/limits.md").lines();
+    let rows = include_str!("../../../docs/reference/limits.md").lines();
     let listed = rows.filter_map(|row| row.strip_prefix("| `")?.split('`').next());
     assert_eq!(measured, listed.collect());
 }

@@ -125,7 +125,7 @@ fn succeed(nodes: &Deployment, words: &str) -> String {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn the_steps_of_the_manual_turn_both_on_and_keep_the_messages() {
-    let manual = include_str!("../../../docs/security.md");
+    let manual = include_str!("../../../docs/tls.md");
     let (_, steps) = manual
         .split_once("### Turn on authentication or TLS between nodes")
         .expect("the section");

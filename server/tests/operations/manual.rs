@@ -1,5 +1,5 @@
-//! The procedures of `docs/operations.md` and `docs/deployment.md`, step by step as written there.
-//! No case waits for anything that the text does not wait for.
+//! The procedures of `docs/operations.md`, `docs/reference/repairs.md` and `docs/deployment.md`,
+//! step by step as written there. No case waits for anything that the text does not wait for.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The limits of partitions for O15. The figures are those of `docs/limits.md`, and not the plane's
-//! own constants.
+//! The limits of partitions for O15. The figures are those of `docs/reference/limits.md`, and not
+//! the plane's own constants.
 
 use biplane_partition_plane::PartitionPlane;
 

@@ -93,8 +93,8 @@ fn temporary_directory() -> tempfile::TempDir {
     directory.expect("a temporary directory")
 }
 
-/// The exception in docs/guarantees.md: a power cut can take a single node's record of how long the
-/// active segment of a `replicated` topic is. A start must still name the file.
+/// The exception in docs/reference/known-gaps.md: a power cut can take a single node's record of
+/// how long the active segment of a `replicated` topic is. A start must still name the file.
 fn hits_unrecorded_end(scene: &Scene, case: &Case) -> bool {
     let [folder] = &scene.folders[..] else {
         return false;

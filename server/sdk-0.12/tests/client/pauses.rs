@@ -1,5 +1,5 @@
-//! Measures the rows for 0.12 of the table "Failover" in docs/guarantees.md: the longest time
-//! between two acknowledged sends, with the defaults of client and nodes.
+//! Measures the rows for 0.12 of "Pauses in a failover" in docs/reference/delivery.md: the longest
+//! time between two acknowledged sends, with the defaults of client and nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

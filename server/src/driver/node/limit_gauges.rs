@@ -1,4 +1,4 @@
-//! Every limit of docs/limits.md as figures, for the metrics.
+//! Every limit of docs/reference/limits.md as figures, for the metrics.
 
 use biplane_metadata_plane::FRESHNESS_TICKS;
 use biplane_partition_plane::REMEMBERED_MAX;

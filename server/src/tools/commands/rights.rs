@@ -88,7 +88,7 @@ pub(super) struct Rights {
     #[arg(long, value_name = SCOPE, value_parser = scope)]
     manage: Vec<Scope>,
     /// Grants are always exact. With this, revoking --consume of a topic never takes along the
-    /// right to read its whole stream, which 0.3.0 added to every grant
+    /// right to read its whole stream, which early releases added to every grant
     #[arg(long)]
     exact: bool,
     /// See status, lag and all metrics, but no message: for Prometheus

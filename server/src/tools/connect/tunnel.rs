@@ -91,7 +91,7 @@ impl Cluster {
         let dead_end = |why: &str| {
             Error::from(format!(
                 "{cause}, and the TCP port of node {:?} {why}. Let the proxy pass that header, as \
-                 docs/commands.md shows, or give a node's own address",
+                 docs/reference/proxies.md shows, or give a node's own address",
                 node.name
             ))
         };
