@@ -1,10 +1,13 @@
-//! The servers of a turn: Biplane's nodes or those of NATS, on plain or slow links and disks.
+//! The servers of a turn: the nodes of Biplane, NATS or Kafka, on plain or slow links and disks.
 
 pub(crate) mod ceiling;
 pub(crate) mod cluster;
 mod device;
 pub(crate) mod disk;
+pub(crate) mod events;
 pub(crate) mod files;
+pub(crate) mod kafka;
+pub(crate) mod kafka_client;
 pub(crate) mod link;
 pub(crate) mod nats;
 pub(crate) mod nats_client;
@@ -12,6 +15,7 @@ pub(crate) mod official;
 pub(crate) mod producer;
 mod pump;
 pub(crate) mod relay;
+pub(crate) mod sender;
 pub(crate) mod store;
 pub(crate) mod usage;
 

@@ -1,9 +1,12 @@
 //! The list of measurements. docs/performance.md and docs/guarantees.md have their tables.
 
+mod brokers;
 mod catch_up;
 mod commits;
+mod compression;
 mod copy;
 mod device_writes;
+mod disk_space;
 mod failover;
 mod first_send;
 mod history;
@@ -26,6 +29,8 @@ pub(crate) enum Measurement {
     Rates(rates::Rates),
     /// Single small sends to the partitions in turn, beside NATS
     SmallSends(small_sends::SmallSends),
+    /// Single sends and batches, beside Kafka and NATS
+    Brokers(brokers::Brokers),
     /// `persisted` sends on the local disk and on a cloud volume, beside NATS
     Commits(commits::Commits),
     /// A replay, the workers of a group and independent readers, beside NATS
@@ -34,6 +39,10 @@ pub(crate) enum Measurement {
     Copy(copy::TopicCopy),
     /// What a steady stream of single messages costs the block device
     DeviceWrites(device_writes::DeviceWrites),
+    /// What `partition.compress` gains and costs; needs about 4 GB of disk space for each node
+    Compression(compression::Compression),
+    /// The bytes on disk for a message, plain and compressed, beside Kafka and NATS
+    DiskSpace(disk_space::DiskSpace),
     /// Small sends beside a busy topic
     Neighbours(neighbours::Neighbours),
     /// The longest pause of official clients when the primary fails
@@ -59,10 +68,13 @@ impl Measurement {
         match self {
             Self::Rates(options) => options.run(bench),
             Self::SmallSends(options) => options.run(bench),
+            Self::Brokers(options) => options.run(bench),
             Self::Commits(options) => options.run(bench),
             Self::Reads(options) => options.run(bench),
             Self::Copy(options) => options.run(bench),
             Self::DeviceWrites(options) => options.run(bench),
+            Self::Compression(options) => options.run(bench),
+            Self::DiskSpace(options) => options.run(bench),
             Self::Neighbours(options) => options.run(bench),
             Self::Failover(options) => options.run(bench),
             Self::FirstSend => first_send::run(bench),

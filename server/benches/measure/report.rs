@@ -9,20 +9,26 @@ pub(crate) enum Target {
     /// The median is at least this multiple of the old binary's. Without one, any value passes.
     AtLeastOld(f64),
     AtMostOld(f64),
+    /// The median is at most this multiple of the rival's.
+    AtMostRival(f64),
     None,
 }
 
 impl Target {
     pub(crate) const ZERO: Self = Self::AtMost(0.0);
 
-    /// Takes the sorted values of both binaries.
-    fn is_met_by(self, new: &[f64], old: &[f64]) -> bool {
+    /// Takes the sorted values of both binaries and of the rival.
+    fn is_met_by(self, new: &[f64], old: &[f64], rival: &[f64]) -> bool {
         let medians = median(new).zip(median(old));
         match self {
             Self::AtLeast(bound) => new.iter().all(|value| *value >= bound),
             Self::AtMost(bound) => new.iter().all(|value| *value <= bound),
             Self::AtLeastOld(factor) => medians.is_none_or(|(new, old)| new >= factor * old),
             Self::AtMostOld(factor) => medians.is_none_or(|(new, old)| new <= factor * old),
+            Self::AtMostRival(factor) => {
+                let medians = median(new).zip(median(rival));
+                medians.is_none_or(|(new, rival)| new <= factor * rival)
+            }
             Self::None => true,
         }
     }
@@ -74,6 +80,14 @@ impl Report {
         self.remark(&format!("FAILED: {reason}"))
     }
 
+    /// Puts `part` before the name of each figure, for a turn with several loads.
+    pub(crate) fn of(mut self, part: &str) -> Self {
+        for figure in &mut self.figures {
+            figure.name = format!("{part}: {}", figure.name);
+        }
+        self
+    }
+
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.figures.extend(other.figures);
         self.remarks.extend(other.remarks);
@@ -91,13 +105,16 @@ pub(crate) fn per(amount: u64, unit: u64) -> f64 {
     amount as f64 / unit as f64
 }
 
-/// Prints the turns of the old binary, the new one and the rival as one table. Returns whether no
-/// turn failed, and the new binary met its targets.
-pub(crate) fn print(turns: &[Vec<Report>; 3], rival: &str) -> bool {
+/// Prints the turns of the old binary, the new one, the rival and Kafka as one table. Returns
+/// whether no turn failed, and the new binary met its targets.
+pub(crate) fn print(turns: &[Vec<Report>; 4], rival: &str) -> bool {
     const OLD: usize = 0;
     const NEW: usize = 1;
-    let names = ["old", "new", rival];
-    let ran: Vec<usize> = (0..3).filter(|at| !turns[*at].is_empty()).collect();
+    const RIVAL: usize = 2;
+    let names = ["old", "new", rival, "Kafka"];
+    let ran: Vec<usize> = (0..turns.len())
+        .filter(|at| !turns[*at].is_empty())
+        .collect();
     let others = || ran.iter().filter(|at| **at != NEW);
     let mut head = vec!["Figure".to_owned()];
     head.extend(ran.iter().map(|at| names[*at].to_owned()));
@@ -115,17 +132,19 @@ pub(crate) fn print(turns: &[Vec<Report>; 3], rival: &str) -> bool {
             let ratio = median(&values[NEW])? / median(&values[*at])?;
             ratio.is_finite().then(|| format!("{ratio:.2}"))
         };
-        let holds = figure.target.is_met_by(&values[NEW], &values[OLD]);
+        let target = figure.target;
+        let holds = target.is_met_by(&values[NEW], &values[OLD], &values[RIVAL]);
         is_met &= holds;
         let outcome = if holds { "" } else { ": MISSED" };
         let mut line = vec![figure.name.clone()];
         line.extend(ran.iter().map(|at| cell(&values[*at])));
         line.extend(others().map(|at| ratio(at).unwrap_or_default()));
-        line.push(match figure.target {
+        line.push(match target {
             Target::AtLeast(bound) => format!("at least {bound}{outcome}"),
             Target::AtMost(bound) => format!("at most {bound}{outcome}"),
             Target::AtLeastOld(factor) => format!("at least {factor} of old{outcome}"),
             Target::AtMostOld(factor) => format!("at most {factor} of old{outcome}"),
+            Target::AtMostRival(factor) => format!("at most {factor} of {rival}{outcome}"),
             Target::None => String::new(),
         });
         lines.push(line);

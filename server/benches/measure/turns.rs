@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 
-use crate::fixture::nats;
+use crate::fixture::{kafka, nats};
 use crate::probe::Probes;
 use crate::report::{self, Report};
 use crate::support::server::program_under_test;
@@ -24,6 +24,9 @@ pub(crate) struct Common {
     /// Give NATS JetStream turns in the rows that it can run
     #[arg(long, global = true)]
     nats: bool,
+    /// Give Apache Kafka turns in the rows that it can run; needs Java 17 or later, and Maven
+    #[arg(long, global = true)]
+    kafka: bool,
     /// Turns of each server in a row; each measurement has its own default
     #[arg(long, global = true, value_name = "N", value_parser = value_parser!(u8).range(1..))]
     rounds: Option<u8>,
@@ -92,6 +95,7 @@ pub(crate) enum Contender {
     Old,
     New,
     Rival,
+    Kafka,
 }
 
 /// What a row compares Biplane with.
@@ -100,7 +104,22 @@ pub(crate) enum Rival {
     None,
     /// It takes turns only with `--nats`.
     Nats,
+    /// It takes turns only with `--kafka`, as [`Contender::Kafka`].
+    Kafka,
+    NatsAndKafka,
     Ceiling,
+    /// The new binary with `partition.compress` off.
+    Uncompressed,
+}
+
+impl Rival {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ceiling => "ceiling",
+            Self::Uncompressed => "off",
+            Self::None | Self::Nats | Self::Kafka | Self::NatsAndKafka => "NATS",
+        }
+    }
 }
 
 pub(crate) struct Turn<'a> {
@@ -152,6 +171,10 @@ impl Bench {
             let version = nats::version().unwrap_or_else(|| refuse("--nats needs nats-server"));
             println!("{}", version.trim());
         }
+        if common.kafka {
+            let versions = kafka::fetch().unwrap_or_else(|reason| refuse(&reason));
+            println!("{versions}");
+        }
         Self {
             common,
             rows: 0,
@@ -181,18 +204,24 @@ impl Bench {
     ) {
         println!("\n{title}\n");
         let common = &self.common;
-        let mut reports: [Vec<Report>; 3] = Default::default();
+        let mut reports: [Vec<Report>; 4] = Default::default();
         for round in 0..usize::from(common.rounds.unwrap_or(default_rounds)) {
             // No contender always inherits what the same other one left in the caches.
-            let mut order = [Contender::Old, Contender::New, Contender::Rival];
+            let mut order = vec![Contender::Old, Contender::New, Contender::Rival];
             order.swap(0, round % 2);
             order.rotate_left(round % 3);
+            order.insert(
+                if round % 2 == 0 { order.len() } else { 0 },
+                Contender::Kafka,
+            );
             for contender in order {
-                let takes_part = match contender {
-                    Contender::Old => common.old.is_some(),
-                    Contender::New => true,
-                    Contender::Rival if rival == Rival::Nats => common.nats,
-                    Contender::Rival => rival == Rival::Ceiling,
+                let takes_part = match (contender, rival) {
+                    (Contender::Old, _) => common.old.is_some(),
+                    (Contender::New, _) => true,
+                    (Contender::Rival, Rival::Nats | Rival::NatsAndKafka) => common.nats,
+                    (Contender::Rival, Rival::Ceiling | Rival::Uncompressed) => true,
+                    (Contender::Kafka, Rival::Kafka | Rival::NatsAndKafka) => common.kafka,
+                    (Contender::Rival | Contender::Kafka, _) => false,
                 };
                 let turn = Turn {
                     common,
@@ -202,12 +231,8 @@ impl Bench {
                 reports[contender as usize].extend(takes_part.then(|| isolated(|| run(&turn))));
             }
         }
-        let rival = match rival {
-            Rival::Ceiling => "ceiling",
-            Rival::Nats | Rival::None => "NATS",
-        };
         self.rows += 1;
-        if !report::print(&reports, rival) {
+        if !report::print(&reports, rival.name()) {
             self.missed.push(title.to_owned());
         }
     }

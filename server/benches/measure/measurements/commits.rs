@@ -6,6 +6,7 @@ mod syncs;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -17,13 +18,14 @@ use crate::fixture::cluster::Cluster;
 use crate::fixture::disk::Disk;
 use crate::fixture::nats::Nats;
 use crate::fixture::producer::{Batch, Producers};
+use crate::fixture::sender::{self, Sender};
 use crate::fixture::usage::{Usage, device_of, device_writes};
 use crate::fixture::{Setting, System as _, TOPIC};
 use crate::load::Waits;
 use crate::multiplexer::{Multiplexer, Producer};
 use crate::report::{Report, Target, millis, per};
 use crate::turns::{Bench, Rival, Turn, refuse, seconds, titled};
-use clients::{Consumer, Requests, Sender};
+use clients::Consumer;
 
 /// The default `partition.sync_delay`, so the measured time includes a whole round of write-back.
 const SECONDS: u64 = 5;
@@ -193,8 +195,10 @@ impl Case {
             "consumer_offset_durability": "persisted",
         } });
         cluster.create_topic_with(TOPIC, producers.partitions, &options);
-        let requests = Requests::new(producers);
-        let connect = |_| Sender::new(cluster.client(), &requests);
+        let body = |partition| sender::fixed_body(partition, producers.batch);
+        let bodies = Vec::from_iter((0..producers.partitions).map(body));
+        let body = |partition: usize| Rc::clone(&bodies[partition]);
+        let connect = |_| Sender::new(cluster.client(), body);
         let senders = (0..producers.count).map(connect).collect();
         let load = Multiplexer::start(senders, producers.partitions as usize)?;
         let consume = || Consumer::of_biplane(cluster.client(), producers.partitions);

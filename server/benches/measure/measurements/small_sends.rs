@@ -23,13 +23,13 @@ use crate::support::deployment::LOG_FILES;
 use crate::support::{PASSWORD, Random, USER};
 use crate::turns::{Bench, Rival, Sizes, Turn, seconds};
 
-const PAYLOAD_BYTES: usize = 100;
+pub(super) const PAYLOAD_BYTES: usize = 100;
 const SECONDS: u64 = 5;
 
 #[derive(Args)]
 pub(crate) struct SmallSends {
-    /// So many producers send to so many partitions
-    #[arg(value_name = "PRODUCERSxPARTITIONS", value_parser = row)]
+    /// So many producers send to so many partitions, with so many messages in a send
+    #[arg(value_name = "PRODUCERSxPARTITIONS[xBATCH]", value_parser = row)]
     #[arg(default_values = ["1x1", "64x1", "500x1", "64x64", "64x1000"])]
     rows: Vec<Row>,
     #[command(flatten)]
@@ -43,54 +43,94 @@ pub(crate) struct SmallSends {
 }
 
 #[derive(Clone, Copy)]
-struct Row {
-    producers: usize,
-    partitions: usize,
+pub(super) struct Row {
+    pub(super) producers: usize,
+    pub(super) partitions: usize,
+    /// The messages of a send. NATS has no batches.
+    pub(super) batch: usize,
 }
 
-fn row(text: &str) -> Result<Row, &'static str> {
-    const EXPECTED: &str = "expected two numbers from 1 to 1000, as in 64x1000";
+pub(super) fn row(text: &str) -> Result<Row, &'static str> {
+    const EXPECTED: &str = "expected two or three numbers from 1 to 1000, as in 64x1000 or 4x4x100";
     let count = |text: &str| text.parse().ok().filter(|count| (1..=1000).contains(count));
-    let (producers, partitions) = text.split_once('x').ok_or(EXPECTED)?;
+    let counts: Option<Vec<usize>> = text.split('x').map(count).collect();
+    let (producers, partitions, batch) = match counts.ok_or(EXPECTED)?[..] {
+        [producers, partitions] => (producers, partitions, 1),
+        [producers, partitions, batch] => (producers, partitions, batch),
+        _ => return Err(EXPECTED),
+    };
     Ok(Row {
-        producers: count(producers).ok_or(EXPECTED)?,
-        partitions: count(partitions).ok_or(EXPECTED)?,
+        producers,
+        partitions,
+        batch,
     })
+}
+
+impl Row {
+    pub(super) fn name(self) -> String {
+        match self.batch {
+            1 => format!("{}x{}", self.producers, self.partitions),
+            batch => format!("{}x{}x{batch}", self.producers, self.partitions),
+        }
+    }
 }
 
 impl SmallSends {
     pub(super) fn run(&self, bench: &mut Bench) {
         bench.print_probes();
-        let rival = match self.persisted {
-            true => Rival::None,
-            false => Rival::Nats,
-        };
         for nodes in self.sizes.each() {
-            let mut setting = Setting::of(nodes);
-            setting.sections = LOG_FILES.to_owned();
             for &row in &self.rows {
-                let title = format!("{}x{}; {nodes} node(s)", row.producers, row.partitions);
+                let case = Case {
+                    row,
+                    nodes,
+                    warmup: self.warmup,
+                    is_persisted: self.persisted,
+                };
+                let rival = match self.persisted || row.batch > 1 {
+                    true => Rival::None,
+                    false => Rival::Nats,
+                };
+                let title = format!("{}; {nodes} node(s)", row.name());
                 bench.row(&title, 3, rival, |turn| match turn.is_rivals() {
-                    true => self.on_nats(turn, &setting, row).expect("a load on NATS"),
-                    false => self.on_biplane(turn, &setting, row),
+                    true => case.on_nats(turn).expect("a load on NATS"),
+                    false => {
+                        let cluster = case.launch(turn);
+                        case.on_biplane(turn, &cluster).and(work(&cluster))
+                    }
                 });
             }
         }
     }
+}
 
-    fn on_biplane(&self, turn: &Turn<'_>, setting: &Setting, row: Row) -> Report {
-        let cluster = Cluster::launch(turn, setting);
+/// A row on a cluster of one size.
+pub(super) struct Case {
+    pub(super) row: Row,
+    pub(super) nodes: usize,
+    pub(super) warmup: Duration,
+    pub(super) is_persisted: bool,
+}
+
+impl Case {
+    pub(super) fn launch(&self, turn: &Turn<'_>) -> Cluster {
+        let mut setting = Setting::of(self.nodes);
+        setting.sections = LOG_FILES.to_owned();
+        Cluster::launch(turn, &setting)
+    }
+
+    pub(super) fn on_biplane(&self, turn: &Turn<'_>, cluster: &Cluster) -> Report {
         let address = cluster.nodes.address(cluster.primary());
         let output = Command::new(turn.new_program())
-            .args("bench produce --light --batch 1 --no-probes --keep --json -".split(' '))
+            .args("bench produce --light --no-probes --keep --json -".split(' '))
             .args(["--user", USER, "--password", PASSWORD])
             .arg(format!("--address={address}"))
             .arg(format!("--size={PAYLOAD_BYTES}"))
-            .arg(format!("--producers={}", row.producers))
-            .arg(format!("--partitions={}", row.partitions))
+            .arg(format!("--batch={}", self.row.batch))
+            .arg(format!("--producers={}", self.row.producers))
+            .arg(format!("--partitions={}", self.row.partitions))
             .arg(format!("--seconds={}", turn.window(SECONDS).as_secs_f64()))
             .arg(format!("--warmup={}", self.warmup.as_secs_f64()))
-            .args(self.persisted.then_some("--durability=persisted"))
+            .args(self.is_persisted.then_some("--durability=persisted"))
             .args(cluster.pids().iter().map(|pid| format!("--pids={pid}")))
             .output()
             .expect("the new binary starts");
@@ -104,12 +144,13 @@ impl SmallSends {
             nodes.map(|node| number(&node["cpu_seconds"])).sum(),
             number(&json["light_client_cpu_seconds"]),
         ];
-        report(turn, number(&json["produce"]["requests"]), micros, cpu).and(work(&cluster))
+        self.report(turn, number(&json["produce"]["requests"]), micros, cpu)
     }
 
     /// One stream has a subject in place of each partition.
-    fn on_nats(&self, turn: &Turn<'_>, setting: &Setting, row: Row) -> io::Result<Report> {
-        let mut nats = Nats::launch(setting);
+    pub(super) fn on_nats(&self, turn: &Turn<'_>) -> io::Result<Report> {
+        let row = self.row;
+        let mut nats = Nats::launch(&Setting::of(self.nodes));
         nats.create_stream("load", "load.*");
         // The subjects have one length, so a producer changes its frame in place.
         let subjects = Vec::from_iter((0..row.partitions).map(|at| format!("load.{at:03}")));
@@ -119,19 +160,47 @@ impl SmallSends {
         load.run(Instant::now() + self.warmup, Duration::ZERO, |_, _| ())?;
 
         let stored = || nats.stored(nats.primary()).expect("a count of messages");
-        let (stored_before, before) = (stored(), Usage::of(&nats.pids()));
+        let stored_before = stored();
+        let (sends, report) = self.measure(turn, &mut load, &nats.pids())?;
+        assert_eq!(stored() - stored_before, sends, "stored and counted");
+        Ok(report)
+    }
+
+    /// Runs a load that has warmed up for the measured time. Also returns the number of its sends.
+    pub(super) fn measure(
+        &self,
+        turn: &Turn<'_>,
+        load: &mut Multiplexer<impl Producer>,
+        pids: &[u32],
+    ) -> io::Result<(u64, Report)> {
+        let before = Usage::of(pids);
         let mut latencies = Vec::new();
         let end = Instant::now() + turn.window(SECONDS);
         let client_cpu = load.run(end, Duration::ZERO, |sent, done| {
             latencies.push(done - sent.begun);
         })?;
-        let usage = Usage::of(&nats.pids()).since(&before);
+        let usage = Usage::of(pids).since(&before);
         let sends = latencies.len() as u64;
-        assert_eq!(stored() - stored_before, sends, "stored and counted");
         let waits = Waits::from_iter(latencies);
         let micros = [50, 99, 100].map(|percent| waits.percentile(percent).as_secs_f64() * 1e6);
         let cpu = [usage.cpu_seconds(), client_cpu.as_secs_f64()];
-        Ok(report(turn, sends as f64, micros, cpu))
+        Ok((sends, self.report(turn, sends as f64, micros, cpu)))
+    }
+
+    fn report(&self, turn: &Turn<'_>, sends: f64, micros: [f64; 3], cpu: [f64; 2]) -> Report {
+        let [p50, p99, longest] = micros.map(|micros| micros / 1e3);
+        let [nodes, client] = cpu.map(|seconds| seconds * 1e6 / sends);
+        let rate = sends / turn.window(SECONDS).as_secs_f64();
+        let report = match self.row.batch {
+            1 => Report::default().figure("sends a second", rate),
+            batch => Report::default().figure("messages a second", rate * batch as f64),
+        };
+        report
+            .figure("p50, ms", p50)
+            .figure("p99, ms", p99)
+            .figure("longest, ms", longest)
+            .figure("CPU of the nodes for a send, µs", nodes)
+            .figure("CPU of the client for a send, µs", client)
     }
 }
 
@@ -148,18 +217,6 @@ fn work(cluster: &Cluster) -> Report {
         report.check(&format!("{what} for a send"), value, Target::None)
     };
     counters.into_iter().fold(Report::default(), add)
-}
-
-fn report(turn: &Turn<'_>, sends: f64, micros: [f64; 3], cpu_seconds: [f64; 2]) -> Report {
-    let [p50, p99, longest] = micros.map(|micros| micros / 1e3);
-    let [nodes, client] = cpu_seconds.map(|seconds| seconds * 1e6 / sends);
-    Report::default()
-        .figure("sends a second", sends / turn.window(SECONDS).as_secs_f64())
-        .figure("p50, ms", p50)
-        .figure("p99, ms", p99)
-        .figure("longest, ms", longest)
-        .figure("CPU of the nodes for a send, µs", nodes)
-        .figure("CPU of the client for a send, µs", client)
 }
 
 /// A producer of NATS. All its subjects have one length.

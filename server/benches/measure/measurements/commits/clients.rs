@@ -1,85 +1,17 @@
-//! Biplane's producer for the loop of the light client, and the consumer of both systems.
+//! The consumer of both systems.
 
-use std::io;
-use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use biplane_wire::{
-    BatchBuilder, ErrorCode, Identifier, Operation, Partitioning, ReplyHeader, SendMessages,
-    SendMetadata,
-};
-
 use crate::fixture::nats::Nats;
-use crate::fixture::producer::Producers;
 use crate::fixture::{STREAM, TOPIC};
-use crate::multiplexer::{Answer, Producer};
 use crate::support::raw_client::RawClient;
 
 /// The pause of a consumer after an empty poll.
 const POLL_PAUSE: Duration = Duration::from_millis(1);
-
-/// The body of a send for each partition.
-pub(super) struct Requests(Vec<Vec<u8>>);
-
-impl Requests {
-    pub(super) fn new(producers: Producers) -> Self {
-        let mut builder = BatchBuilder::new();
-        for (id, payload) in (1..).zip(producers.batch.payloads(0)) {
-            let pushed = builder.push(id, 1, &payload, &[]);
-            pushed.expect("a message that fits");
-        }
-        let batch = builder.finish().expect("a batch");
-        let body = |partition| {
-            let metadata = SendMetadata {
-                stream: Identifier::named(STREAM).expect("a name"),
-                topic: Identifier::named(TOPIC).expect("a name"),
-                partitioning: Partitioning::PartitionId(partition),
-                messages_count: producers.batch.messages,
-            };
-            SendMessages::encode(&metadata, &batch)
-        };
-        Self((0..producers.partitions).map(body).collect())
-    }
-}
-
-pub(super) struct Sender<'a> {
-    client: RawClient,
-    requests: &'a Requests,
-}
-
-impl<'a> Sender<'a> {
-    pub(super) fn new(client: RawClient, requests: &'a Requests) -> Self {
-        Self { client, requests }
-    }
-}
-
-impl Producer for Sender<'_> {
-    fn socket(&self) -> RawFd {
-        self.client.socket()
-    }
-
-    fn send(&mut self, partition: usize) -> io::Result<()> {
-        let body = &self.requests.0[partition];
-        let posted = self.client.post(Operation::SendMessages, 0, body);
-        posted.map_err(|error| io::Error::other(error.to_string()))
-    }
-
-    fn answer(&mut self) -> io::Result<Answer> {
-        let reply = self.client.answer();
-        let reply = reply.map_err(|error| io::Error::other(error.to_string()))?;
-        let status = reply.header::<ReplyHeader>().status();
-        let error = || io::Error::other(format!("status {status}"));
-        match status {
-            0 => Ok(Answer::Acknowledged),
-            _ if status == ErrorCode::TransientNotAccepted.as_u32() => Ok(Answer::Refused(error())),
-            _ => Err(error()),
-        }
-    }
-}
 
 /// A thread that consumes one message at a time, until this value goes.
 pub(super) struct Consumer {
