@@ -11,6 +11,7 @@ from procedures import ROOT, for_node
 from sandbox import Broken, Job, Sandbox
 
 HOSTS = ["one", "two", "three"]
+PORTS = ["8090", "8092", "3000", "9090"]
 PASSWORD = "root-password"
 SERVE = (
     "biplane serve --config /etc/biplane/cluster.toml --replica-id {0} --data /var/lib/biplane/{0}"
@@ -37,8 +38,8 @@ class Hosts:
 
     def __init__(self, box: Sandbox) -> None:
         self.box = box
-        base = box.claim_ports(range(4))
-        self.ports = {port: str(base + n) for n, port in enumerate("8090 8092 3000 9090".split())}
+        base = box.claim_ports(range(len(PORTS)))
+        self.ports = {port: str(base + distance) for distance, port in enumerate(PORTS)}
         self.nodes: dict[int, Job] = {}
         box.variables |= {
             "IGGY_CLUSTER_AUTH_SHARED_SECRET": "0123456789abcdef0123456789abcdef",
@@ -51,7 +52,7 @@ class Hosts:
             self.write(replica, "etc/cluster.toml", self.roster)
 
     def localize(self, text: str) -> str:
-        text = re.sub(r"\b(8090|8092|3000|9090)\b", lambda port: self.ports[port[0]], text)
+        text = re.sub(rf"\b({'|'.join(PORTS)})\b", lambda port: self.ports[port[0]], text)
         return self.box.localize(text.replace("10.0.0.", "127.0.0."))
 
     def write(self, replica: int, name: str, text: str) -> None:
