@@ -76,7 +76,8 @@ fn the_manual_restores_into_the_folder_that_the_unit_serves() {
     let folder = |line: &str| Some(line.split_once(" --data ")?.1.replace("%i", "0"));
     let of_unit = |unit| deploy(unit).lines().find_map(folder).expect("--data");
     let [served, followed] = ["biplane@.service", "biplane-standby@.service"].map(of_unit);
-    let manual = deploy("../docs/backup.md") + &deploy("../docs/reference/standbys.md");
+    let pages = ["../docs/backup.md", "../docs/reference/standbys.md"];
+    let manual = pages.map(deploy).concat();
     let mut restored: Vec<String> = manual.lines().filter_map(folder).collect();
     restored.dedup();
     assert!(manual.contains(&format!("numbered {followed} {served}\n")));
