@@ -28,6 +28,7 @@
 //! - `*.tail`, `tail.manifest`: the tail log's files, and their list.
 //! - `*.deleted.*`: a partition folder that is being removed.
 //! - `offsets/*/*.deleted`: the tombstone of a deleted consumer offset.
+//! - `*.zst`: the compressed form of the segment without that suffix.
 //! - `checkpoints`: which op the segments of a partition without a prepare log are the result of.
 //! - `owner`: the incarnation and the history that a partition's folder belongs to.
 //! - `refills`: how often the node has replaced a lost folder of the partition.
@@ -177,7 +178,7 @@ const PEERS: &str = "the peers";
 /// All kinds of files. The first row that matches a path counts.
 #[rustfmt::skip]
 pub static FILE_KINDS: &[FileKind] = &[
-    kind("**.fenced **.fenced.*/**", Role::Scratch, UNREAD),
+    kind("**.fenced **.fenced.zst **.fenced.*/**", Role::Scratch, UNREAD),
     kind("**.tmp streams/#/topics/#/partitions/*.deleted.*/**", Role::Scratch, UNREAD),
     kind("biplane.lock disk.probe logs/iggy-server.log* reserve.space reserve.inodes/* \
           standby.prom restore.handover restore.readers runtime/current_config.toml", Role::Scratch,
@@ -232,6 +233,8 @@ pub static FILE_KINDS: &[FileKind] = &[
         ["checksums and `tail.manifest`", "`tail.manifest`", PEERS]),
     kind("P/*.log", Role::Segment,
         ["checksums and `segments.end`", "`segments.table` and `segments.end`", PEERS]),
+    kind("P/*.log.zst", Role::Segment,
+        ["a checksum in each frame and table", "`segments.table` and `segments.end`", PEERS]),
     kind("P/*.index", Role::Derived,
         ["comparison with its segment", "its segment", "rebuilt from its segment"]),
     kind("P/segments.end P/segments.table", Role::Derived,
@@ -250,7 +253,7 @@ pub static FILE_KINDS: &[FileKind] = &[
         [CHECKSUM, NORMAL, "written again"]),
     kind("P/refills P/install.begun", Role::State,
         ["`partitions.known`", "`partitions.known`", PEERS]),
-    kind("P/*.staging", Role::Scratch,
+    kind("P/*.staging P/*.staging.zst", Role::Scratch,
         ["the manifest of the transfer", "not needed", "fetched again"]),
 ];
 

@@ -2,4 +2,5 @@
 
 pub(crate) mod boot_folder;
 pub(crate) mod clearing;
+pub(crate) mod compression;
 pub(crate) mod file_disk;

@@ -25,6 +25,7 @@ use crate::core::monitor::group_number;
 use crate::core::root_password_reset::RootPasswordReset;
 use crate::driver::node::passwords;
 use crate::driver::storage::boot_folder::BootFolder;
+use crate::driver::storage::compression::names::plain_name;
 use crate::driver::storage::file_disk::{DataFolder, FolderError};
 
 /// Name of the subcommand.
@@ -308,7 +309,10 @@ fn has_segment(folder: &Path) -> bool {
     entries
         .map(|entry| entry.path())
         .any(|path| match path.extension() {
-            Some(ending) => ending == "log" && path.metadata().is_ok_and(|file| file.len() > 0),
+            Some(_) => {
+                let name = path.file_name().unwrap_or_default().to_string_lossy();
+                plain_name(&name).ends_with(".log") && path.metadata().is_ok_and(|it| it.len() > 0)
+            }
             None => has_segment(&path),
         })
 }

@@ -8,7 +8,10 @@ use std::path::{Path, PathBuf};
 
 use biplane_journal::{Chunk, DirEntry, DiskError, DiskOp, DiskPath, DiskView};
 
-use super::file_disk::{FileView, FolderError, clear_unreadable, create_durably, sync_inherited};
+use super::compression::{Gain, Outcome, Progress, ReadFiles, WriteFiles};
+use super::file_disk::{
+    FileView, FolderError, clear_unreadable, create_durably, remove_tree, sync_inherited,
+};
 use crate::core::boot::formats::RUNTIME;
 use crate::core::boot::{FileError, Folder};
 
@@ -51,6 +54,8 @@ pub(crate) fn check_restored_nearby(root: &Path, runtime: &str) -> Result<(), Fo
 pub(crate) struct BootFolder {
     root: PathBuf,
     runtime: PathBuf,
+    /// The view of `root`, whose compression layer the changes use too.
+    view: FileView,
 }
 
 impl BootFolder {
@@ -60,8 +65,21 @@ impl BootFolder {
     }
 
     pub(crate) fn with_runtime(root: &Path, runtime: PathBuf) -> Self {
-        let root = root.to_owned();
-        Self { root, runtime }
+        Self {
+            root: root.to_owned(),
+            runtime,
+            view: FileView::for_node(root),
+        }
+    }
+
+    /// Runs a [job](super::compression::Layer::compress) on the calling thread.
+    pub(crate) fn compress(
+        &mut self,
+        path: &DiskPath,
+        proceed: &mut dyn FnMut(Progress) -> bool,
+    ) -> io::Result<Outcome> {
+        let layer = self.view.layer();
+        layer.compress(&mut Stored(self), path, Gain::Required, proceed)
     }
 
     /// Does `work`, and names the real file in its error.
@@ -89,6 +107,14 @@ impl BootFolder {
         }
     }
 
+    /// Runs `read` with the view of the real folder that holds `path`, and the way from there.
+    fn with_view<T>(&self, path: &DiskPath, read: impl FnOnce(&FileView, &DiskPath) -> T) -> T {
+        match self.locate(path) {
+            (folder, path) if folder == self.root => read(&self.view, &path),
+            (folder, path) => read(&FileView::for_node(folder), &path),
+        }
+    }
+
     fn real(&self, path: &DiskPath) -> PathBuf {
         let (folder, path) = self.locate(path);
         folder.join(path.as_str())
@@ -106,61 +132,98 @@ impl Folder for BootFolder {
     }
 
     fn execute(&mut self, op: &DiskOp) -> io::Result<()> {
-        let path = self.real(op.path());
-        let bytes = |data: &[Chunk]| {
-            data.iter()
-                .flat_map(Chunk::slices)
-                .flatten()
-                .copied()
-                .collect::<Vec<u8>>()
-        };
-        match op {
-            DiskOp::Write {
-                offset,
-                data,
-                sync: false,
-                ..
-            } => write(op.path(), &path, *offset, &bytes(data)),
-            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => File::open(path)?.sync_all(),
-            DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
-            DiskOp::Rename { to, .. } => fs::rename(path, self.real(to)),
-            DiskOp::CreateDirs { .. } => create_durably(&path),
-            DiskOp::Remove { .. } => match fs::remove_file(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                removed => removed,
-            },
-            _ => Err(io::ErrorKind::Unsupported.into()),
-        }
+        self.view.layer().execute(&mut Stored(self), op)
     }
 }
 
 impl DiskView for BootFolder {
     fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        let (folder, path) = self.locate(path);
-        FileView::for_node(folder).len(&path)
+        self.with_view(path, FileView::len)
     }
 
     fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        let (folder, path) = self.locate(path);
-        FileView::for_node(folder).read(&path, offset, buf)
+        self.with_view(path, |view, path| view.read(path, offset, buf))
     }
 
     fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        let (folder, path) = self.locate(path);
-        FileView::for_node(folder).list(&path)
+        self.with_view(path, FileView::list)
     }
 }
 
-/// Writes into the existing file `path`, whose place in the file system is `real`.
-fn write(path: &DiskPath, real: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(real)?;
+/// The folder's files under the names that they have on the disk.
+struct Stored<'a>(&'a BootFolder);
+
+impl ReadFiles for Stored<'_> {
+    type File = File;
+
+    fn open(&self, path: &DiskPath) -> io::Result<File> {
+        File::open(self.0.real(path))
+    }
+
+    fn exists(&self, path: &DiskPath) -> io::Result<bool> {
+        fs::exists(self.0.real(path))
+    }
+}
+
+impl WriteFiles for Stored<'_> {
+    fn execute(&mut self, op: &DiskOp) -> io::Result<()> {
+        let path = self.0.real(op.path());
+        let bytes = |data: &[Chunk]| Vec::from_iter(data.iter().flat_map(Chunk::slices)).concat();
+        let sync = |path: &Path| File::open(path)?.sync_all();
+        let absent_is_fine = |removed: io::Result<()>| match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        match op {
+            DiskOp::Write {
+                offset, data, sync, ..
+            } => {
+                let file = write(op.path(), &path, *offset, &bytes(data))?;
+                if *sync { file.sync_data() } else { Ok(()) }
+            }
+            DiskOp::Truncate { len, .. } => {
+                let file = File::options().write(true).open(path)?;
+                file.set_len(*len)?;
+                file.sync_all()
+            }
+            DiskOp::Sync { .. } | DiskOp::SyncDir { .. } => sync(&path),
+            DiskOp::Replace { data, .. } => replace(&path, &bytes(data)),
+            DiskOp::Rename { to, .. } => fs::rename(path, self.0.real(to)),
+            DiskOp::CreateDirs { .. } => create_durably(&path),
+            DiskOp::Remove { .. } => absent_is_fine(fs::remove_file(path)),
+            DiskOp::RemoveTree { .. } => absent_is_fine(remove_tree::run(&path, sync)),
+            DiskOp::Read { .. } => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+}
+
+/// Writes into the file `path`, whose place in the file system is `real`, and returns that file.
+fn write(path: &DiskPath, real: &Path, offset: u64, bytes: &[u8]) -> io::Result<File> {
+    let mut options = File::options();
+    let file = match options.read(true).write(true).open(real) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let file = options.create_new(true).open(real)?;
+            give_to_owner_of(real.parent().unwrap_or(real), &file)?;
+            file
+        }
+        opened => opened?,
+    };
     let place = offset..offset + bytes.len() as u64;
     match file.write_all_at(bytes, offset) {
         Err(error) if clear_unreadable(&error, path, real, &file, place) => {
-            file.write_all_at(bytes, offset)
+            file.write_all_at(bytes, offset)?;
         }
-        written => written,
+        written => written?,
     }
+    Ok(file)
+}
+
+/// `recover` may run as root, and the node must be able to read the new `file`. Other users cannot
+/// change the owner and need not.
+fn give_to_owner_of(folder: &Path, file: &File) -> io::Result<()> {
+    let owner = fs::metadata(folder)?;
+    let _ = std::os::unix::fs::fchown(file, Some(owner.uid()), Some(owner.gid()));
+    Ok(())
 }
 
 /// Creates or replaces a small file atomically and durably.
@@ -168,10 +231,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let (mut file, parent) = (File::create(&temporary)?, path.parent().unwrap_or(path));
-    // `recover` may run as root, and the node must be able to read the file. Other users cannot
-    // change the owner and need not.
-    let owner = fs::metadata(parent)?;
-    let _ = std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()));
+    give_to_owner_of(parent, &file)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;

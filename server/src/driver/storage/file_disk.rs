@@ -21,6 +21,7 @@ mod reserve_guard;
 mod shared_sync;
 pub(crate) mod space;
 pub(crate) mod sync_meter;
+mod view;
 mod writeback;
 
 use std::fs::{self, File, OpenOptions};
@@ -30,21 +31,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use biplane_journal::{
-    DirEntry, DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
-    DiskView,
+    DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
 };
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::{Recycler, ReplicaId};
 use rustix::fs::Access;
-use rustix::io::Errno;
 
 use crate::core::disk::{Scheduler, SyncTotals};
 use crate::core::monitor::OperatorWarning;
 use crate::driver::limits::Borrower;
-use crate::driver::limits::descriptors::{self, retrying};
+use crate::driver::limits::descriptors;
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::platform;
+use crate::driver::storage::compression::Layer;
 pub(crate) use execute::clear_unreadable;
+pub(super) use execute::remove_tree;
 use execute::{Files, Worker};
 use file_systems::FileSystems;
 pub(crate) use file_systems::sync_inherited;
@@ -55,6 +56,7 @@ use location::Location;
 use pool::Pool;
 use reserve_guard::ReserveGuard;
 use sync_meter::{SyncMeter, SyncTimes};
+pub(crate) use view::FileView;
 
 /// Each sync has a file open, so there is one at a time for so many handles, and at most this many.
 const HANDLES_PER_SYNC: usize = 8;
@@ -97,6 +99,7 @@ pub struct DataFolder {
     location: Arc<Location>,
     lock: File,
     systems: Arc<FileSystems>,
+    layer: Arc<Layer>,
 }
 
 impl DataFolder {
@@ -131,6 +134,7 @@ impl DataFolder {
                     root,
                     lock,
                     systems,
+                    layer: Arc::default(),
                 })
             }
             Err(fs::TryLockError::WouldBlock) => Err(FolderError::InUse { path: root }),
@@ -163,6 +167,7 @@ impl DataFolder {
     pub(crate) fn view(&self) -> FileView {
         FileView {
             location: Arc::clone(&self.location),
+            layer: Arc::clone(&self.layer),
             needs: Access::WRITE_OK,
         }
     }
@@ -227,6 +232,7 @@ impl FileDisk {
             replica,
             handles: Arc::new(Handles::new(handles_max)),
             systems: Arc::clone(&folder.systems),
+            layer: Arc::clone(&folder.layer),
             syncs_max,
             throttles_reads: false.into(),
             may_compress: false.into(),
@@ -274,8 +280,8 @@ impl FileDisk {
                 _ => files.is_quick_write(&request),
             }
             && self.pool.is_idle(request.queue);
-        if is_for_caller {
-            self.completions.post_quietly(self.caller.execute(request));
+        if is_for_caller && let Some(completion) = self.caller.execute_if_open(&request) {
+            self.completions.post_quietly(completion);
         } else if is_cached {
             self.pool.submit_cached(request);
         } else {
@@ -340,92 +346,6 @@ impl FileDisk {
 impl Drop for FileDisk {
     fn drop(&mut self) {
         self.pool.close();
-    }
-}
-
-/// Blocking reads of a data folder.
-#[derive(Debug, Clone)]
-pub(crate) struct FileView {
-    location: Arc<Location>,
-    /// What the reader must be able to do with the files of partitions.
-    needs: Access,
-}
-
-impl FileView {
-    /// Returns a view of a folder that the caller has locked.
-    pub(crate) fn of(root: &Path) -> Self {
-        Self {
-            location: Arc::new(Location::fixed(root)),
-            needs: Access::READ_OK,
-        }
-    }
-
-    /// A partition that the node could not write to fails as one that it cannot read.
-    pub(crate) fn for_node(root: &Path) -> Self {
-        Self {
-            location: Arc::new(Location::fixed(root)),
-            needs: Access::WRITE_OK,
-        }
-    }
-
-    fn check_access(&self, path: &DiskPath) -> Result<(), DiskError> {
-        if self.needs == Access::READ_OK || !path.as_str().contains("/partitions/") {
-            return Ok(());
-        }
-        match rustix::fs::access(self.real(path), self.needs) {
-            Err(error @ (Errno::ACCESS | Errno::ROFS)) => {
-                Err(disk_error(DiskVerb::Write, path, &error.into()))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn real(&self, path: &DiskPath) -> PathBuf {
-        self.location.current().join(path.as_str())
-    }
-}
-
-impl DiskView for FileView {
-    fn len(&self, path: &DiskPath) -> Result<Option<u64>, DiskError> {
-        match fs::metadata(self.real(path)) {
-            Ok(metadata) if metadata.is_file() => {
-                self.check_access(path).map(|()| Some(metadata.len()))
-            }
-            Ok(_) => Err(DiskError {
-                verb: DiskVerb::Read,
-                path: path.clone(),
-                kind: DiskErrorKind::WrongKind,
-            }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(disk_error(DiskVerb::Read, path, &error)),
-        }
-    }
-
-    fn read(&self, path: &DiskPath, offset: u64, buf: &mut [u8]) -> Result<usize, DiskError> {
-        retrying(|| File::open(self.real(path)))
-            .and_then(|file| direct::read_at(&file, offset, buf))
-            .map_err(|error| disk_error(DiskVerb::Read, path, &error))
-    }
-
-    fn list(&self, path: &DiskPath) -> Result<Vec<DirEntry>, DiskError> {
-        let failed = |error: &io::Error| disk_error(DiskVerb::List, path, error);
-        let entries = match retrying(|| fs::read_dir(self.real(path))) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(failed(&error)),
-        };
-        self.check_access(path)?;
-        let mut list = Vec::new();
-        for entry in entries {
-            let entry = entry.map_err(|error| failed(&error))?;
-            let is_dir = entry.file_type().map_err(|error| failed(&error))?.is_dir();
-            // A name no plane ever writes cannot be a plane's file.
-            if let Ok(name) = entry.file_name().into_string() {
-                list.push(DirEntry { name, is_dir });
-            }
-        }
-        list.sort();
-        Ok(list)
     }
 }
 

@@ -5,6 +5,8 @@
 
 use biplane_journal::DiskPath;
 
+use crate::driver::storage::compression::names::plain_name;
+
 /// What a path below the data folder names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DataPath {
@@ -45,10 +47,11 @@ impl DataPath {
 
     fn in_partition(parts: &[&str]) -> Option<Self> {
         let is_log_folder = |name: &str| name.strip_prefix("prepares-").is_some_and(is_number);
+        let is_segment = |name: &str| plain_name(name).strip_suffix(".log").is_some_and(is_number);
         match parts {
             [] | ["offsets"] | ["offsets", "consumers" | "groups"] => Some(Self::Folder),
             [name] if is_log_folder(name) => Some(Self::Folder),
-            [name] if name.strip_suffix(".log").is_some_and(is_number) => Some(Self::Segment),
+            [name] if is_segment(name) => Some(Self::Segment),
             ["superblock.a" | "superblock.b" | "checkpoints"]
             | ["purge.gen" | "purge.floor" | "refills" | "install.begun"] => Some(Self::OtherFile),
             [name] if name.ends_with(".tail") => Some(Self::OtherFile),

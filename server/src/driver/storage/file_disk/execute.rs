@@ -1,7 +1,8 @@
 //! One disk request on the file system. Each operation keeps the promise written at its
 //! [`DiskOp`] variant before it returns.
 
-mod remove_tree;
+mod layered;
+pub(in crate::driver::storage) mod remove_tree;
 mod unreadable;
 
 use std::fs::{self, File};
@@ -31,6 +32,7 @@ use super::{OwnReplica, disk_error, page_cache, writeback};
 use crate::core::disk::Scheduler;
 use crate::driver::limits::descriptors::retrying;
 use crate::driver::os::platform;
+use crate::driver::storage::compression::Layer;
 
 /// Slices of one vectored write.
 const SLICES_MAX: usize = 1024;
@@ -40,11 +42,13 @@ const BLOCK_BYTES: u64 = 4096;
 /// backlog would grow until the backup drops prepares.
 const BACKLOG_MIN: usize = 12 << 20;
 
-/// Whether a large write may go around the page cache.
+/// How a write reaches the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Route {
-    Any,
-    Cached,
+    /// As its request says. A large write may go around the page cache.
+    Alone,
+    /// Through the page cache and without its sync, which it shares with other requests.
+    Shared,
 }
 
 /// What all disk threads share.
@@ -54,6 +58,7 @@ pub(super) struct Files {
     pub(super) replica: OwnReplica,
     pub(super) handles: Arc<Handles>,
     pub(super) systems: Arc<FileSystems>,
+    pub(super) layer: Arc<Layer>,
     /// Threads for one class of syncs.
     pub(super) syncs_max: usize,
     /// Whether the scheduler throttles reads, so that they are split into pieces.
@@ -90,15 +95,10 @@ impl Files {
         self.handles.peek(request.queue, path).and_then(has_all) == Some(true)
     }
 
-    /// Whether a request only copies to the page cache. That can still block, which a replica with
-    /// peers must not risk on its loop.
+    /// Whether a request only copies to the page cache, if its file is open. That can still block,
+    /// which a replica with peers must not risk on its loop.
     pub(super) fn is_quick_write(&self, request: &DiskRequest) -> bool {
-        let is_open = || {
-            self.handles
-                .peek(request.queue, request.op.path())
-                .is_some()
-        };
-        self.replica.is_alone && Scheduler::is_small_write(request) && is_open()
+        self.replica.is_alone && Scheduler::is_small_write(request)
     }
 
     pub(super) fn temporary(&self, path: &DiskPath) -> PathBuf {
@@ -144,6 +144,62 @@ impl Files {
         result
     }
 
+    /// Executes the write `op`. `open` is its file, if the caller has looked that up.
+    fn write(
+        &self,
+        direct: &mut Direct,
+        queue: QueueId,
+        op: &DiskOp,
+        route: Route,
+        open: Option<Arc<OpenFile>>,
+    ) -> io::Result<()> {
+        let DiskOp::Write {
+            path,
+            offset,
+            data,
+            sync,
+        } = op
+        else {
+            return Err(io::ErrorKind::Unsupported.into());
+        };
+        let (offset, len) = (*offset, data.iter().map(Chunk::len).sum());
+        let growth = || growth(&self.real(path), offset + len as u64);
+        let grant = self.guard.admit(path, false, growth)?;
+        let create = || self.inventory.open(path, true);
+        let file = open.map_or_else(|| self.handles.get(queue, path, create), Ok)?;
+        if len == 0 && offset > 0 {
+            drop(grant);
+            if let Err(error) = super::preallocate::reserve(&file, offset) {
+                tracing::warn!(%path, %error, "no disk space was reserved");
+            }
+        } else {
+            // Acknowledgements stop while a flush waits for the disk, as a direct one can.
+            let is_flush = !sync && QueueClass::of(queue) != QueueClass::Background;
+            let is_redo_batch = || self.replica.is_alone && GroupCommit::is_urgent(queue);
+            let is_direct = route == Route::Alone
+                && !is_flush
+                && len < BACKLOG_MIN
+                && (direct.is_worth(len) || is_redo_batch() && direct.is_possible())
+                && !is_served_by(self.replica.id, data);
+            let write_cached = || write_at(&file, offset, data);
+            let written = match is_direct.then(|| direct.write(&file, offset, data)) {
+                None | Some(Ok(false)) => write_cached(),
+                Some(direct) => direct.map(drop),
+            };
+            if let Err(error) = written {
+                let bytes = offset..offset + len as u64;
+                unreadable::clear_and_retry(error, self, path, &file, bytes, write_cached)?;
+            }
+            grant.record_written(len as u64);
+            file.record_written(offset + len as u64);
+        }
+        if *sync && route == Route::Alone {
+            let of = Synced::of(queue);
+            self.meter.time(of, || sync_or_forget(&file, path))?;
+        }
+        Ok(())
+    }
+
     fn replace(&self, path: &DiskPath, data: &[Chunk], of: Synced) -> io::Result<()> {
         let file = self.write_temporary(path, data)?;
         self.meter.time(of, || file.sync_all())?;
@@ -174,6 +230,12 @@ impl Worker {
         &self.files
     }
 
+    /// Returns a worker for another thread.
+    #[cfg(test)]
+    pub(super) fn sibling(&self) -> Self {
+        Self::new(Arc::clone(&self.files))
+    }
+
     /// For a thread without work.
     pub(super) fn release_memory(&mut self) {
         self.direct.release();
@@ -182,33 +244,23 @@ impl Worker {
     }
 
     pub(super) fn execute(&mut self, request: DiskRequest) -> DiskCompletion {
-        let DiskRequest { queue, token, op } = request;
-        let result = self.run(&op, queue);
-        DiskCompletion {
-            queue,
-            token,
-            result: result.map_err(|error| disk_error(op.verb(), op.path(), &error)),
-        }
+        let result = self.run(&request.op, request.queue, Route::Alone);
+        completion(&request, result)
     }
 
-    fn run(&mut self, op: &DiskOp, queue: QueueId) -> io::Result<DiskReply> {
+    /// Executes a read or a write only if it has to open no file, wait for no lock and expand no
+    /// frame.
+    pub(super) fn execute_if_open(&mut self, request: &DiskRequest) -> Option<DiskCompletion> {
+        let result = self.run_if_open(&request.op, request.queue, Route::Alone)?;
+        Some(completion(request, result))
+    }
+
+    /// Executes an op other than a read, on the file that has its name on the disk.
+    fn change(&mut self, op: &DiskOp, queue: QueueId, route: Route) -> io::Result<()> {
         let of = Synced::of(queue);
         let files = &*self.files;
         match op {
-            DiskOp::Write {
-                path,
-                offset,
-                data,
-                sync,
-            } => {
-                // Acknowledgements stop while a flush waits for the disk, as a direct one can.
-                let is_flush = !sync && QueueClass::of(queue) != QueueClass::Background;
-                let route = if is_flush { Route::Cached } else { Route::Any };
-                let file = self.write(queue, path, *offset, data, route)?;
-                if *sync {
-                    self.files.meter.time(of, || sync_or_forget(&file, path))?;
-                }
-            }
+            DiskOp::Write { .. } => files.write(&mut self.direct, queue, op, route, None)?,
             DiskOp::Sync { path } => {
                 let file = files.open(queue, path)?;
                 if QueueClass::of(queue) == QueueClass::Background {
@@ -224,10 +276,7 @@ impl Worker {
                 }
                 files.meter.time(of, || file.sync_all())?;
             }
-            DiskOp::Read { path, offset, len } => {
-                let file = files.open(queue, path)?;
-                return self.read(&file, *offset, *len).map(DiskReply::Data);
-            }
+            DiskOp::Read { .. } => return Err(io::ErrorKind::Unsupported.into()),
             DiskOp::Replace { path, data } => files.replace(path, data, of)?,
             DiskOp::Rename { from, to } => files.rename(from, to)?,
             DiskOp::Remove { path } => {
@@ -246,47 +295,7 @@ impl Worker {
             }
             DiskOp::SyncDir { path } => files.sync_dir(&files.real(path), of)?,
         }
-        Ok(DiskReply::Done)
-    }
-
-    /// A write without its sync.
-    pub(super) fn write(
-        &mut self,
-        queue: QueueId,
-        path: &DiskPath,
-        offset: u64,
-        data: &[Chunk],
-        route: Route,
-    ) -> io::Result<Arc<OpenFile>> {
-        let files = &*self.files;
-        let len = data.iter().map(Chunk::len).sum();
-        let growth = || growth(&files.real(path), offset + len as u64);
-        let grant = files.guard.admit(path, false, growth)?;
-        let open = || files.inventory.open(path, true);
-        let file = files.handles.get(queue, path, open)?;
-        if len == 0 && offset > 0 {
-            if let Err(error) = super::preallocate::reserve(&file, offset) {
-                tracing::warn!(%path, %error, "no disk space was reserved");
-            }
-            return Ok(file);
-        }
-        let is_redo_batch = files.replica.is_alone && GroupCommit::is_urgent(queue);
-        let is_direct = route == Route::Any
-            && len < BACKLOG_MIN
-            && (self.direct.is_worth(len) || is_redo_batch && self.direct.is_possible())
-            && !is_served_by(files.replica.id, data);
-        let write_cached = || write_at(&file, offset, data);
-        let written = match is_direct.then(|| self.direct.write(&file, offset, data)) {
-            None | Some(Ok(false)) => write_cached(),
-            Some(direct) => direct.map(drop),
-        };
-        if let Err(error) = written {
-            let bytes = offset..offset + len as u64;
-            unreadable::clear_and_retry(error, files, path, &file, bytes, write_cached)?;
-        }
-        grant.record_written(len as u64);
-        file.record_written(offset + len as u64);
-        Ok(file)
+        Ok(())
     }
 
     fn read(&mut self, file: &File, offset: u64, len: u32) -> io::Result<ReadBytes> {
@@ -310,6 +319,15 @@ impl Worker {
         })?;
         buffer.truncate(read);
         Ok(buffer.freeze())
+    }
+}
+
+fn completion(request: &DiskRequest, result: io::Result<DiskReply>) -> DiskCompletion {
+    let DiskRequest { queue, token, op } = request;
+    DiskCompletion {
+        queue: *queue,
+        token: *token,
+        result: result.map_err(|error| disk_error(op.verb(), op.path(), &error)),
     }
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskError, DiskOp, DiskReply, DiskRequest};
 
-use super::execute::{Files, Route, Worker, parent_of, sync_or_forget};
+use super::execute::{Files, Worker, parent_of, sync_or_forget};
 use super::new_folders::NewFolders;
 use super::{disk_error, race};
 use crate::driver::limits::descriptors::retrying;
@@ -56,10 +56,16 @@ impl Staged {
             DiskOp::Replace { .. } => sync(&files.temporary(path)),
             DiskOp::CreateDirs { .. } => self.made.sync(sync),
             DiskOp::SyncDir { .. } => sync(&files.real(path)),
-            _ => {
-                let file = files.open(self.request.queue, path)?;
-                sync_or_forget(&file, path)
-            }
+            _ => match files.open(self.request.queue, path) {
+                Ok(file) => sync_or_forget(&file, path),
+                // A job has compressed the segment since the write, and has synced the new file.
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound && files.is_compressed(path) =>
+                {
+                    sync(parent_of(&files.real(path))?)
+                }
+                Err(error) => Err(error),
+            },
         }
     }
 
@@ -111,9 +117,7 @@ pub(super) fn execute(requests: Vec<DiskRequest>, worker: &mut Worker) -> Vec<Di
 fn stage(request: &DiskRequest, made: &mut NewFolders, worker: &mut Worker) -> io::Result<u64> {
     let place = worker.files().real(request.op.path());
     match &request.op {
-        DiskOp::Write {
-            path, offset, data, ..
-        } => _ = worker.write(request.queue, path, *offset, data, Route::Cached)?,
+        DiskOp::Write { .. } => worker.write_unsynced(&request.op, request.queue)?,
         DiskOp::Replace { path, data } => {
             return Ok(worker
                 .files()

@@ -1,9 +1,11 @@
 //! Tests that the file-backed disk keeps the promises of the disk interface.
 
+mod compression;
+
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use biplane_journal::{Chunk, DiskOp, DiskReply, QueueId};
+use biplane_journal::{Chunk, DiskOp, DiskReply, DiskView as _, QueueId};
 
 use super::*;
 use crate::driver::os::{mailbox, runtime};

@@ -8,7 +8,7 @@ use std::{fs, io};
 use crate::core::file_kinds::FileKind;
 
 /// Removes a folder with its content. A folder that has to stay is made durable with `sync`.
-pub(super) fn run(folder: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
+pub(crate) fn run(folder: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     if fs::symlink_metadata(folder)?.is_symlink() {
         // The target may have other files too. The link goes last, so that a start after a crash
         // still finds the target.
@@ -55,7 +55,7 @@ fn is_of_partition(name: &OsStr) -> bool {
     let is_prepare_log = name.strip_prefix("prepares-").is_some_and(is_number);
     let name = name.trim_end_matches(".tmp").trim_end_matches(".draft");
     // Some patterns of the table are too wide here: `P/*.log` matches any program's log.
-    let is_ambiguous = [".log", ".index", ".staging", ".fenced", ".tmp"]
+    let is_ambiguous = [".log", ".index", ".staging", ".fenced", ".tmp", ".zst"]
         .iter()
         .any(|suffix| name.ends_with(suffix));
     let kind = FileKind::of(&format!("streams/0/topics/0/partitions/0/{name}"));
