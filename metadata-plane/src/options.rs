@@ -207,7 +207,7 @@ pub fn describe_topic_options() -> Vec<OptionDescription> {
 const DESCRIPTIONS: [(&str, &str); 9] = [
     (
         "compression_algorithm",
-        "Compression of stored messages: none or gzip.",
+        "Has no effect: none or gzip. The node setting partition.compress compresses messages.",
     ),
     (
         "message_expiry",

@@ -24,10 +24,11 @@ mod view_changes;
 mod warnings;
 
 use biplane_metadata_plane::MetadataPlane;
+use biplane_metadata_plane::options::Compression;
 use biplane_metadata_plane::state::topology::TopologyChange;
 use biplane_partition_plane::{Loss, Skip};
 use biplane_wire::{GroupId, View};
-use tracing::warn;
+use tracing::{info, warn};
 
 pub(crate) use self::core_report::{ClientCounts, CoreReport, Totals};
 pub use self::health::Health;
@@ -37,6 +38,7 @@ pub(crate) use self::warnings::OperatorWarning;
 use crate::config::Identity;
 use crate::core::audit::{Actor, Audit, AuditEvent, AuditResult};
 use crate::core::disk::DiskReport;
+use crate::core::options::GZIP_NOTICE;
 
 /// The counters and earlier observations from which reports and log lines are made.
 #[derive(Debug, Default)]
@@ -133,7 +135,8 @@ impl Monitor {
         }
     }
 
-    /// Drops the counters of deleted partitions and topics, since their ids may be reused.
+    /// Drops the counters of deleted partitions and topics, since their ids may be reused, and logs
+    /// a new or changed topic that has the option `gzip`.
     pub(super) fn on_topology_change(&mut self, metadata: &MetadataPlane, change: &TopologyChange) {
         match change {
             TopologyChange::PartitionDeleted { group, .. } => {
@@ -149,6 +152,12 @@ impl Monitor {
                     .last
                     .retain(|it, _| it.is_metadata() || streams.partition(*it).is_some());
                 self.traffic = traffic::Traffic::default();
+            }
+            TopologyChange::PartitionCreated(spec) if spec.partition == 0 => {
+                log_gzip(metadata, spec.stream, spec.topic);
+            }
+            TopologyChange::TopicUpdated { stream, topic, .. } => {
+                log_gzip(metadata, *stream, *topic);
             }
             _ => {}
         }
@@ -293,5 +302,15 @@ impl super::Core {
 
     pub(crate) fn traffic(&self) -> &traffic::Traffic {
         &self.monitor.traffic
+    }
+}
+
+/// Logs that a topic's option `gzip` has no effect. The replies to an SDK have no place for that.
+fn log_gzip(metadata: &MetadataPlane, stream: u32, topic: u32) {
+    if let Some(stream) = metadata.state().streams().by_id().get(&stream)
+        && let Some(topic) = stream.topics().get(&topic)
+        && topic.settings().compression == Compression::Gzip
+    {
+        info!(stream = ?stream.name, topic = ?topic.name, "{GZIP_NOTICE}");
     }
 }

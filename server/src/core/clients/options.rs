@@ -27,6 +27,10 @@ pub(crate) const READ_ONLY: u8 = 8;
 
 pub(crate) const FACTOR: &str = "replication_factor";
 pub(crate) const RESIZE: &str = "partition_resize_policy";
+pub(crate) const COMPRESSION: &str = "compression_algorithm";
+/// What users are told who give a topic the compression `gzip`.
+pub(crate) const GZIP_NOTICE: &str = "compression_algorithm=gzip has no effect; the node setting \
+                                      partition.compress compresses all topics";
 pub(super) const KEY_SOURCE: &str = "encryption_key_source";
 
 const MALFORMED: u32 = ErrorCode::InvalidCommand.as_u32();

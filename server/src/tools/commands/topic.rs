@@ -18,7 +18,7 @@ use self::losses::Losses;
 use super::list::{self, ListArgs};
 use super::topic_address::{TopicAddress, TopicArgs};
 use super::{Common, members, values};
-use crate::core::options::{KEEP_UNREAD, RETENTION_MODE, STRICT};
+use crate::core::options::{COMPRESSION, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE, STRICT};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::names::{Intent, Target};
@@ -79,7 +79,8 @@ pub(super) struct Shape {
     /// of --max-size]
     #[arg(long, value_name = "SIZE", value_parser = segment_size)]
     segment_size: Option<u64>,
-    /// Any other option, such as primaries=spread; repeat it for more
+    /// Any other option, such as primaries=spread; repeat it for more. compression_algorithm has no
+    /// effect: the node setting partition.compress compresses messages
     #[arg(long, value_name = "KEY=VALUE", value_parser = option)]
     option: Vec<(String, String)>,
 }
@@ -320,6 +321,9 @@ fn create(args: &CreateArgs) -> Outcome<()> {
             );
         }
     };
+    if topic[COMPRESSION] == "gzip" {
+        words::complain(GZIP_NOTICE);
+    }
     args.common.show(&with_numbers(&topic), || sentence);
     Ok(())
 }

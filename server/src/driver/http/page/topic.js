@@ -65,7 +65,9 @@ export async function refreshTopic() {
 
 function optionText(key, value) {
   if (value === UNLIMITED) return key === "message_expiry" ? "never" : "unlimited";
-  if (key === "compression_algorithm" && value === "gzip") return "gzip (compresses nothing)";
+  if (key === "compression_algorithm" && value === "gzip") {
+    return "gzip (no effect; see the node setting partition.compress)";
+  }
   // An update of protocol 0.11 stores a value as it was written, like `7d`.
   if (!/^[1-9]\d*$/.test(value)) return value;
   if (key === "message_expiry") return exactSpan(value);

@@ -4,7 +4,7 @@ use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, Setting};
 use biplane_wire::{TlvField, TlvKind};
 use serde_json::{Value, json};
 
-use crate::core::options::{KEEP_UNREAD, RETENTION_MODE};
+use crate::core::options::{COMPRESSION, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE};
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::status::table::{columns, items, number, word};
 use crate::tools::status::usage::table;
@@ -116,5 +116,9 @@ pub(super) fn description(topic: &Value) -> String {
     };
     let rows: Vec<Value> = items(&topic["partitions"]).map(row).collect();
     let keys = ["partition", "messages", "last_offset", "size", "segments"];
-    format!("{}\n{}", columns(&lines), table(&keys, &rows))
+    let mut head = columns(&lines);
+    if topic[COMPRESSION] == "gzip" {
+        head = format!("{head}{GZIP_NOTICE}\n");
+    }
+    format!("{head}\n{}", table(&keys, &rows))
 }

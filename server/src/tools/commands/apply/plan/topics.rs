@@ -9,7 +9,7 @@ use biplane_wire::GroupId;
 use serde_json::{Map, Value};
 
 use super::Plan;
-use crate::core::options::{FACTOR, RESIZE, RETENTION_MODE, STRICT};
+use crate::core::options::{COMPRESSION, FACTOR, GZIP_NOTICE, RESIZE, RETENTION_MODE, STRICT};
 use crate::tools::commands::apply::change::{Change, Difference, Subject, Work};
 use crate::tools::commands::apply::file::{Declaration, Located, Topic};
 use crate::tools::commands::apply::inventory::{Inventory, Stream, id_of};
@@ -120,6 +120,11 @@ pub(super) fn plan(
     }
     for topic in &all {
         planner.check_replication_factor(topic);
+        let compression = topic.wanted.options.get(COMPRESSION);
+        if compression.is_some_and(|it| it.value == "gzip") {
+            let warning = format!("{}: {GZIP_NOTICE}", topic.subject());
+            planner.plan.warnings.push(warning);
+        }
         match topic.record {
             Some(record) => planner.alter(topic, record)?,
             None => planner.create(topic),
