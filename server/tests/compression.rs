@@ -1,4 +1,6 @@
 //! Real nodes that compress their segments, as operators and clients see them.
 
+mod background;
+mod btrfs;
 mod scene;
 mod setting;

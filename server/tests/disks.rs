@@ -1,7 +1,7 @@
 //! Disks that are slow, hang or fail, under real processes.
 
 mod failing_ops;
-mod images;
+pub(crate) mod images;
 mod power_cuts;
 mod reserve;
 mod single_node;

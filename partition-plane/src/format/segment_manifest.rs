@@ -243,7 +243,16 @@ impl SegmentTable {
     }
 
     pub(crate) fn decode(bytes: &[u8], revision: u64) -> Option<Self> {
-        let words = decode_checksummed(TABLE_MAGIC, bytes, revision)?;
+        Self::of_words(&decode_checksummed(TABLE_MAGIC, bytes, revision)?)
+    }
+
+    /// Decodes a table without its checksum, for a reader that takes it only as a hint.
+    pub(crate) fn decode_unverified(bytes: &[u8]) -> Option<Self> {
+        let (body, _checksum) = bytes.split_last_chunk::<8>()?;
+        Self::of_words(&words_after(TABLE_MAGIC, body)?)
+    }
+
+    fn of_words(words: &[u64]) -> Option<Self> {
         let (&[sealed, extras], rest) = words.split_first_chunk()?;
         let sealed = usize::try_from(sealed).ok()?.checked_mul(SUMMARY_WORDS)?;
         let (sealed, rest) = rest.split_at_checked(sealed)?;
@@ -377,6 +386,10 @@ pub(super) fn decode_checksummed(magic: u64, bytes: &[u8], revision: u64) -> Opt
     if xxh3_64_with_seed(body, revision) != u64::from_le_bytes(*checksum) {
         return None;
     }
+    words_after(magic, body)
+}
+
+fn words_after(magic: u64, body: &[u8]) -> Option<Vec<u64>> {
     let words = body.strip_prefix(&magic.to_le_bytes())?.chunks_exact(8);
     words
         .map(|word| Some(u64::from_le_bytes(*word.first_chunk()?)))

@@ -2,6 +2,8 @@
 //! [`StoppedNode`] verifies and reads the partitions in a data folder. [`restored_files`] and
 //! [`summary_files`] build the files with which a restored partition starts.
 
+mod sealed;
+
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -14,6 +16,8 @@ use biplane_wire::{
     xxh3,
 };
 
+#[doc(hidden)]
+pub use self::sealed::{SEGMENT_TABLE_FILE, SealedSegment, host_queue, sealed_segments};
 use crate::config::limits::{DurabilityPolicy, Limits};
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::{GroupSpec, NodeIdentity};

@@ -23,6 +23,8 @@ pub(crate) struct Level(pub(crate) u8);
 impl Level {
     /// The level of release 0.2.0. No configuration key can keep a cluster below it.
     pub(super) const FIRST: Self = Self(1);
+    /// The level from which segments may be compressed.
+    pub(super) const COMPRESSION: Self = Self(5);
     /// The highest level that this build knows.
     pub(super) const HIGHEST_KNOWN: Self = Self(5);
 }
@@ -40,6 +42,13 @@ pub(crate) struct LevelReport {
     pub(crate) build: Level,
     /// Why the cluster's level is below the build's.
     pub(crate) obstacles: Vec<String>,
+}
+
+impl LevelReport {
+    /// Whether the stored level makes builds that read no compressed segments refuse the folder.
+    pub(crate) fn has_compression(&self) -> bool {
+        self.cluster >= Level::COMPRESSION
+    }
 }
 
 /// The build that a node was last seen with.

@@ -45,6 +45,7 @@ use crate::driver::os::mailbox::{Bell, Post};
 use crate::driver::os::runtime::Receiver;
 use crate::driver::peer::{Mesh, PeerEvent};
 use crate::driver::storage::file_disk::FileDisk;
+use crate::driver::storage::file_disk::compressor::Compressor;
 use crate::driver::storage::file_disk::space::SpaceWatch;
 use crate::driver::threads::{Balancer, cpus};
 
@@ -114,8 +115,7 @@ pub struct Node {
     folder: DataFolder,
     disk: Option<FileDisk>,
     space: SpaceWatch,
-    /// The setting `partition.compress`.
-    compresses: bool,
+    compressor: Compressor,
     /// Tick of the last warning about a full disk.
     full_warned: Option<u64>,
     key_watch: Option<encryption::Watch>,

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use biplane_wire::Operation;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::support::Random;
 use crate::support::deployment::{Deployment, Setup, success};
@@ -53,25 +53,40 @@ impl Scene {
     /// Returns nodes for [`Self::start`], which do not run yet and lack the setting.
     pub(super) fn deployment(setup: Setup) -> Deployment {
         let sections = format!("{SECTIONS}{}", setup.sections);
-        Deployment::new(Setup { sections, ..setup })
+        let mut nodes = Deployment::new(Setup { sections, ..setup });
+        // These tests say which segments are compressed, also in a run that forces compression.
+        nodes.set_all("BIPLANE_TEST_COMPRESS", "0");
+        nodes
     }
 
     /// Starts the nodes, and creates the topic.
     pub(super) fn start(mut nodes: Deployment) -> Self {
         nodes.start_all();
+        Self::adopt(nodes)
+    }
+
+    /// Creates the topic on nodes that are running.
+    pub(super) fn adopt(mut nodes: Deployment) -> Self {
         nodes.wait_all_ready();
-        let token = nodes.renew_token(0);
-        let primary = nodes.primary();
+        let mut scene = Self { nodes, sent: 0 };
+        scene.create("/streams", &json!({ "name": "shop" }));
+        scene.create_topic();
+        scene
+    }
+
+    pub(super) fn create_topic(&mut self) {
         let topic = json!({
             "name": "events", "partitions_count": 1, "compression_algorithm": "none",
             "message_expiry": 0, "max_topic_size": 0, "options": { "segment_size": "1 MiB" },
         });
-        let stream = json!({ "name": "shop" });
-        for (path, body) in [("/streams", stream), ("/streams/shop/topics", topic)] {
-            let answer = nodes.post(primary, path, Some(&token), &body);
-            answer.and_then(success).expect("a creation");
-        }
-        Self { nodes, sent: 0 }
+        self.create("/streams/shop/topics", &topic);
+    }
+
+    fn create(&mut self, path: &str, body: &Value) {
+        let token = self.nodes.renew_token(0);
+        let primary = self.nodes.primary();
+        let answer = self.nodes.post(primary, path, Some(&token), body);
+        answer.and_then(success).expect("a creation");
     }
 
     /// Sends the messages that fill so many segments.

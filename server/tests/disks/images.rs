@@ -48,7 +48,7 @@ fn mount_new(kind: &str, flags: &[&str], megabytes: u64, file: &Path, folder: &P
 }
 
 /// A file system in a file, mounted as the data folder of a node.
-pub(super) struct Image {
+pub(crate) struct Image {
     /// Another file system, which holds the file. While it is frozen, the device hangs.
     beneath: PathBuf,
     file: PathBuf,
@@ -56,7 +56,7 @@ pub(super) struct Image {
 }
 
 impl Image {
-    pub(super) fn mount(kind: &str, megabytes: u64, site: &Site, node: usize) -> Self {
+    pub(crate) fn mount(kind: &str, megabytes: u64, site: &Site, node: usize) -> Self {
         let beneath = site.path(&format!("{node}.device"));
         let image = Self {
             file: beneath.join("image"),

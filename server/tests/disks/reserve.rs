@@ -1,6 +1,7 @@
 //! What all nodes still do when their disks are full: they store consumer offsets, and carry out
 //! the removals that free the space.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use crate::backup::tail::create_topic;
 use crate::faults::full_disks::SmallDisk;
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::raw_client::{RawError, send_body};
+use crate::support::segments;
 
 struct Cluster {
     site: Site,
@@ -117,10 +119,11 @@ impl Cluster {
 fn bytes_below(path: &Path, ending: &str) -> u64 {
     let Ok(entries) = fs::read_dir(path) else {
         let is_chosen = path.to_string_lossy().ends_with(ending);
-        return fs::metadata(path).map_or(0, |file| file.len() * u64::from(is_chosen));
+        return segments::len(path).map_or(0, |len| len * u64::from(is_chosen));
     };
-    let paths = entries.flatten().map(|entry| entry.path());
-    paths.map(|path| bytes_below(&path, ending)).sum()
+    let paths = entries.flatten().map(|it| segments::plain_name(&it.path()));
+    let paths = BTreeSet::from_iter(paths);
+    paths.iter().map(|path| bytes_below(path, ending)).sum()
 }
 
 #[test]

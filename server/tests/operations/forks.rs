@@ -9,13 +9,14 @@ use super::manual::copy_directory;
 use crate::agreement::one_leader_among;
 use crate::backup::site::{STREAM, Site, TOPICS, assert_says, messages};
 use crate::support::raw_client::send_body;
+use crate::support::segments;
 
 const LOST: &[u8] = b"only the third node has this";
 
 /// Waits until node 2 has the eight batches in a quarantined segment.
 fn await_lost_batches(site: &mut Site) {
     let count_in = |folder: &Path| {
-        let bytes = fs::read(folder.join("00000000000000000000.log")).unwrap_or_default();
+        let bytes = segments::read(&folder.join("00000000000000000000.log")).unwrap_or_default();
         bytes
             .windows(LOST.len())
             .filter(|window| *window == LOST)

@@ -23,6 +23,7 @@ use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
+use crate::support::segments;
 
 /// The stream of both topics.
 pub(crate) const STREAM: &str = "load";
@@ -150,13 +151,9 @@ impl Partition {
     /// True when a segment under `data` holds message `number`.
     pub(crate) fn is_in_segment(&self, data: &Path, number: u64) -> bool {
         let id = self.ledger.plan.id(number).to_le_bytes();
-        let Ok(entries) = std::fs::read_dir(data.join(&self.directory)) else {
-            return false;
-        };
-        entries
-            .flatten()
-            .filter(|entry| entry.path().extension().is_some_and(|end| end == "log"))
-            .filter_map(|entry| std::fs::read(entry.path()).ok())
+        segments::list(&data.join(&self.directory))
+            .iter()
+            .filter_map(|path| segments::read(path).ok())
             .any(|bytes| bytes.windows(id.len()).any(|window| window == id))
     }
 }

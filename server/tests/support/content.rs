@@ -6,6 +6,8 @@ use std::path::Path;
 
 use biplane_wire::xxh3;
 
+use super::segments;
+
 /// Length and hash of every file that must be the same on all nodes, by its path.
 pub(crate) type Content = BTreeMap<String, (u64, u64)>;
 
@@ -34,11 +36,12 @@ fn collect(root: &Path, folder: &Path, content: &mut Content) {
             collect(root, &path, content);
             continue;
         }
+        let path = segments::plain_name(&path);
         let name = path.strip_prefix(root).expect("below the root");
         let name = name.display().to_string();
         let is_segment = name.contains("/partitions/") && name.ends_with(".log");
         if is_segment || name.contains("/offsets/") {
-            let bytes = fs::read(&path).expect("a file of the node");
+            let bytes = segments::read(&path).expect("a file of the node");
             content.insert(name, (bytes.len() as u64, xxh3(&bytes)));
         }
     }

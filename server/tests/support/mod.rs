@@ -25,6 +25,7 @@ pub(crate) mod raw_client;
 pub(crate) mod raw_quic;
 pub(crate) mod readback;
 pub(crate) mod sdk;
+pub(crate) mod segments;
 pub(crate) mod server;
 pub(crate) mod shim;
 pub(crate) mod tally;

@@ -306,6 +306,13 @@ fn accept_damage(nodes: &mut dyn Nodes) {
     for node in ALL {
         let segment = nodes.data(node).join(PARTITION);
         let segment = segment.join(format!("{:020}.log", 0));
+        // In a compressed file, one bit would cost all messages of a frame.
+        let compressed = segment.with_extension("log.zst");
+        if !segment.exists() {
+            let mut zstd = Command::new("zstd");
+            zstd.args(["-d", "-q", "--rm"]).arg(compressed);
+            assert!(zstd.status().expect("zstd runs").success());
+        }
         let mut bytes = fs::read(&segment).unwrap();
         bytes[2_000] ^= 1;
         fs::write(segment, bytes).unwrap();

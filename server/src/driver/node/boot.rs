@@ -47,6 +47,7 @@ use crate::driver::peer::{
 };
 use crate::driver::storage::boot_folder::{self, BootFolder};
 use crate::driver::storage::clearing::ConfiguredFolders;
+use crate::driver::storage::file_disk::compressor::Compressor;
 use crate::driver::storage::file_disk::space::{self, SpaceWatch};
 use crate::driver::storage::file_disk::{DataFolder, FileDisk, FolderError, OwnReplica};
 use crate::driver::threads::bulk::BulkThread;
@@ -238,6 +239,8 @@ impl Node {
             is_alone: identity.replica_count() == 1,
         };
         let disk = FileDisk::start(&folder, own, space.guard(), &memory, &disk_post)?;
+        let compresses = config.added().partition.compress;
+        let compressor = Compressor::start(&folder, &disk, space.jobs(), compresses)?;
         listener.limits.lend_descriptors(&disk.open_files());
         let shown = Shown {
             config: config.effective_text(),
@@ -270,7 +273,7 @@ impl Node {
             folder,
             disk: Some(disk),
             space,
-            compresses: config.added().partition.compress,
+            compressor,
             full_warned: None,
             key_watch: None,
         };

@@ -91,6 +91,7 @@ impl Node {
                 }
             }
         };
+        self.compressor.shut_down();
         self.space.shut_down();
         // A lost file comes first, because it may be the cause of another halt.
         if let Some(loss) = self.disk.take().and_then(FileDisk::shut_down) {
@@ -141,8 +142,9 @@ impl Node {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
             self.step(Input::DiskRoom(self.space.space_for_messages()));
+            self.compressor
+                .set_has_level(self.core.has_compression_level());
             if let Some(disk) = &self.disk {
-                disk.allow_compression(self.compresses && self.core.has_compression_level());
                 self.step(Input::Syncs(disk.sync_totals()));
             }
             self.step(Input::SinceBoot(clock::since_boot_micros()));

@@ -13,6 +13,7 @@ use crate::core::monitor::{ClientCounts, CoreReport, Planes};
 use crate::core::network::LinkStats;
 use crate::driver::peer::Mesh;
 use crate::driver::peer::counters::{FlowReport, LinkCounters};
+use crate::driver::storage::file_disk::compressor::CompressionReport;
 use crate::driver::storage::file_disk::sync_meter::SyncTimes;
 
 /// Partitions of one consumer that have a series.
@@ -43,6 +44,7 @@ pub(crate) struct NodeReport {
     pub(crate) refused: Vec<(&'static str, u64)>,
     /// How long syncs of the disk took, by what was synced.
     pub(crate) syncs: Vec<SyncTimes>,
+    pub(crate) compression: CompressionReport,
     /// For the metrics alone.
     #[serde(skip)]
     pub(crate) limits: Vec<LimitReport>,

@@ -3,6 +3,7 @@
 //! Requests of a queue run in order; different queues run side by side. Completions go to one
 //! channel that never refuses: a plane would wait for a lost completion forever.
 
+pub(crate) mod compressor;
 mod data_paths;
 mod direct;
 mod execute;
@@ -28,7 +29,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use biplane_journal::{
     DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
@@ -44,6 +44,7 @@ use crate::driver::limits::descriptors;
 use crate::driver::os::mailbox::Post;
 use crate::driver::os::platform;
 use crate::driver::storage::compression::Layer;
+use compressor::Changes;
 pub(crate) use execute::clear_unreadable;
 pub(super) use execute::remove_tree;
 use execute::{Files, Worker};
@@ -97,7 +98,7 @@ pub enum FolderError {
 pub struct DataFolder {
     root: PathBuf,
     location: Arc<Location>,
-    lock: File,
+    lock: Arc<File>,
     systems: Arc<FileSystems>,
     layer: Arc<Layer>,
 }
@@ -132,7 +133,7 @@ impl DataFolder {
                 Ok(Self {
                     location: Arc::new(Location::following(&root)),
                     root,
-                    lock,
+                    lock: Arc::new(lock),
                     systems,
                     layer: Arc::default(),
                 })
@@ -236,6 +237,7 @@ impl FileDisk {
             syncs_max,
             throttles_reads: false.into(),
             may_compress: false.into(),
+            changes: Changes::default(),
             meter: SyncMeter::default(),
             guard: Arc::clone(guard),
             memory: Arc::clone(memory),
@@ -293,14 +295,6 @@ impl FileDisk {
     pub(crate) fn hand_over(&mut self) {
         if !self.gathered.is_empty() {
             self.pool.submit(self.gathered.drain(..));
-        }
-    }
-
-    /// Sets whether segments may be compressed from now on.
-    pub(crate) fn allow_compression(&self, is_allowed: bool) {
-        let files = self.caller.files();
-        if files.may_compress() != is_allowed {
-            files.may_compress.store(is_allowed, Ordering::Relaxed);
         }
     }
 

@@ -44,6 +44,7 @@ pub(super) fn text(status: &ClusterStatus) -> String {
     }
     freeze(&mut out, status);
     feature_level(&mut out, status);
+    compression(&mut out, status);
     encryption_keys(&mut out, status);
     reasons(&mut out, status);
     warnings(&mut out, status);
@@ -190,6 +191,35 @@ fn feature_level(out: &mut String, status: &ClusterStatus) {
     let _ = writeln!(out, "\nfeature level {cluster} of {build}");
     for obstacle in items(&report["obstacles"]) {
         let _ = writeln!(out, "  {}", word(obstacle));
+    }
+}
+
+/// The plain, stored and waiting bytes of each node, if any node has the setting or saves space.
+fn compression(out: &mut String, status: &ClusterStatus) {
+    let head = [
+        "node",
+        "compression",
+        "plain",
+        "stored",
+        "waiting",
+        "kept free",
+    ];
+    let mut lines = vec![head.map(str::to_owned).to_vec()];
+    let mut is_used = false;
+    for node in &status.nodes {
+        // Older builds report none.
+        let report = node.field("/compression");
+        let Some(is_on) = report["enabled"].as_bool() else {
+            continue;
+        };
+        is_used |= is_on || report["stored_bytes"] != report["plain_bytes"];
+        let mut cells = vec![name(node), if is_on { "on" } else { "off" }.to_owned()];
+        let fields = ["plain_bytes", "stored_bytes", "waiting_bytes", "room_bytes"];
+        cells.extend(fields.map(|field| words::bytes(number(&report[field]))));
+        lines.push(cells);
+    }
+    if is_used {
+        let _ = write!(out, "\n{}", columns(&lines));
     }
 }
 

@@ -126,7 +126,7 @@ impl Feature {
             Self::RecordedLogins   => ("recorded logins",      Requirement::Level(Level(4))),
             Self::StrictRetention  => ("strict retention",     Requirement::Level(Level(5))),
             Self::SharedCommits    => ("shared commits",       Requirement::Level(Level(5))),
-            Self::Compression      => ("compression",          Requirement::Level(Level(5))),
+            Self::Compression      => ("compression", Requirement::Level(Level::COMPRESSION)),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),

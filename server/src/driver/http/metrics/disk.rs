@@ -1,4 +1,4 @@
-//! How fast the disk is, and how far behind.
+//! How fast the disk is, how far behind, and how much compression saves.
 
 use super::{Page, label, seconds};
 use crate::driver::queries::node_report::NodeReport;
@@ -31,5 +31,20 @@ pub(super) fn write(page: &mut Page, report: &NodeReport) {
         "biplane_disk_behind_seconds_total",
         "Time for which acknowledgements waited for the disk to catch up",
         seconds(disk.behind_micros),
+    );
+    page.single(
+        "biplane_compression_plain_bytes",
+        "Bytes of messages on this node before compression",
+        report.compression.plain_bytes,
+    );
+    page.single(
+        "biplane_compression_stored_bytes",
+        "Bytes that those messages take on the disk",
+        report.compression.stored_bytes,
+    );
+    page.single(
+        "biplane_compression_waiting_bytes",
+        "Plain bytes of the sealed segments that wait to be compressed",
+        report.compression.waiting_bytes,
     );
 }

@@ -94,6 +94,7 @@ fn report(groups: usize) -> NodeReport {
         corrupt_prepares: 0,
     };
     NodeReport {
+        compression: Default::default(),
         core,
         version: "1.2.3",
         certificates: vec![("http", 9, 5)],

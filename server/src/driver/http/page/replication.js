@@ -89,6 +89,18 @@ function freeSpace(node) {
     el("span", "dim wide", ` of ${bytes(node.disk.total)}`)];
 }
 
+function storedBytes({ compression }) {
+  // Older builds report none.
+  if (!compression) return null;
+  const { plain_bytes: plain, stored_bytes: stored, waiting_bytes: waiting } = compression;
+  const rest = ` of ${bytes(plain)} plain${waiting ? `, ${bytes(waiting)} waiting` : ""}`;
+  return [el("span", "", bytes(stored)), el("span", "dim wide", rest)];
+}
+
+function usesCompression({ report: { compression } }) {
+  return compression?.enabled || compression?.stored_bytes !== compression?.plain_bytes;
+}
+
 function drawNodes() {
   const reported = (cell) => (node) => node.report && cell(node.report);
   const ofPartitions = (key) => (node) => exact(node.report.partitions[key]);
@@ -101,6 +113,7 @@ function drawNodes() {
       `${roleOf(metadata)}, view ${metadata.view}`)],
     ["Applied", "number wide", reported(({ metadata }) =>
       exact(metadata.commit) + (metadata.lag ? `, ${exact(metadata.lag)} behind` : ""))],
+    ...reporting().some(usesCompression) ? [["Stored", "number", reported(storedBytes)]] : [],
     ["Free disk", "number", freeSpace],
     ["Up for", "number", reported((report) => span(report.run_time / 1e6))],
     ["Version", "word wide", reported((report) => report.version)],

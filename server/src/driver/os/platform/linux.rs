@@ -8,8 +8,8 @@ mod sockets;
 
 pub(crate) use cache_id::cache_id;
 pub(crate) use file_system::{
-    FileSystem, copies_on_write, descriptor_path, hides_unsynced, is_in_memory, occupy,
-    preallocate, sync_tree,
+    FileSystem, OwnCompression, copies_on_write, descriptor_path, hides_unsynced, is_in_memory,
+    occupy, preallocate, sync_tree,
 };
 pub(crate) use pages::{
     bypass_cache, cached_pages, dirty_bytes, forget_pages, set_read_ahead, write_out,

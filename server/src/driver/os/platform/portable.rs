@@ -186,6 +186,20 @@ pub(crate) fn unanswered_sockets() -> Vec<(u64, u32)> {
     Vec::new()
 }
 
+/// No file system is known to lose its own compression by the way a file is written.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnCompression;
+
+impl OwnCompression {
+    pub(crate) fn of(_path: &Path) -> Option<Self> {
+        None
+    }
+
+    pub(crate) fn covers(self, _file: &File) -> bool {
+        false
+    }
+}
+
 /// Assumed of no file system. Where it holds, the write fails that finds the disk full.
 pub(crate) fn hides_unsynced(_path: &Path) -> bool {
     false

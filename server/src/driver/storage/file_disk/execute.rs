@@ -19,6 +19,7 @@ use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
 pub(crate) use self::unreadable::clear_unreadable;
+use super::compressor::Changes;
 use super::direct::{Direct, read_at};
 use super::file_systems::FileSystems;
 use super::handles::Handles;
@@ -65,6 +66,8 @@ pub(super) struct Files {
     pub(super) throttles_reads: AtomicBool,
     /// See [`Self::may_compress`].
     pub(super) may_compress: AtomicBool,
+    /// Tells the compressor which partitions to scan again.
+    pub(super) changes: Changes,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
     /// The memory pool for large reads.
@@ -120,7 +123,9 @@ impl Files {
     }
 
     pub(super) fn put_in_place(&self, path: &DiskPath) -> io::Result<()> {
-        self.rewrite(path, || fs::rename(self.temporary(path), self.real(path)))
+        self.rewrite(path, || fs::rename(self.temporary(path), self.real(path)))?;
+        self.changes.record(path);
+        Ok(())
     }
 
     /// Runs `action`, which replaces or truncates the file `path`.
@@ -167,9 +172,12 @@ impl Files {
         let grant = self.guard.admit(path, false, growth)?;
         let create = || self.inventory.open(path, true);
         let file = open.map_or_else(|| self.handles.get(queue, path, create), Ok)?;
+        let is_compressed_below = || self.systems.compresses_segment(path, &file);
         if len == 0 && offset > 0 {
             drop(grant);
-            if let Err(error) = super::preallocate::reserve(&file, offset) {
+            if !is_compressed_below()
+                && let Err(error) = super::preallocate::reserve(&file, offset)
+            {
                 tracing::warn!(%path, %error, "no disk space was reserved");
             }
         } else {
@@ -180,7 +188,8 @@ impl Files {
                 && !is_flush
                 && len < BACKLOG_MIN
                 && (direct.is_worth(len) || is_redo_batch() && direct.is_possible())
-                && !is_served_by(self.replica.id, data);
+                && !is_served_by(self.replica.id, data)
+                && !is_compressed_below();
             let write_cached = || write_at(&file, offset, data);
             let written = match is_direct.then(|| direct.write(&file, offset, data)) {
                 None | Some(Ok(false)) => write_cached(),
@@ -226,7 +235,7 @@ impl Worker {
         Self { files, direct }
     }
 
-    pub(super) fn files(&self) -> &Files {
+    pub(super) fn files(&self) -> &Arc<Files> {
         &self.files
     }
 
@@ -245,6 +254,7 @@ impl Worker {
 
     pub(super) fn execute(&mut self, request: DiskRequest) -> DiskCompletion {
         let result = self.run(&request.op, request.queue, Route::Alone);
+        self.files.changes.on_executed(&request.op);
         completion(&request, result)
     }
 
@@ -252,6 +262,7 @@ impl Worker {
     /// frame.
     pub(super) fn execute_if_open(&mut self, request: &DiskRequest) -> Option<DiskCompletion> {
         let result = self.run_if_open(&request.op, request.queue, Route::Alone)?;
+        self.files.changes.on_executed(&request.op);
         Some(completion(request, result))
     }
 

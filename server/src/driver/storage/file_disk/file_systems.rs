@@ -1,8 +1,8 @@
-//! Syncing a whole file system with one call.
+//! What the file systems of a data folder can do: sync all files with one call, and compress.
 //!
-//! That replaces the syncs of single files only where it reports a failed write: on ext4 and XFS
-//! from Linux 5.17. It reports one once, and does not name the file. So after a failure each file
-//! has its own sync again, for the life of the process.
+//! One sync replaces the syncs of single files only where it reports a failed write: on ext4 and
+//! XFS from Linux 5.17. It reports one once, and does not name the file. So after a failure each
+//! file has its own sync again, for the life of the process.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
@@ -11,10 +11,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use biplane_journal::DiskPath;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::driver::os::platform::{self, FileSystem};
+use crate::driver::os::platform::{self, FileSystem, OwnCompression};
 
 /// The data folder and those of its folders that may be mount points.
 pub(super) const FOLDERS: [&str; 3] = ["", "metadata", "streams"];
@@ -28,6 +29,8 @@ pub(super) struct FileSystems {
     has_failed: AtomicBool,
     /// Held during a sync. Of two at once, only one would be told of a failure.
     turn: Mutex<()>,
+    /// That of the file system with the segments.
+    compression: Option<OwnCompression>,
 }
 
 // Its lock guards no data. The public `DataFolder` and `Settings` promise this trait.
@@ -42,11 +45,21 @@ impl FileSystems {
                 all.push(system);
             }
         }
+        // A new data folder has no `streams` yet.
+        let streams = root.join("streams");
         Self {
+            compression: OwnCompression::of(if streams.exists() { &streams } else { root }),
             all,
             has_failed: AtomicBool::new(false),
             turn: Mutex::new(()),
         }
+    }
+
+    /// Whether `file` is a segment that the file system compresses by itself. Direct writes and
+    /// preallocation would leave it at its plain size.
+    pub(super) fn compresses_segment(&self, path: &DiskPath, file: &File) -> bool {
+        self.compression
+            .is_some_and(|it| path.name().contains(".log") && it.covers(file))
     }
 
     pub(super) fn can_share(&self) -> bool {

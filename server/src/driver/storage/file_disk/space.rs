@@ -2,6 +2,8 @@
 //!
 //! The system calls run on a thread of their own, since a failing disk can block them.
 
+mod job_space;
+
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,6 +16,7 @@ use crossbeam::channel::{self, RecvTimeoutError};
 use rustix::process::{Resource, getrlimit};
 use tracing::{debug, info};
 
+pub(crate) use self::job_space::{FreeForJobs, JobSpace};
 use super::reserve_guard::ReserveGuard;
 use crate::driver::os::platform;
 
@@ -169,6 +172,7 @@ pub(crate) struct SpaceWatch {
     /// The count of written bytes at which no free space is left.
     written_max: Arc<AtomicU64>,
     guard: Arc<ReserveGuard>,
+    jobs: Arc<JobSpace>,
     /// Tells of a failed write; dropping it ends the thread.
     failures: Option<channel::Sender<()>>,
 }
@@ -181,6 +185,7 @@ impl SpaceWatch {
     pub(crate) fn start(folder: &Path, min_free: Option<u64>) -> io::Result<Self> {
         let mut watcher = Watcher::new(folder, min_free);
         let guard = Arc::clone(&watcher.guard);
+        let jobs = Arc::clone(&watcher.jobs);
         let first = Usage::of(folder);
         let is_low = first.is_some_and(|usage| usage.is_low(min_free));
         if let Some(usage) = first.filter(|_| !folder.join(RESERVE_FILE).exists()) {
@@ -212,7 +217,7 @@ impl SpaceWatch {
                 // After the check, which may make the reserve. A write between these two readings
                 // counts twice, which is safe.
                 let written = watcher.guard.written();
-                let is_close = space_for_messages(found)
+                let is_close = space_for_messages(found.map(|it| watcher.jobs.for_sends(it)))
                     .is_some_and(|space_for_messages| written - shown > space_for_messages / 4);
                 if !hides_unsynced || is_close && platform::sync_tree(&folder).is_ok() {
                     shown = written;
@@ -220,7 +225,8 @@ impl SpaceWatch {
                 let latest = usage();
                 let writable = latest.map_or(u64::MAX, |usage| usage.writable);
                 watcher.guard.set_full_at(shown.saturating_add(writable));
-                let space_for_messages = space_for_messages(latest).unwrap_or(u64::MAX);
+                let for_sends = latest.map(|usage| watcher.jobs.for_sends(usage));
+                let space_for_messages = space_for_messages(for_sends).unwrap_or(u64::MAX);
                 limit.store(shown.saturating_add(space_for_messages), Ordering::Relaxed);
                 match failed.recv_timeout(PERIOD) {
                     Ok(()) => watcher.on_failure(Instant::now(), usage()),
@@ -237,6 +243,7 @@ impl SpaceWatch {
             lacks_inodes,
             written_max,
             guard,
+            jobs,
             failures: Some(failures),
         })
     }
@@ -262,6 +269,11 @@ impl SpaceWatch {
         &self.guard
     }
 
+    /// For the compressor.
+    pub(crate) fn jobs(&self) -> &Arc<JobSpace> {
+        &self.jobs
+    }
+
     /// A write failed for lack of space. Until the thread has measured again, none is left.
     pub(crate) fn record_failure(&self) {
         self.is_full.store(true, Ordering::Relaxed);
@@ -282,6 +294,7 @@ struct Watcher {
     folder: PathBuf,
     min_free: Option<u64>,
     guard: Arc<ReserveGuard>,
+    jobs: Arc<JobSpace>,
     last_failure: Option<Instant>,
     /// No more is free than the released reserve gave.
     is_on_reserve: bool,
@@ -296,6 +309,7 @@ impl Watcher {
             folder: folder.to_owned(),
             min_free,
             guard: Arc::default(),
+            jobs: Arc::new(JobSpace::new(min_free)),
             last_failure: None,
             is_on_reserve: false,
             reserve_tried: false,
@@ -348,7 +362,7 @@ impl Watcher {
                 debug!(%error, "no reserve of inodes can be kept");
             }
         }
-        usage.is_low(self.min_free)
+        self.jobs.for_sends(usage).is_low(self.min_free)
     }
 }
 

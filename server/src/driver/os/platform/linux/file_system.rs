@@ -6,7 +6,9 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, FsWord, Mode, OFlags, fallocate, fstatfs, syncfs};
+use rustix::fs::{
+    FallocateFlags, FsWord, IFlags, Mode, OFlags, fallocate, fstatfs, ioctl_getflags, syncfs,
+};
 
 const BCACHEFS: FsWord = 0xCA45_1A4E;
 const BTRFS: FsWord = 0x9123_683E;
@@ -68,6 +70,46 @@ fn reports_failures(release: &str) -> bool {
     version[..] >= [5, 17][..]
 }
 
+/// A file system that can compress files by itself, but not what a direct write brings or what goes
+/// into preallocated blocks. That is Btrfs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnCompression {
+    is_mount_option: bool,
+}
+
+impl OwnCompression {
+    /// Returns that of the file system with this folder.
+    pub(crate) fn of(path: &Path) -> Option<Self> {
+        let folder = File::open(path).ok()?;
+        fstatfs(&folder).ok().filter(|it| it.f_type == BTRFS)?;
+        let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        let descriptor = text(&format!("/proc/self/fdinfo/{}", folder.as_raw_fd()));
+        Some(Self {
+            is_mount_option: mount_compresses(&descriptor, &text("/proc/self/mountinfo")),
+        })
+    }
+
+    /// Whether `file` is compressed, by the mount option or by the attribute that it has inherited
+    /// from its folder.
+    pub(crate) fn covers(self, file: &File) -> bool {
+        /// `FS_NOCOMP_FL`, which `chattr +m` sets.
+        const NO_COMPRESSION: IFlags = IFlags::from_bits_retain(0x400);
+        let flags = ioctl_getflags(file).unwrap_or(IFlags::empty());
+        (self.is_mount_option || flags.contains(IFlags::COMPRESSED))
+            && !flags.intersects(IFlags::NOCOW | NO_COMPRESSION)
+    }
+}
+
+/// Whether the mount that the `fdinfo` of a descriptor names has `compress` or `compress-force`.
+fn mount_compresses(fdinfo: &str, mountinfo: &str) -> bool {
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:"));
+    let mut mounts = mountinfo.lines();
+    let mount = mounts.find(|line| line.split(' ').next() == id.map(str::trim));
+    let options = mount.and_then(|line| line.rsplit(' ').next());
+    let mut options = options.unwrap_or_default().split(',');
+    options.any(|option| option.starts_with("compress") && !option.ends_with("=no"))
+}
+
 /// Makes durable at least what is below `folder` on its device, whichever process wrote it.
 pub(crate) fn sync_tree(folder: &Path) -> io::Result<()> {
     Ok(syncfs(File::open(folder)?)?)
@@ -108,6 +150,15 @@ pub(crate) fn descriptor_path(folder: &File) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_options_of_the_folders_own_mount_count() {
+        let mounts = "3 1 0:40 / /a rw - btrfs /dev/a rw,compress-force=zstd:1,subvol=/\n\
+                      30 1 0:41 / /compress rw - btrfs /dev/b rw,subvol=/compress\n\
+                      31 1 0:42 / /c rw shared:7 - btrfs /dev/c rw,compress=lzo\n";
+        let compresses = |id| mount_compresses(&format!("pos:\t0\nmnt_id:\t{id}\n"), mounts);
+        assert_eq!([3, 30, 31, 32].map(compresses), [true, false, true, false]);
+    }
 
     #[test]
     fn an_old_or_unknown_kernel_shares_no_sync() {

@@ -81,11 +81,13 @@ impl Worker {
         op: &DiskOp,
         queue: QueueId,
     ) -> io::Result<()> {
-        match self.run_if_open(op, queue, Route::Shared) {
+        let result = match self.run_if_open(op, queue, Route::Shared) {
             Some(result) => result.map(drop),
             None if self.files.is_compressed(op.path()) => Err(io::ErrorKind::Unsupported.into()),
             None => self.run(op, queue, Route::Shared).map(drop),
-        }
+        };
+        self.files.changes.on_executed(op);
+        result
     }
 
     /// Runs a [job](crate::driver::storage::compression::Layer::compress) on the calling thread.
@@ -161,7 +163,12 @@ impl ReadFiles for Stored<'_> {
 
 impl WriteFiles for Stored<'_> {
     fn execute(&mut self, op: &DiskOp) -> io::Result<()> {
-        self.worker.change(op, self.queue, self.route)
+        let result = self.worker.change(op, self.queue, self.route);
+        // A patch or an expansion changes what a segment takes.
+        if op.path().name().ends_with(".log.zst") {
+            self.worker.files.changes.record(op.path());
+        }
+        result
     }
 }
 
