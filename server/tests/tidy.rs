@@ -407,8 +407,8 @@ fn every_test_file_is_part_of_its_binary() {
     report(&problems);
 }
 
-/// The scripts choose integration tests by the command in their attribute, so a test with another
-/// command, or in another place, would never run.
+/// The scripts choose integration tests and the server's unit tests by the command in their
+/// attribute, so a test with another command, or in another place, would never run.
 #[test]
 fn every_ignored_test_names_the_command_that_runs_it() {
     let long = read(&root().join("scripts/test-long"));
@@ -423,7 +423,8 @@ fn every_ignored_test_names_the_command_that_runs_it() {
                 for line in read(&file).lines().map(str::trim) {
                     let parts = line.trim_end_matches("\"]").split_once(": scripts/");
                     let is_run = parts.is_some_and(|(_, command)| is_known(command));
-                    if line.starts_with("#[ignore") && !(is_run && folder == "tests") {
+                    let is_chosen = folder == "tests" || (name, folder) == ("server", "src");
+                    if line.starts_with("#[ignore") && !(is_run && is_chosen) {
                         problems.push(format!("{}: {line}", file.display()));
                     }
                 }

@@ -65,7 +65,10 @@ impl Layer {
         let path = op.path();
         let compressed = names::compressed(path)?;
         match op {
-            DiskOp::Remove { .. } => return files.execute(&DiskOp::Remove { path: compressed }),
+            DiskOp::Remove { .. } => {
+                remove(files, compressed)?;
+                return self.sync_removal(files, path);
+            }
             DiskOp::Replace { .. } => {
                 files.execute(op)?;
                 return self.retire_compressed(files, path, false);
@@ -122,11 +125,14 @@ impl Layer {
             self.prepare_folder(files, from);
         } else if names::is_segment(to) && !files.exists(to)? {
             // No removed plain file may return under either name.
-            sync_folder(files, from)?;
-            if from.parent() != to.parent() {
-                sync_folder(files, to)?;
+            sync_folders(files, from, to)?;
+            rename(files, names::compressed(from)?, names::compressed(to)?)?;
+            // The rename has happened, so it must not fail.
+            if sync_folders(files, from, to).is_err() {
+                self.locks.note_unsynced(from);
+                self.locks.note_unsynced(to);
             }
-            return rename(files, names::compressed(from)?, names::compressed(to)?);
+            return Ok(());
         } else if let Some(reader) = self.open(files, &names::compressed(from)?)? {
             // Only a plain file can replace a plain file in one step.
             let len = reader.plain_len();
@@ -135,7 +141,8 @@ impl Layer {
         rename(files, from.clone(), to.clone())?;
         // The rename has happened, so it must not fail. The next change removes the other form.
         if target != Form::Plain
-            && let Err(error) = self.retire_compressed(files, to, false)
+            && let Err(error) =
+                sync_folder(files, from).and_then(|()| self.retire_compressed(files, to, false))
         {
             warn!(path = %to, %error, "the compressed form of a replaced segment is still there");
         }
@@ -174,7 +181,7 @@ impl Layer {
             files.execute(&DiskOp::Sync {
                 path: temporary.clone(),
             })?;
-            rename(files, temporary.clone(), path.clone())
+            add_form(files, temporary.clone(), path.clone())
         };
         if let Err(error) = copy() {
             let _ = remove(files, temporary);
@@ -217,8 +224,8 @@ impl Layer {
         sync_folder(files, path)
     }
 
-    /// Makes the removal of a segment's old form durable. If that fails, the next change of the
-    /// segment tries again, because the old form would be stale afterwards.
+    /// Makes the removal of one of a segment's forms durable. Otherwise it could return after a
+    /// crash, with stale bytes. If the sync fails, the next change of the segment repeats it.
     pub(super) fn sync_removal(
         &self,
         files: &mut impl WriteFiles,
@@ -228,10 +235,28 @@ impl Layer {
     }
 }
 
+/// Renames a finished temporary file to a segment's new form. The name of the old form is made
+/// durable first, since a crash that undid an earlier rename would leave the segment twice.
+pub(super) fn add_form(
+    files: &mut impl WriteFiles,
+    temporary: DiskPath,
+    to: DiskPath,
+) -> io::Result<()> {
+    sync_folder(files, &to)?;
+    rename(files, temporary, to)
+}
+
 /// Syncs the folder that has the file `path`.
 fn sync_folder(files: &mut impl WriteFiles, path: &DiskPath) -> io::Result<()> {
     let path = path.parent().unwrap_or_else(DiskPath::root);
     files.execute(&DiskOp::SyncDir { path })
+}
+
+fn sync_folders(files: &mut impl WriteFiles, one: &DiskPath, other: &DiskPath) -> io::Result<()> {
+    if one.parent() != other.parent() {
+        sync_folder(files, other)?;
+    }
+    sync_folder(files, one)
 }
 
 pub(super) fn write(
@@ -248,7 +273,7 @@ pub(super) fn write(
     })
 }
 
-pub(super) fn rename(files: &mut impl WriteFiles, from: DiskPath, to: DiskPath) -> io::Result<()> {
+fn rename(files: &mut impl WriteFiles, from: DiskPath, to: DiskPath) -> io::Result<()> {
     files.execute(&DiskOp::Rename { from, to })
 }
 

@@ -6,7 +6,7 @@ use biplane_journal::{DirEntry, DiskOp, DiskPath};
 use biplane_wire::xxh3;
 use zstd::bulk::Compressor;
 
-use super::changes::{remove, rename, write};
+use super::changes::{add_form, remove, write};
 use super::format::{self, PLAIN_MAX};
 use super::locks::{JobPermit, Lock};
 use super::{Form, Layer, Reader, StoredFile, WriteFiles, is_not_found, names};
@@ -200,7 +200,7 @@ impl<'a, F: WriteFiles> Job<'a, F> {
         // `source` outlives this lock, since the last close of a large file takes long.
         let _lock = self.lock()?;
         let compressed = names::compressed(self.path)?;
-        rename(self.files, self.temporary.clone(), compressed)?;
+        add_form(self.files, self.temporary.clone(), compressed)?;
         if is_plain {
             self.layer.begin_swap(self.files, self.path)?;
             remove(self.files, self.path.clone())?;

@@ -17,7 +17,7 @@ struct State {
     /// A thread holds at most two, so the list is short.
     held: Vec<DiskPath>,
     jobs: Vec<RunningJob>,
-    /// The segments of which a form was removed, and whose folder then failed to sync.
+    /// The segments of which a form has lost its name, and whose folder then failed to sync.
     unsynced: Vec<DiskPath>,
 }
 

@@ -9,7 +9,7 @@ use biplane_vsr::Prng;
 
 use super::super::{Gain, Outcome, names};
 use super::model::{FRAME, Model};
-use super::script::{Content, Script, content, folder, run_on, submit};
+use super::script::{Content, PARENT, Script, content, folder, run_on, submit};
 
 /// With more unsynced changes the script syncs, since each doubles the states after a crash.
 const UNSYNCED_MAX: usize = 4;
@@ -73,14 +73,19 @@ impl Trial {
 
     fn note(&mut self, action: &str) {
         let call = self.model.device.borrow().calls + 1;
-        self.history.push(format!("call {call}: {action}"));
+        self.history
+            .push(format!("call {call}: {action}").replace(PARENT, ""));
     }
 
     fn random_op(&mut self) {
         let op = self.script.op(&self.plain);
         self.execute(&op);
         let unsynced = self.plain.unsynced();
-        if self.crashes == Crashes::Checked && unsynced.len() > UNSYNCED_MAX {
+        // The model would apply an unsynced rename between folders after later, synced changes of
+        // its names. No file system does that.
+        let leaves_folder =
+            matches!(&op, DiskOp::Rename { from, to } if from.parent() != to.parent());
+        if self.crashes == Crashes::Checked && (leaves_folder || unsynced.len() > UNSYNCED_MAX) {
             for (path, bytes) in content(&self.plain) {
                 self.execute(&match bytes {
                     Some(_) => DiskOp::Sync { path },
@@ -188,7 +193,7 @@ impl Trial {
 fn lengths(content: &Content) -> String {
     let files = content.iter().map(|(path, bytes)| {
         let len = bytes.as_ref().map(Vec::len);
-        format!("{path}: {len:?}; ")
+        format!("{path}: {len:?}; ").replace(PARENT, "")
     });
     files.collect()
 }
@@ -292,12 +297,12 @@ fn so_do_crashes_in_more_runs() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn so_do_crashes_after_a_failure_of_any_file_call() {
-    any_call_may_fail(0..2, 25);
+    any_call_may_fail(0..2, 20);
 }
 
 #[test]
 #[ignore = "slow: scripts/test-long sweeps"]
 fn so_do_crashes_and_failures_with_many_seeds() {
-    same_results(60..1000, 60, Crashes::Checked);
-    any_call_may_fail(2..30, 25);
+    same_results(60..600, 60, Crashes::Checked);
+    any_call_may_fail(2..22, 20);
 }

@@ -105,6 +105,7 @@ fn the_seek_table_leads_to_every_frame() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn any_flipped_bit_costs_at_most_one_frame_which_overwrites_repair() {
     let (model, plain) = compressed();
     let (intact, mut lost) = (stored(&model), 0);

@@ -8,7 +8,7 @@ use biplane_journal::{
 };
 use biplane_vsr::Prng;
 
-const PARENT: &str = "streams/0/topics/0/partitions";
+pub(super) const PARENT: &str = "streams/0/topics/0/partitions";
 const FOLDERS: [&str; 2] = ["0", "0.fenced.1"];
 /// The first three are segments.
 const NAMES: [&str; 4] = ["0.log", "1.log", "1.log.staging", "other"];
