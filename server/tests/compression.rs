@@ -2,5 +2,6 @@
 
 mod background;
 mod btrfs;
+mod damage;
 mod scene;
 mod setting;

@@ -423,7 +423,7 @@ fn every_ignored_test_names_the_command_that_runs_it() {
                 for line in read(&file).lines().map(str::trim) {
                     let parts = line.trim_end_matches("\"]").split_once(": scripts/");
                     let is_run = parts.is_some_and(|(_, command)| is_known(command));
-                    let is_chosen = folder == "tests" || (name, folder) == ("server", "src");
+                    let is_chosen = folder == "tests" || (*name, folder) == ("server", "src");
                     if line.starts_with("#[ignore") && !(is_run && is_chosen) {
                         problems.push(format!("{}: {line}", file.display()));
                     }

@@ -9,8 +9,8 @@ use async_tungstenite::tungstenite::{Bytes, Message, WebSocket, client};
 use biplane_wire::{ClientId, Command, Operation, RequestHeader};
 use iggy::prelude::{
     AutoLogin, Client, ClusterClient, Credentials, Identifier, IggyClient, IggyClientBuilder,
-    IggyDuration, IggyMessage, MessageClient, NonZeroIggyDuration, Partitioning, StreamClient,
-    SystemClient,
+    IggyDuration, IggyError, IggyMessage, MessageClient, NonZeroIggyDuration, Partitioning,
+    StreamClient, SystemClient,
 };
 use tokio::time::{sleep, timeout};
 
@@ -18,7 +18,7 @@ use crate::support::cluster::Cluster;
 use crate::support::dev_cluster::DevCluster;
 use crate::support::messages::Plan;
 use crate::support::ports::HeldPorts;
-use crate::support::sdk::{create_topic, named, poll_all};
+use crate::support::sdk::{create_topic, named, poll_all, try_poll_all};
 use crate::support::ways::{Entry, Transport};
 use crate::support::{PASSWORD, TestFolder, USER};
 
@@ -71,15 +71,34 @@ async fn work(client: &IggyClient, stream: &str) {
 }
 
 async fn check(client: &IggyClient, stream: &str) {
+    check_messages(&poll_all(client, stream, "topic", 0).await);
+}
+
+fn check_messages(polled: &[IggyMessage]) {
     let plan = Plan {
         seed: 11,
         payload_max: 100_000,
     };
-    let polled = poll_all(client, stream, "topic", 0).await;
     assert_eq!(polled.len(), 100);
-    for (number, message) in (1..).zip(&polled) {
+    for (number, message) in (1..).zip(polled) {
         plan.message(number).check(message).expect("as it was sent");
     }
+}
+
+/// Repeats a call that the client refuses without sending it, because it is connecting. If its
+/// heartbeat fails during a reconnection, the client closes the new connection and makes another.
+async fn once_connected<T>(call: impl AsyncFn() -> Result<T, IggyError>) -> T {
+    let answered = async {
+        loop {
+            match call().await {
+                Err(IggyError::Disconnected | IggyError::Unauthenticated) => {
+                    sleep(Duration::from_millis(100)).await;
+                }
+                result => return result.expect("an answer"),
+            }
+        }
+    };
+    timeout(LIMIT, answered).await.expect("a connection")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,8 +132,8 @@ async fn a_cluster_serves_websocket_clients_and_leads_them_to_its_primary() {
     timeout(4 * LIMIT, served)
         .await
         .expect("the client goes on");
-    client.create_stream("after").await.expect("a stream");
-    check(&client, "ws").await;
+    once_connected(async || client.create_stream("after").await).await;
+    check_messages(&once_connected(async || try_poll_all(&client, "ws", "topic", 0).await).await);
     client.shutdown().await.expect("the client ends");
 }
 

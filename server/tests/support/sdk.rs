@@ -150,6 +150,17 @@ pub(crate) async fn poll_all(
     topic: &str,
     partition: u32,
 ) -> Vec<IggyMessage> {
+    let polled = try_poll_all(client, stream, topic, partition).await;
+    polled.unwrap_or_else(|error| panic!("poll of partition {partition}: {error}"))
+}
+
+/// As [`poll_all`], for a caller that expects a poll to fail.
+pub(crate) async fn try_poll_all(
+    client: &IggyClient,
+    stream: &str,
+    topic: &str,
+    partition: u32,
+) -> Result<Vec<IggyMessage>, IggyError> {
     let mut all: Vec<IggyMessage> = Vec::new();
     loop {
         let next = all.len() as u64;
@@ -163,8 +174,7 @@ pub(crate) async fn poll_all(
                 POLL_COUNT,
                 false,
             )
-            .await
-            .unwrap_or_else(|error| panic!("poll of partition {partition} from {next}: {error}"));
+            .await?;
         assert_eq!(
             polled.partition_id, partition,
             "the reply names the partition"
@@ -180,7 +190,7 @@ pub(crate) async fn poll_all(
                 after, next,
                 "partition {partition}: polls end at the current offset"
             );
-            return all;
+            return Ok(all);
         }
         for (offset, message) in (next..).zip(&polled.messages) {
             assert_eq!(

@@ -10,6 +10,7 @@ use biplane_vsr::Prng;
 use super::super::{Gain, Outcome, names};
 use super::model::{FRAME, Model};
 use super::script::{Content, PARENT, Script, content, folder, run_on, submit};
+use crate::driver::storage::file_disk::FileView;
 
 /// With more unsynced changes the script syncs, since each doubles the states after a crash.
 const UNSYNCED_MAX: usize = 4;
@@ -21,6 +22,8 @@ enum Crashes {
     None,
     /// After every step, from the failing call on if there is one.
     Checked,
+    /// The same, and what each crash leaves is also read from real files.
+    OnRealFiles,
 }
 
 struct Trial {
@@ -55,7 +58,7 @@ impl Trial {
         };
         let mut device = trial.model.device.borrow_mut();
         device.failing_call = failing_call;
-        device.steps = (crashes == Crashes::Checked).then(Vec::new);
+        device.steps = (crashes != Crashes::None).then(Vec::new);
         drop(device);
         for _ in 0..ops {
             trial.random_op();
@@ -85,7 +88,7 @@ impl Trial {
         // its names. No file system does that.
         let leaves_folder =
             matches!(&op, DiskOp::Rename { from, to } if from.parent() != to.parent());
-        if self.crashes == Crashes::Checked && (leaves_folder || unsynced.len() > UNSYNCED_MAX) {
+        if self.crashes != Crashes::None && (leaves_folder || unsynced.len() > UNSYNCED_MAX) {
             for (path, bytes) in content(&self.plain) {
                 self.execute(&match bytes {
                     Some(_) => DiskOp::Sync { path },
@@ -183,6 +186,9 @@ impl Trial {
                 lengths(&content(&restarted.disk())),
                 BTreeSet::from_iter(possible.iter().map(lengths))
             );
+            if self.crashes == Crashes::OnRealFiles {
+                check_real_files(&restarted);
+            }
             if turn <= 1 {
                 check_leftovers_go(&restarted, &found);
             }
@@ -216,6 +222,18 @@ fn visible(model: &Model) -> Content {
     let mut content = content(model);
     content.retain(|path, _| !path.name().contains(".zst."));
     content
+}
+
+fn check_real_files(model: &Model) {
+    let root = tempfile::tempdir().unwrap();
+    for (path, bytes) in content(&model.disk()) {
+        let real = root.path().join(path.as_str());
+        match bytes {
+            Some(bytes) => std::fs::write(real, bytes).unwrap(),
+            None => std::fs::create_dir_all(real).unwrap(),
+        }
+    }
+    assert_eq!(content(&FileView::of(root.path())), content(model));
 }
 
 fn check_leftovers_go(model: &Model, expected: &Content) {
@@ -291,7 +309,8 @@ fn a_crash_after_any_step_leaves_what_a_plain_disk_could() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn so_do_crashes_in_more_runs() {
-    same_results(5..60, 60, Crashes::Checked);
+    same_results(5..10, 60, Crashes::OnRealFiles);
+    same_results(10..50, 60, Crashes::Checked);
 }
 
 #[test]
@@ -303,6 +322,6 @@ fn so_do_crashes_after_a_failure_of_any_file_call() {
 #[test]
 #[ignore = "slow: scripts/test-long sweeps"]
 fn so_do_crashes_and_failures_with_many_seeds() {
-    same_results(60..600, 60, Crashes::Checked);
+    same_results(50..600, 60, Crashes::Checked);
     any_call_may_fail(2..22, 20);
 }
