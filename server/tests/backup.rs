@@ -4,6 +4,7 @@ mod abandoned;
 mod bucket;
 mod bucket_faults;
 mod commands;
+mod compressed;
 mod copies;
 mod costs;
 mod crashes;

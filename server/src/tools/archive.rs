@@ -8,6 +8,7 @@
 //!   superseded/N.manifest        those of the last runs of a feed, for its readers
 //!   metadata/HASH.snapshot       a metadata snapshot without sessions
 //!   messages/S-T-P/….batches     runs of batches, as the nodes store them
+//!   messages/S-T-P/….batches.zst the same, compressed
 //! ```
 //!
 //! A *run* is one execution of the backup. It commits a *generation*: a manifest and the files that
@@ -18,6 +19,7 @@
 //! names. So every generation stays complete, wherever a run is interrupted.
 
 pub(super) mod chunk;
+mod compression;
 mod confirmation;
 pub(super) mod generations;
 pub(super) mod merged;
@@ -26,7 +28,6 @@ pub(super) mod sweep;
 pub(super) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +56,16 @@ const FORMAT_GENERATIONS: &str = "3";
 /// The format of a backup whose key has changed, which builds with one key would restore as half
 /// readable.
 const FORMAT_KEYS: &str = "4";
+/// The format of a backup that has or gets compressed chunks, which builds without compression
+/// would take for damage, and replace.
+const FORMAT_COMPRESSED: &str = "5";
+const FORMATS: [&str; 5] = [
+    FORMAT,
+    FORMAT_ENCRYPTED,
+    FORMAT_GENERATIONS,
+    FORMAT_KEYS,
+    FORMAT_COMPRESSED,
+];
 
 /// Why a backup cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -96,6 +107,9 @@ pub(super) struct Manifest {
     /// How many generations stay, this one included.
     #[serde(default)]
     pub(super) keep: usize,
+    /// Whether its run has compressed new chunks. Chunks of earlier runs keep their form.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) compresses: bool,
     /// The fingerprint of the key that the messages are encrypted with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_fingerprint: Option<String>,
@@ -156,9 +170,34 @@ impl Manifest {
         self.used_keys.clone().with(&self.key_fingerprint)
     }
 
+    fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        self.partitions.values().flat_map(|part| &part.chunks)
+    }
+
+    /// The plain bytes of its messages.
     pub(super) fn bytes(&self) -> u64 {
-        let chunks = self.partitions.values().flat_map(|part| &part.chunks);
-        chunks.map(|chunk| chunk.bytes).sum()
+        self.chunks().map(|chunk| chunk.bytes).sum()
+    }
+
+    /// The bytes that its messages take in the store.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        self.chunks().map(Chunk::stored_bytes).sum()
+    }
+
+    pub(super) fn has_compressed_chunks(&self) -> bool {
+        self.chunks().any(Chunk::is_compressed)
+    }
+
+    /// The manifest that the same runs would have written without compression. Releases without
+    /// compression can parse it.
+    pub(super) fn to_plain(&self) -> Self {
+        let mut plain = self.clone();
+        plain.compresses = false;
+        let parts = plain.partitions.values_mut();
+        for chunk in parts.flat_map(|part| &mut part.chunks) {
+            *chunk = chunk.to_plain();
+        }
+        plain
     }
 
     pub(super) fn highest_view(&self) -> u32 {
@@ -184,6 +223,7 @@ impl Manifest {
     pub(super) fn encode(&self) -> Vec<u8> {
         let json = serde_json::to_string(self).expect("its keys are numbers") + "\n";
         let format = match self.key_fingerprint {
+            _ if self.compresses || self.has_compressed_chunks() => FORMAT_COMPRESSED,
             _ if !self.used_keys.is_unchanged() => FORMAT_KEYS,
             _ if self.keep > 1 => FORMAT_GENERATIONS,
             Some(_) => FORMAT_ENCRYPTED,
@@ -329,7 +369,7 @@ impl Archive {
         if head != first_line(format, json) {
             return Err(self.damaged(file, "its checksum does not match"));
         }
-        if ![FORMAT, FORMAT_ENCRYPTED, FORMAT_GENERATIONS, FORMAT_KEYS].contains(&format) {
+        if !FORMATS.contains(&format) {
             let place = self.location.to_string();
             return Err(ArchiveError::Newer(place, format.to_owned()));
         }
@@ -387,22 +427,22 @@ impl Archive {
         self.earlier_manifest(name).map(drop)
     }
 
-    /// The chunks that are there and have their length, by the folder of their partition.
+    /// The chunks that are there, by the folder of their partition. The plain ones have their
+    /// length, and the compressed ones say which length they have.
     pub(super) fn chunks(&self) -> Result<BTreeMap<String, HashSet<Chunk>>, StoreError> {
         let mut found: BTreeMap<String, HashSet<Chunk>> = BTreeMap::new();
         for entry in self.store.list(MESSAGES)? {
             let (folder, name) = entry.name.rsplit_once('/').unwrap_or_default();
-            if let Some(chunk) = Chunk::parse(name).filter(|chunk| chunk.bytes == entry.bytes) {
+            if let Some(chunk) = Chunk::of_file(name, entry.bytes) {
                 found.entry(folder.to_owned()).or_default().insert(chunk);
             }
         }
         Ok(found)
     }
 
-    /// Reads every byte of a chunk.
-    pub(super) fn check(&self, group: GroupId, chunk: &Chunk) -> Result<(), Flaw> {
-        let content = self.store.read(&chunk.file(group));
-        chunk.read(content, |_, _| ControlFlow::Continue(()))
+    /// Reads every byte of a chunk. Returns it with the present length of its file.
+    pub(super) fn check(&self, group: GroupId, chunk: &Chunk) -> Result<Chunk, Flaw> {
+        chunk.check(&*self.store, group)
     }
 
     fn removed(&self, name: &Generation) -> ArchiveError {

@@ -75,12 +75,21 @@ struct BackupArgs {
     /// the last run, at first 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=KEEP_MAX))]
     keep: Option<u16>,
+    /// Compress new files of messages with zstd, in this run and in later ones. Releases before
+    /// 0.7.0 cannot read the backup then
+    #[arg(long)]
+    compress: bool,
+    /// Stop compressing new files, in this run and in later ones. Compressed files stay as they are
+    #[arg(long, conflicts_with = "compress")]
+    no_compress: bool,
     /// Run again at this interval, such as 10s, and at once at a freeze, until a generation is
     /// final
     #[arg(long, value_name = "INTERVAL", value_parser = parse_timeout)]
     every: Option<Duration>,
     /// Show the generations, the newest first, and copy nothing
-    #[arg(long, conflicts_with_all = ["keep", "quick", "check_all", "replace", "every"])]
+    #[arg(long, conflicts_with_all = [
+        "keep", "quick", "check_all", "replace", "every", "compress", "no_compress",
+    ])]
     list: bool,
     #[command(flatten)]
     format: Format,

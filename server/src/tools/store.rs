@@ -114,6 +114,9 @@ pub(super) trait Store: Send + Sync {
     /// `None` when there is no such file.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError>;
 
+    /// Like [`Self::read`], but returns only the first `bytes_max` bytes of a longer file.
+    fn read_start(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, StoreError>;
+
     /// Reads a file with one request, unless it still has the tag that an earlier call gave.
     fn fetch(&self, name: &str, _known_tag: Option<&str>) -> Result<Fetched, StoreError> {
         let found = |content| Fetched::Found { content, tag: None };

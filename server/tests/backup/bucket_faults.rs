@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 use std::thread::{self, JoinHandle};
 
 use super::bucket::place;
+use super::compressed::FORMS;
 use super::mock_s3::{Fault, MockS3};
 use super::site::{Site, TOPICS, assert_says, ends_with, listed, program, succeeds};
 use crate::support::deployment::LIMIT;
@@ -14,13 +15,21 @@ const LONG: i64 = 31;
 
 /// A backup of two generations, and a cluster whose next run both adds and removes files.
 fn two_generations() -> (Site, MockS3) {
+    two_generations_with(&[])
+}
+
+fn two_generations_with(flags: &[&str]) -> (Site, MockS3) {
     let (mut site, s3) = (Site::with_topics(1), MockS3::start());
     site.send((TOPICS[1], 0), 2, 10);
     for run in 0..3 {
         site.purge(TOPICS[0]);
         site.send((TOPICS[0], 0), 1 + run, 10);
         if run < 2 {
-            succeeds(s3.serves(site.backup(place())).args(["--keep", "2"]));
+            succeeds(
+                s3.serves(site.backup(place()))
+                    .args(["--keep", "2"])
+                    .args(flags),
+            );
         }
     }
     (site, s3)
@@ -58,7 +67,11 @@ fn held_at(
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_run_that_is_killed_after_any_change_leaves_every_generation_whole() {
-    let (site, start) = two_generations();
+    FORMS.into_iter().for_each(kill_after_each_change);
+}
+
+fn kill_after_each_change(flags: &[&str]) {
+    let (site, start) = two_generations_with(flags);
     let before = whole(&start);
     for changes in 0.. {
         let s3 = start.copy();

@@ -3,28 +3,40 @@
 use std::collections::BTreeSet;
 
 use super::bucket::place;
+use super::compressed::FORMS;
 use super::mock_s3::MockS3;
 use super::site::{Site, TOPICS, assert_says, program, succeeds};
 
-/// The keys with this ending that were asked for with `method`.
-fn served(s3: &MockS3, method: &str, ending: &str) -> Vec<String> {
+/// The keys with this part that were asked for with `method`.
+fn served(s3: &MockS3, method: &str, part: &str) -> Vec<String> {
     let requests = s3.state().served.clone().into_iter();
-    let wanted = requests.filter(|request| request.0 == method && request.1.ends_with(ending));
+    let wanted = requests.filter(|request| request.0 == method && request.1.contains(part));
     wanted.map(|(_, key)| key).collect()
+}
+
+fn flip_middle(s3: &MockS3, key: &str) {
+    let mut state = s3.state();
+    let bytes = &mut state.objects.get_mut(key).unwrap().0;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
 }
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn runs_check_the_files_in_turns() {
+    FORMS.into_iter().for_each(check_in_turns);
+}
+
+fn check_in_turns(flags: &[&str]) {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
     // Enough for a cycle of four runs.
     for _ in 0..2 {
         site.send_to_all(1, 400_000);
-        succeeds(&mut s3.serves(site.backup(place())));
+        succeeds(s3.serves(site.backup(place())).args(flags));
     }
     let chunks = s3.keys(".batches");
-    let damage = |key: &String| s3.state().objects.get_mut(key).unwrap().0[300] ^= 1;
+    let damage = |key: &String| flip_middle(&s3, key);
     damage(&chunks[5]);
     s3.state().served.clear();
     for _ in 0..4 {
@@ -46,18 +58,22 @@ fn runs_check_the_files_in_turns() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn small_files_are_merged_and_every_generation_stays_whole() {
+    FORMS.into_iter().for_each(merge_small_files);
+}
+
+fn merge_small_files(form: &[&str]) {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
     let back_up =
         |site: &Site, flags: &[&str]| succeeds(s3.serves(site.backup(place())).args(flags));
-    let damage = |key: &String| s3.state().objects.get_mut(key).unwrap().0[300] ^= 1;
+    let damage = |key: &String| flip_middle(&s3, key);
     for run in 0..20 {
         // The merge finds it, and waits for the new copy.
         if run == 8 {
             damage(&s3.keys(".batches")[3]);
         }
         site.send((TOPICS[1], 0), 1, 10);
-        let told = back_up(&site, &["--keep", "18", "--quick"]);
+        let told = back_up(&site, &[&["--keep", "18", "--quick"], form].concat());
         assert_eq!(told.contains("copying it again"), run == 8, "{told}");
     }
     let told = succeeds(&mut s3.serves(program("verify", place())));

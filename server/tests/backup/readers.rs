@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::process::Command;
 
 use super::bucket::place;
+use super::compressed::FORMS;
 use super::mock_s3::{Fault, MockS3};
 use super::site::{Site, TOPICS, assert_says, ends_with, files, listed, program, succeeds};
 use super::standby::{Follower, back_up, finish};
@@ -63,6 +64,11 @@ fn a_name_from_the_list_outlasts_some_runs_of_a_feed_and_the_files_stay_bounded(
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn readers_of_a_named_generation_find_the_files_that_were_merged() {
+    FORMS.into_iter().for_each(read_beside_a_merge);
+}
+
+/// The run that merges the plain files has these flags.
+fn read_beside_a_merge(flags: &[&str]) {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
     let mut name = String::new();
@@ -76,7 +82,7 @@ fn readers_of_a_named_generation_find_the_files_that_were_merged() {
     verify.args(["--generation", &name]);
     let readers = held(&s3, 8, [verify, finish(&target, 0, place(), &name)]);
     site.send((TOPICS[1], 0), 1, 10);
-    succeeds(&mut s3.serves(site.backup(place())));
+    succeeds(s3.serves(site.backup(place())).args(flags));
     assert_eq!(s3.keys(".batches").len(), 2);
     s3.release();
     for reader in readers {

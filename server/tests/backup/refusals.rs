@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde_json::json;
 
+use super::compressed::FORMS;
 use super::site::{
     Site, TOPICS, assert_says, ends_with, files, flip, interrupt, program, succeeds,
 };
@@ -111,10 +112,14 @@ fn a_backup_works_over_tls_with_the_right_certificate_only() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_backup_with_any_damaged_or_missing_file_is_refused() {
+    FORMS.into_iter().for_each(damage_each_file);
+}
+
+fn damage_each_file(flags: &[&str]) {
     let mut site = Site::with_topics(1);
     site.send((TOPICS[1], 1), 3, 10);
     let (backup, target) = (site.path("backup"), Site::new(1));
-    succeeds(&mut site.backup(&backup));
+    succeeds(site.backup(&backup).args(flags));
     assert_private(&backup);
     let assert_refused = |what: &str| {
         let listed = ends_with(3, &mut program("verify", &backup));
@@ -133,7 +138,7 @@ fn a_backup_with_any_damaged_or_missing_file_is_refused() {
         for position in [0, 15, 35, bytes.len() / 2, bytes.len() - 1] {
             flip(&path, position);
             let listed = assert_refused(&format!("{what} at {position}"));
-            if what.ends_with(".batches") {
+            if what.contains(".batches") {
                 assert_says(
                     &listed,
                     r#"topic "replicated", partition 1 (0/1/1), offsets 0 to 2"#,
@@ -146,6 +151,12 @@ fn a_backup_with_any_damaged_or_missing_file_is_refused() {
             changed.resize(length, 0);
             fs::write(&path, changed).expect("a file");
             assert_refused(&format!("{what} with {length} bytes"));
+        }
+        if what.contains(".batches") {
+            // A reader that took all of this sparse file would run out of memory.
+            let file = fs::File::options().write(true).open(&path).expect("a file");
+            file.set_len(1 << 40).expect("a file");
+            assert_says(&assert_refused(&format!("{what} with 1 TiB")), "more than");
         }
         fs::remove_file(&path).expect("a file");
         assert_refused(&format!("without {what}"));

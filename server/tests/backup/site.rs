@@ -148,6 +148,17 @@ impl Site {
         }
     }
 
+    /// Like [`Self::send`], with payloads that compress to about a quarter.
+    pub(crate) fn send_text(&mut self, (topic, partition): (&str, u32), count: u64, size: usize) {
+        for number in 0..count {
+            let words = Random::new(number).bytes(size.div_ceil(16)).into_iter();
+            let words = words.map(|word| format!("{{\"amount\": {word:03}}},"));
+            let payload = &String::from_iter(words).into_bytes()[..size];
+            let body = send_body(STREAM, topic, partition, (number + 1).into(), payload);
+            self.send_body(&body);
+        }
+    }
+
     /// Sends a batch at whichever node takes it.
     pub(crate) fn send_body(&mut self, body: &[u8]) {
         let writer = &mut self.writer;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
+use super::chunk::Chunk;
 use super::{Archive, ArchiveError, Manifest, snapshot_name, superseded};
 use crate::tools::store::{MANIFEST, Store, StoreError};
 use crate::tools::words;
@@ -78,14 +79,28 @@ impl Archive {
 
     /// How many generations the last run kept, so that a run without `--keep` erases none.
     pub(in crate::tools) fn keep(&self) -> Result<usize, ArchiveError> {
+        let last = self.last_intact_head()?;
+        Ok(last.map_or(self.earlier.len() + 1, |last| last.keep.max(1)))
+    }
+
+    /// Whether the last run compressed, so that a run without a flag does the same. Without an
+    /// intact manifest, as after an interrupted first run, the files show it.
+    pub(in crate::tools) fn compresses(&self) -> Result<bool, ArchiveError> {
+        match self.last_intact_head()? {
+            Some(last) => Ok(last.compresses),
+            None => Ok(self.chunks()?.values().flatten().any(Chunk::is_compressed)),
+        }
+    }
+
+    /// The newest manifest that can be read, perhaps without its partitions.
+    fn last_intact_head(&self) -> Result<Option<Manifest>, ArchiveError> {
         for generation in self.generations() {
-            match self.manifest(generation) {
-                Ok(manifest) => return Ok(manifest.keep.max(1)),
+            match generation.map_or_else(|| self.head(), |name| self.manifest(Some(name))) {
                 Err(error) if error.is_damage() => {}
-                Err(error) => return Err(error),
+                read => return read.map(Some),
             }
         }
-        Ok(self.earlier.len() + 1)
+        Ok(None)
     }
 
     /// The generations that are no longer kept once `next` is committed, the newest first.

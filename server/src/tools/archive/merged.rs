@@ -17,7 +17,7 @@ const MANIFEST_READS_MAX: usize = 4;
 #[derive(Default)]
 pub(in crate::tools) struct Merged {
     latest: Option<Manifest>,
-    /// Name and content of the last file that was read. It likely has the next chunk too.
+    /// Name and plain bytes of the last file that was read. It likely has the next chunk too.
     file: Option<(String, Vec<u8>)>,
 }
 
@@ -47,7 +47,11 @@ impl Merged {
                 .as_ref()
                 .is_none_or(|(cached_name, _)| *cached_name != name)
             {
-                self.file = archive.store.read(&name)?.map(|content| (name, content));
+                let file = larger.read_file(&*archive.store, group)?;
+                let Ok(content) = file.map(|file| larger.expand(file)).transpose() else {
+                    break;
+                };
+                self.file = content.map(|content| (name, content));
             }
             if let Some((_, content)) = &self.file {
                 match chunk.within(content) {

@@ -135,16 +135,16 @@ impl Archive {
     /// The files that runs have written, and that stay only while a manifest names them.
     fn removable(&self) -> Result<BTreeSet<String>, StoreError> {
         let mut found = BTreeSet::new();
-        for (folder, depth, suffix) in [
-            (MESSAGES, 2, chunk::SUFFIX),
-            (METADATA, 1, SNAPSHOT),
-            (generations::FOLDER, 1, UNFINISHED),
-            (superseded::FOLDER, 1, generations::SUFFIX),
+        for (folder, depth, suffixes) in [
+            (MESSAGES, 2, &[chunk::SUFFIX, chunk::COMPRESSED_SUFFIX][..]),
+            (METADATA, 1, &[SNAPSHOT]),
+            (generations::FOLDER, 1, &[]),
+            (superseded::FOLDER, 1, &[generations::SUFFIX]),
         ] {
             let names = self.store.list(folder)?.into_iter().map(|entry| entry.name);
             found.extend(names.filter(|name| {
-                name.matches('/').count() == depth
-                    && (name.ends_with(suffix) || name.ends_with(UNFINISHED))
+                let mut suffixes = suffixes.iter().chain(&[UNFINISHED]);
+                name.matches('/').count() == depth && suffixes.any(|it| name.ends_with(it))
             }));
         }
         Ok(found)

@@ -9,10 +9,10 @@ use crossbeam::channel::{self, Sender};
 use parking_lot::Mutex;
 
 use super::Archive;
-use super::chunk::{Chunk, ChunkBuilder};
+use super::chunk::{Chunk, ChunkBuilder, Download};
 use crate::tools::store::{Store, StoreError, TRANSFERS};
 
-/// The most bytes of chunks that are read ahead. A single chunk may be larger.
+/// The most plain bytes of chunks that are read ahead. A single chunk may be larger.
 const AHEAD_BYTES_MAX: u64 = 64 << 20;
 
 /// Writes chunks in the background.
@@ -58,10 +58,22 @@ impl Uploads<'_> {
         ChunkBuilder::new(first, buffer.unwrap_or_default())
     }
 
-    /// Queues a chunk for upload. Blocks until a thread is free to write it.
-    pub(in crate::tools) fn add(&self, group: GroupId, chunk: &Chunk, bytes: Vec<u8>) {
+    /// Queues a plain chunk for upload, and returns it as it will be stored. Blocks until a thread
+    /// is free to write it.
+    pub(in crate::tools) fn add(
+        &self,
+        group: GroupId,
+        (mut chunk, mut bytes): (Chunk, Vec<u8>),
+        compress: bool,
+    ) -> Result<Chunk, StoreError> {
+        if compress {
+            let failed =
+                |error| StoreError::Request(chunk.file(group), format!("cannot compress: {error}"));
+            chunk = chunk.compress(&mut bytes).map_err(failed)?;
+        }
         let sent = self.queue.send((chunk.file(group), bytes));
         sent.expect("the receiver outlives the work");
+        Ok(chunk)
     }
 
     /// Whether an upload has failed, so that the caller can stop early.
@@ -70,9 +82,7 @@ impl Uploads<'_> {
     }
 }
 
-type Download = Result<Option<Vec<u8>>, StoreError>;
-
-/// Reads chunks before they are asked for.
+/// Reads and expands chunks before they are asked for.
 pub(in crate::tools) struct Downloads {
     store: Arc<dyn Store>,
     planned: VecDeque<(GroupId, Chunk)>,
@@ -89,12 +99,12 @@ impl Downloads {
         }
     }
 
-    /// The content of a chunk's file. Chunks that were planned before it are given up.
+    /// The plain bytes of a chunk. Chunks that were planned before it are given up.
     pub(in crate::tools) fn take(&mut self, group: GroupId, chunk: &Chunk) -> Download {
         loop {
             self.begin_more();
             let Some((next, download)) = self.begun.pop_front() else {
-                return self.store.read(&chunk.file(group));
+                return chunk.download(&*self.store, group);
             };
             let content = download.join().expect("no panic");
             if next == (group, *chunk) {
@@ -111,7 +121,7 @@ impl Downloads {
                 return;
             }
             let store = Arc::clone(&self.store);
-            let download = thread::spawn(move || store.read(&chunk.file(group)));
+            let download = thread::spawn(move || chunk.download(&*store, group));
             self.begun.push_back(((group, chunk), download));
             self.planned.pop_front();
         }

@@ -49,6 +49,8 @@ pub(super) struct Copier<'a> {
     archive: &'a Archive,
     earlier: &'a Earlier,
     plan: &'a Plan,
+    /// Whether new chunks are compressed.
+    pub(super) compresses: bool,
     /// The cluster is frozen: applications wait for this run, and no later run would correct a
     /// mistake.
     is_frozen: bool,
@@ -78,7 +80,7 @@ impl<'a> Copier<'a> {
         share: Share,
         is_frozen: bool,
         watch: &'a FreezeWatch<'a>,
-    ) -> Result<Self, StoreError> {
+    ) -> Result<Self, BackupError> {
         let named = earlier.parts.iter().map(|(group, part)| {
             let chunks = part.chunks.iter().copied().collect();
             (archive::folder_name(GroupId(*group)), chunks)
@@ -91,6 +93,7 @@ impl<'a> Copier<'a> {
                 (Effort::Light, _) | (Effort::Thorough, true) => named.collect(),
                 (Effort::SpaceSaving, _) | (Effort::Thorough, false) => archive.chunks()?,
             },
+            compresses: plan.compresses(archive)?,
             share,
             client,
             archive,
@@ -290,9 +293,9 @@ impl<'a> Job<'a> {
             Vec::new()
         };
         let skips = self.primary.lead.skips.clone();
-        // A damaged chunk is copied again with the same end. That gives it the same name, which
-        // repairs the earlier generations too.
-        let mut damaged_ends = Vec::new();
+        // A damaged chunk is copied again with the same end and in the same form. That gives it the
+        // same name, which repairs the earlier generations too.
+        let mut damaged = Vec::new();
         while at < goal {
             if let Some(skip) = skips.iter().find(|it| it.contains(&at)) {
                 at = skip.end;
@@ -304,19 +307,20 @@ impl<'a> Job<'a> {
             reusable.retain(|it| it.end > at && (it.first > at || begins_here(it)));
             let longest = (0..reusable.len()).filter(|index| reusable[*index].first <= at);
             match longest.max_by_key(|index| reusable[*index].end) {
-                Some(index) => match reusable.swap_remove(index) {
-                    chunk if self.is_intact(&chunk)? => part.push(chunk),
-                    chunk => {
-                        damaged_ends.push(chunk.end);
+                Some(index) => {
+                    let chunk = reusable.swap_remove(index);
+                    let Some(intact) = self.if_intact(&chunk)? else {
+                        damaged.push(chunk);
                         continue;
-                    }
-                },
+                    };
+                    part.push(intact);
+                }
                 None => {
                     let starts = reusable.iter().map(|chunk| chunk.first);
                     let starts = starts.chain(skips.iter().map(|skip| skip.start));
-                    let starts = starts.chain(damaged_ends.iter().copied());
+                    let starts = starts.chain(damaged.iter().map(|chunk| chunk.end));
                     let until = starts.filter(|start| *start > at).fold(goal, u64::min);
-                    self.fetch(at, until, part)?;
+                    self.fetch(at, until, &damaged, part)?;
                 }
             }
             at = part.end;
@@ -356,7 +360,9 @@ impl<'a> Job<'a> {
         for chunk in &self.stored {
             let next = listed.get(listed.partition_point(|known| known.end < chunk.end));
             let is_covered = next.is_some_and(|known| known.first <= chunk.first);
-            if !is_covered && self.is_on_primary(chunk)? {
+            // A run that does not compress must not make the backup unreadable for older releases.
+            let has_usable_form = self.copier.compresses || !chunk.is_compressed();
+            if !is_covered && has_usable_form && self.is_on_primary(chunk)? {
                 others.push(*chunk);
             }
         }
@@ -381,12 +387,12 @@ impl<'a> Job<'a> {
             self.uploads,
             group,
             sequence,
+            self.copier.compresses,
             self.copier.watch,
         );
         match outcome.map_err(Interruption::Store)? {
             Outcome::Merged(chunk) => {
-                self.stored.insert(chunk);
-                self.intact.insert(chunk);
+                self.add_intact(chunk);
                 Ok(Some(chunk))
             }
             Outcome::Abandoned => Ok(None),
@@ -431,40 +437,58 @@ impl<'a> Job<'a> {
 
     /// Whether a chunk of the earlier run is left unchecked, because a freeze has begun.
     fn skips_check(&self, chunk: &Chunk) -> bool {
-        let place = self.listed.partition_point(|known| known.end < chunk.end);
         self.copier.plan.checks != Checks::All
-            && self.listed.get(place) == Some(chunk)
+            && self.is_listed(chunk)
             && self.copier.watch.has_seen_freeze()
     }
 
-    fn is_intact(&mut self, chunk: &Chunk) -> Result<bool, Interruption> {
-        let is_quick = self.copier.plan.checks == Checks::Lengths;
-        if self.stored.contains(chunk)
-            && (is_quick || self.intact.contains(chunk) || self.skips_check(chunk))
-        {
-            return Ok(true);
+    fn is_listed(&self, chunk: &Chunk) -> bool {
+        let place = self.listed.partition_point(|known| known.end < chunk.end);
+        self.listed.get(place) == Some(chunk)
+    }
+
+    fn add_intact(&mut self, chunk: Chunk) {
+        self.stored.replace(chunk);
+        self.intact.insert(chunk);
+    }
+
+    /// Returns the chunk with the present length of its file, unless that is damaged.
+    fn if_intact(&mut self, chunk: &Chunk) -> Result<Option<Chunk>, Interruption> {
+        let found = self.stored.get(chunk);
+        let has_length = found.is_some_and(|found| found.stored_bytes() == chunk.stored_bytes());
+        // Only a manifest says which length a compressed file should have.
+        let is_quick = self.copier.plan.checks == Checks::Lengths
+            && (!chunk.is_compressed() || self.is_listed(chunk));
+        if has_length && (is_quick || self.intact.contains(chunk) || self.skips_check(chunk)) {
+            return Ok(Some(*chunk));
         }
         self.check_wanted()?;
         let archive = self.copier.archive;
         let group = GroupId(self.partition.group);
         match archive.check(group, chunk) {
-            Ok(()) => {
-                self.intact.insert(*chunk);
-                Ok(true)
+            Ok(checked) => {
+                self.add_intact(checked);
+                Ok(Some(checked))
             }
             Err(Flaw::Unread(error)) => Err(Interruption::Store(error)),
             Err(Flaw::Damaged(why)) => {
                 self.stored.remove(chunk);
                 let file = archive.location().show(&chunk.file(group));
                 self.warn(format!("{file}: {why}; copying it again"));
-                Ok(false)
+                Ok(None)
             }
         }
     }
 
     /// Adds one chunk of the batches from `from` on that begin below `until`. What arrived before
     /// an interruption is kept for the next attempt.
-    fn fetch(&mut self, from: u64, until: u64, part: &mut Part) -> Result<(), Interruption> {
+    fn fetch(
+        &mut self,
+        from: u64,
+        until: u64,
+        damaged: &[Chunk],
+        part: &mut Part,
+    ) -> Result<(), Interruption> {
         let mut builder = self.uploads.builder(from);
         let mut outcome = Ok(());
         while outcome.is_ok() && builder.end() < until && builder.remaining_capacity() > 0 {
@@ -474,10 +498,12 @@ impl<'a> Job<'a> {
         let Some((chunk, content)) = builder.finish() else {
             return outcome.and(Err(unreadable(from)));
         };
-        self.uploads
-            .add(GroupId(self.partition.group), &chunk, content);
-        self.stored.insert(chunk);
-        self.intact.insert(chunk);
+        let replaced = damaged.iter().find(|it| it.has_content_of(&chunk));
+        let compress = replaced.map_or(self.copier.compresses, Chunk::is_compressed);
+        let group = GroupId(self.partition.group);
+        let added = self.uploads.add(group, (chunk, content), compress);
+        let chunk = added.map_err(Interruption::Store)?;
+        self.add_intact(chunk);
         part.push(chunk);
         outcome
     }

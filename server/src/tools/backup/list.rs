@@ -72,6 +72,8 @@ fn to_json(manifest: &Manifest, is_still_frozen: bool) -> Value {
         "freeze_undone": manifest.is_final() && !is_still_frozen,
         "messages": manifest.messages(),
         "bytes": manifest.bytes(),
+        "stored_bytes": manifest.stored_bytes(),
+        "compress": manifest.compresses,
     })
 }
 
@@ -81,8 +83,13 @@ fn show(manifest: &Manifest, is_still_frozen: bool) {
         (true, true) => ", final",
         (true, false) => ", its freeze was undone",
     };
+    let stored = if manifest.has_compressed_chunks() {
+        format!(" compressed to {}", words::bytes(manifest.stored_bytes()))
+    } else {
+        String::new()
+    };
     words::say(format_args!(
-        "{}  {}  cluster {:?}, {}, {}{mark}",
+        "{}  {}  cluster {:?}, {}, {}{stored}{mark}",
         manifest.generation(),
         words::time(manifest.began_at),
         manifest.cluster,

@@ -64,6 +64,7 @@ pub(super) fn join(
     uploads: &Uploads<'_>,
     group: GroupId,
     sequence: &[Chunk],
+    compress: bool,
     watch: &FreezeWatch<'_>,
 ) -> Result<Outcome, StoreError> {
     let mut downloads = Downloads::new(
@@ -86,9 +87,8 @@ pub(super) fn join(
             Err(Flaw::Unread(error)) => return Err(error),
         }
     }
-    let Some((merged, content)) = builder.finish().filter(|_| damaged.is_empty()) else {
+    let Some(merged) = builder.finish().filter(|_| damaged.is_empty()) else {
         return Ok(Outcome::Damaged(damaged));
     };
-    uploads.add(group, &merged, content);
-    Ok(Outcome::Merged(merged))
+    uploads.add(group, merged, compress).map(Outcome::Merged)
 }

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::run::Outcome;
+use crate::tools::archive::Manifest;
 use crate::tools::store::Location;
 use crate::tools::terminal::Format;
 use crate::tools::words;
@@ -23,6 +24,7 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
             lines.push(format!("Changed since the last run: {kinds}."));
         }
     }
+    lines.extend(compression(manifest));
     if !outcome.replaced.is_empty() {
         let names = replaced(outcome).join(", ");
         lines.push(format!("Deleted from the backup: {names}."));
@@ -39,6 +41,22 @@ pub(super) fn in_full(outcome: &Outcome, location: &Location, format: Format) {
         ));
     }
     format.show(&to_json(outcome, location), lines);
+}
+
+fn compression(manifest: &Manifest) -> Option<String> {
+    let stored = words::bytes(manifest.stored_bytes());
+    if manifest.compresses {
+        Some(format!(
+            "The messages take {stored}. Runs compress new files until one has --no-compress."
+        ))
+    } else if manifest.has_compressed_chunks() {
+        Some(format!(
+            "The messages take {stored}. New files are plain, but older ones are still \
+             compressed, so releases before 0.7.0 cannot read the backup."
+        ))
+    } else {
+        None
+    }
 }
 
 /// Prints a short report, for the frequent runs of `--every`.
@@ -63,6 +81,8 @@ fn to_json(outcome: &Outcome, location: &Location) -> Value {
         "partitions": outcome.state.topology().count(),
         "messages": manifest.messages(),
         "bytes": manifest.bytes(),
+        "stored_bytes": manifest.stored_bytes(),
+        "compress": manifest.compresses,
         "copied_bytes": outcome.message_bytes_copied,
         "changes": outcome.changes,
         "keep": manifest.keep.max(1),

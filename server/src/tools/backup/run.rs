@@ -18,7 +18,7 @@ use crate::driver::os::clock;
 use crate::tools::archive::generations::Generation;
 use crate::tools::archive::superseded::Superseded;
 use crate::tools::archive::sweep::Sweep;
-use crate::tools::archive::{Archive, Manifest, Part};
+use crate::tools::archive::{Archive, ArchiveError, Manifest, Part};
 use crate::tools::progress::Progress;
 use crate::tools::words;
 
@@ -34,6 +34,8 @@ type StartProgress = fn(&'static str, u64, fn(u64) -> String) -> Progress;
 pub(super) struct Plan {
     pub(super) replace: bool,
     pub(super) keep: Option<usize>,
+    /// Whether new chunks are compressed; `None` for the choice of the last run.
+    pub(super) compress: Option<bool>,
     pub(super) checks: Checks,
     pub(super) effort: Effort,
     pub(super) start_progress: StartProgress,
@@ -47,6 +49,7 @@ impl Plan {
         Self {
             replace: args.replace,
             keep: args.keep.map(usize::from),
+            compress: (args.compress || args.no_compress).then_some(args.compress),
             checks: match (args.quick, args.check_all) {
                 (true, _) => Checks::Lengths,
                 (_, true) => Checks::All,
@@ -56,6 +59,10 @@ impl Plan {
             start_progress: Progress::start,
             is_feed: args.every.is_some(),
         }
+    }
+
+    pub(super) fn compresses(&self, archive: &Archive) -> Result<bool, ArchiveError> {
+        self.compress.map_or_else(|| archive.compresses(), Ok)
     }
 }
 
@@ -167,6 +174,7 @@ fn attempt(
         began_at,
         number: archive.next_number(),
         keep,
+        compresses: copier.compresses,
         key_fingerprint: client.keys().latest(),
         used_keys: client.keys(),
         restores: &earlier.restores | &client.restores(),
@@ -254,7 +262,8 @@ fn copy(
 /// already have been restored from it, and the others need the same.
 fn latest_of_same_freeze(archive: &Archive, new: &Manifest) -> Option<Manifest> {
     let (latest, _) = archive.read(None).ok()?;
-    ((&latest.freeze, latest.keep) == (&new.freeze, new.keep)).then_some(latest)
+    let has_same_choices = (latest.keep, latest.compresses) == (new.keep, new.compresses);
+    (latest.freeze == new.freeze && has_same_choices).then_some(latest)
 }
 
 fn dropped(earlier: &Earlier, new: &Manifest) -> usize {

@@ -18,6 +18,7 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
     let (_, snapshot) = client.metadata()?;
     let earlier = Earlier::read(archive, plan.replace, client, &snapshot)?;
     let stored = archive.chunks()?;
+    let compresses = plan.compresses(archive)?;
     let mut reusable = BTreeSet::new();
     for (partition, primary) in client.primaries(&snapshot, &incarnations(&snapshot.state))? {
         let group = GroupId(partition.group);
@@ -52,7 +53,8 @@ pub(super) fn free(client: &Client, archive: &Archive, plan: &Plan) -> Result<()
             .into_iter()
             .flatten()
         {
-            if chunk.end > copied_end && is_on_primary(chunk)? {
+            let has_usable_form = compresses || !chunk.is_compressed();
+            if has_usable_form && chunk.end > copied_end && is_on_primary(chunk)? {
                 reusable.insert(chunk.file(group));
             }
         }

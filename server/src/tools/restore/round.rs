@@ -20,7 +20,6 @@ use super::space::{Budget, PARTITION_OVERHEAD};
 use super::sweep::PendingSweep;
 use super::target::{Target, create_dirs_unsynced, read_record};
 use super::{Node, RestoreError, history};
-use crate::tools::archive::Manifest;
 use crate::tools::archive::chunk::Chunk;
 use crate::tools::files::FileError;
 use crate::tools::progress::Progress;
@@ -139,7 +138,8 @@ impl Standby {
             self.release_complete();
             if let Origin::Backup { manifest, later } = &source.origin {
                 self.record.whole = Some(CompleteGeneration {
-                    manifest: Manifest::clone(manifest),
+                    // The form of the backup's files says nothing about this folder.
+                    manifest: manifest.to_plain(),
                     later: later
                         .clone()
                         .map(|(name, freeze)| (name.to_string(), freeze)),

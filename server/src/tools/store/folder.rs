@@ -1,6 +1,7 @@
 //! A folder as the store of a backup. The operating system's lock keeps other commands out.
 
 use std::collections::BTreeSet;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -97,6 +98,19 @@ impl Store for Folder {
 
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(files::read(&self.root.join(name))?)
+    }
+
+    fn read_start(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, StoreError> {
+        let path = self.root.join(name);
+        let file = match fs::File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.at(&path)?,
+        };
+        let expected = file.metadata().at(&path)?.len().min(bytes_max as u64);
+        let mut content = Vec::with_capacity(expected as usize);
+        let mut start = file.take(bytes_max as u64);
+        start.read_to_end(&mut content).at(&path)?;
+        Ok(Some(content))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {

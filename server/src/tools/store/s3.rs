@@ -122,6 +122,10 @@ impl Store for Bucket {
         Ok(self.objects.find(name)?.map(|object| object.body))
     }
 
+    fn read_start(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, StoreError> {
+        self.objects.find_start(name, bytes_max)
+    }
+
     fn fetch(&self, name: &str, known_tag: Option<&str>) -> Result<Fetched, StoreError> {
         self.objects.fetch(name, known_tag)
     }

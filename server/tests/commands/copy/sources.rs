@@ -48,7 +48,8 @@ fn a_topic_is_restored_from_a_backup_and_continued_from_its_cluster() {
     old.run("group seek s t g --to 4 --partition 0,1 --yes");
     skip_offsets(&mut old);
     send_to_all(&old, "t", 2, 10..20);
-    old.run(&backup);
+    // The latest generation has plain and compressed files.
+    old.run(&format!("{backup} --compress"));
 
     let restore = |words: &str| {
         new.command(&format!(

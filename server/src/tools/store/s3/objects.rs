@@ -1,5 +1,6 @@
 //! The objects below one prefix, and the four requests that reach them.
 
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -71,12 +72,30 @@ enum Request<'a> {
     Get(&'a str),
     /// A get unless the object has this tag.
     GetChanged(&'a str, &'a str),
-    /// A get that keeps only the hash of the object.
-    Hash(&'a str, &'a mut blake3::Hasher),
+    /// A get that passes the object to a writer, and does not keep it.
+    GetInto(&'a str, &'a mut dyn Write),
     Put(&'a str, Upload<'a>),
     Delete(&'a str),
     /// With its query, sorted by name.
     List(&'a [(&'a str, &'a str)]),
+}
+
+/// Keeps the first bytes that are written to it.
+struct Start {
+    bytes: Vec<u8>,
+    bytes_max: usize,
+}
+
+impl Write for Start {
+    fn write(&mut self, more: &[u8]) -> io::Result<usize> {
+        let kept = more.len().min(self.bytes_max - self.bytes.len());
+        self.bytes.extend_from_slice(&more[..kept]);
+        Ok(more.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Objects {
@@ -109,11 +128,7 @@ impl Objects {
         retry_policy: RetryPolicy<'_>,
     ) -> Result<Option<Answer>, StoreError> {
         self.repeat(name, retry_policy, || {
-            match self.send(Request::Get(name))? {
-                answer if answer.status == 200 && answer.is_success() => Ok(Some(answer)),
-                answer if is_absent(&answer) => Ok(None),
-                answer => Err(answer.trouble()),
-            }
+            object_in(self.send(Request::Get(name))?)
         })
     }
 
@@ -144,13 +159,40 @@ impl Objects {
     /// Gets an object, and treats it as absent only if the listing agrees. Gateways answer 404 for
     /// reasons of their own.
     pub(super) fn find(&self, name: &str) -> Result<Option<Answer>, StoreError> {
-        let found = self.get(name, RetryPolicy::Full)?;
+        self.confirm_absence(name, || self.get(name, RetryPolicy::Full))
+    }
+
+    /// Like [`Self::find`], but keeps only the first `bytes_max` bytes of the object.
+    pub(super) fn find_start(
+        &self,
+        name: &str,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let attempt = || {
+            let bytes = Vec::with_capacity(bytes_max);
+            let mut start = Start { bytes, bytes_max };
+            let mut answer = self.send(Request::GetInto(name, &mut start))?;
+            if answer.status == 200 {
+                answer.body = start.bytes;
+            }
+            object_in(answer)
+        };
+        let found = self.confirm_absence(name, || self.repeat(name, RetryPolicy::Full, attempt))?;
+        Ok(found.map(|object| object.body))
+    }
+
+    fn confirm_absence(
+        &self,
+        name: &str,
+        get: impl Fn() -> Result<Option<Answer>, StoreError>,
+    ) -> Result<Option<Answer>, StoreError> {
+        let found = get()?;
         let is_wanted = |object: &Listed| object.entry.name == name;
         if found.is_some() || !self.list_until(name, 1)?.iter().any(is_wanted) {
             return Ok(found);
         }
         // It may have been written in between.
-        self.get(name, RetryPolicy::Full)?.map(Some).ok_or_else(|| {
+        get()?.map(Some).ok_or_else(|| {
             let why = "the server answers 404, although it lists the object".to_owned();
             StoreError::Request(format!("{}/{name}", self.address), why)
         })
@@ -217,7 +259,7 @@ impl Objects {
     ) -> Result<bool, StoreError> {
         self.repeat(name, retry_policy, || {
             let mut hasher = blake3::Hasher::new();
-            match self.send(Request::Hash(name, &mut hasher))? {
+            match self.send(Request::GetInto(name, &mut hasher))? {
                 answer if answer.status == 200 => Ok(hasher.finalize() == blake3::hash(bytes)),
                 answer if is_absent(&answer) => Ok(false),
                 answer => Err(answer.trouble()),
@@ -333,7 +375,7 @@ impl Objects {
                 .object_url(&format!("{}{name}", self.address.prefix))
         };
         let (method, url, query) = match request {
-            Request::Get(name) | Request::GetChanged(name, _) | Request::Hash(name, _) => {
+            Request::Get(name) | Request::GetChanged(name, _) | Request::GetInto(name, _) => {
                 (Method::Get, object(name), &[][..])
             }
             Request::Put(name, ..) => (Method::Put, object(name), &[][..]),
@@ -358,7 +400,7 @@ impl Objects {
             checksum.into_iter(),
         );
         let sent = match request {
-            Request::Get(_) | Request::Hash(..) | Request::List(_) => {
+            Request::Get(_) | Request::GetInto(..) | Request::List(_) => {
                 self.agent.get(url.as_str()).call()
             }
             Request::GetChanged(_, tag) => self
@@ -382,7 +424,7 @@ impl Objects {
             }
         };
         let answer = match request {
-            Request::Hash(_, hasher) => self.retries.receive_into(sent, Some(hasher))?,
+            Request::GetInto(_, sink) => self.retries.receive_into(sent, Some(sink))?,
             _ => self.retries.receive(sent)?,
         };
         let has_expired = !answer.is_success() && answer.detail("Code") == "ExpiredToken";
@@ -401,4 +443,13 @@ fn may_refuse_header(answer: &Answer) -> bool {
 
 fn is_absent(answer: &Answer) -> bool {
     answer.status == 404 && answer.detail("Code") != "NoSuchBucket"
+}
+
+/// The answer to a get; `None` if there is no such object.
+fn object_in(answer: Answer) -> Result<Option<Answer>, AttemptError> {
+    match answer {
+        answer if answer.status == 200 && answer.is_success() => Ok(Some(answer)),
+        answer if is_absent(&answer) => Ok(None),
+        answer => Err(answer.trouble()),
+    }
 }
