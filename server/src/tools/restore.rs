@@ -9,6 +9,7 @@
 //! from one source start like a cluster that was stopped with nothing in flight.
 
 mod complete_generation;
+mod compression;
 mod expiry;
 mod finish;
 mod follow;
@@ -52,6 +53,7 @@ use super::store::{Access, Location, StoreError};
 use super::terminal::Format;
 use super::words;
 use crate::config::{Config, ConfigError, Identity, Variables};
+use crate::core::boot::levels;
 
 /// Name of the subcommand.
 pub const NAME: &str = "restore";
@@ -151,6 +153,12 @@ enum RestoreError {
         .0.display(), .1
     )]
     NoSpace(PathBuf, String),
+    #[error(
+        "{} has compressed segments, which need feature level {}, and node.feature_level_max is \
+         lower: raise it, or restore into an empty folder, for which a standby can be the source",
+        .0.display(), levels::COMPRESSION
+    )]
+    AboveLevel(PathBuf),
     #[error("{0}. The standby stops, and keeps what it has")]
     Stopped(Box<RestoreError>),
 }
@@ -237,6 +245,7 @@ fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
         State::Taken => return Err(RestoreError::NotEmpty(node.data)),
         _ => target::read_record(&node.data)?,
     };
+    compression::check_level(&node, &record)?;
     match record.whole.filter(|_| record.is_followed) {
         Some(complete) => local_finish::finish(&node, &location, complete, args),
         None => from_source(&node, &location, args),
@@ -295,7 +304,7 @@ fn attempt(
         check_order(node, record, &source, args)?;
         let target = Target::lock(node, location.folder(), Some(args.choice.timeout))?;
         copy_and_finish(
-            Standby::open(target, budget(node))?,
+            Standby::open(node, target, budget(node))?,
             node,
             &source,
             args,
@@ -374,7 +383,12 @@ fn copy_and_finish(
         standby.record.whole = None
     }
     match history::check(&standby.target, &standby.record, source, Direction::Either) {
-        Err(RestoreError::OtherHistory(_)) if !is_kept => standby.record = Record::default(),
+        Err(RestoreError::OtherHistory(_)) if !is_kept => {
+            standby.record = Record {
+                may_have_compressed: standby.record.may_have_compressed,
+                ..Record::default()
+            };
+        }
         checked => checked?,
     }
     standby.target.begin(node)?;

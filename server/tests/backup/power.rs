@@ -16,10 +16,13 @@ pub(super) struct Power {
 impl Power {
     pub(super) fn new() -> Self {
         let state = TestFolder::new();
-        let mut compiler = Command::new(std::env::var_os("CC").unwrap_or("cc".into()));
-        compiler.args(["-shared", "-fPIC", "-Wall", "-pthread", "-o"]);
-        compiler.arg(state.path().join("power.so"));
-        succeeds(compiler.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/power.c")));
+        let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup");
+        for name in ["power", "kill"] {
+            let mut compiler = Command::new(std::env::var_os("CC").unwrap_or("cc".into()));
+            compiler.args(["-shared", "-fPIC", "-Wall", "-pthread", "-o"]);
+            compiler.arg(state.path().join(format!("{name}.so")));
+            succeeds(compiler.arg(format!("{sources}/{name}.c")).arg("-ldl"));
+        }
         Self { state }
     }
 
@@ -30,6 +33,16 @@ impl Power {
             ("LD_PRELOAD", text(&self.state.path().join("power.so"))),
             ("POWER_STATE", text(self.state.path())),
             ("POWER_DATA", text(folder)),
+        ]
+    }
+
+    /// After [`Self::variables`], these kill a process before its change of the disk with this
+    /// number.
+    pub(super) fn kill_at(&self, change: usize) -> [(&'static str, String); 2] {
+        let state = self.state.path().display();
+        [
+            ("LD_PRELOAD", format!("{state}/kill.so {state}/power.so")),
+            ("KILL_AT", change.to_string()),
         ]
     }
 

@@ -14,7 +14,7 @@ use crate::support::web::{self, WebRequest};
 use crate::support::web_tls::Certificate;
 use crate::support::{Credential, TestFolder};
 
-fn assert_private(folder: &Path) {
+pub(super) fn assert_private(folder: &Path) {
     for path in files(folder).into_keys() {
         for path in path.ancestors().take_while(|it| it.starts_with(folder)) {
             let mode = fs::metadata(path).expect("a file").permissions().mode();

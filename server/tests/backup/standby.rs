@@ -9,6 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::bucket::place;
+use super::compressed::{COMPRESS, ending_with};
 use super::mock_s3::{Fault, MockS3};
 use super::site::{
     STREAM, Site, TOPICS, assert_says, ends_with, files, flip, interrupt, listed, succeeds,
@@ -70,13 +71,23 @@ pub(super) fn finish(target: &Site, node: usize, backup: &Path, generation: &str
     command
 }
 
-/// All files of node 0 that a node reads, but for the random id.
+/// All files of node 0 that a node reads, but for the random id, and as they would be plain.
 fn image(site: &Site) -> BTreeMap<PathBuf, Vec<u8>> {
     let data = site.cluster.data(0);
     let relative = |(path, bytes): (PathBuf, _)| (path.strip_prefix(&data).unwrap().into(), bytes);
     let mut found: BTreeMap<PathBuf, _> = files(&data).into_iter().map(relative).collect();
     for name in ["restore.id", "restore.unused"] {
         found.remove(Path::new(name)).expect(name);
+    }
+    let is_compressed = |path: &PathBuf, _: &mut _| path.extension().is_some_and(|it| it == "zst");
+    let compressed = Vec::from_iter(found.extract_if(.., is_compressed));
+    if !compressed.is_empty() {
+        found.remove(Path::new("roster.level")).expect("a level");
+    }
+    for (path, frames) in compressed {
+        let plain = zstd::decode_all(&frames[..]).unwrap();
+        let twin = found.insert(path.with_extension(""), plain);
+        assert!(twin.is_none(), "{} has both forms", path.display());
     }
     found
 }
@@ -112,6 +123,16 @@ pub(super) fn wait_for_removal(site: &mut Site, topic: &str, offset: u64) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn however_a_standby_got_there_it_equals_a_plain_restore() {
+    follow_and_finish(false);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn however_a_compressed_standby_got_there_it_has_the_bytes_of_a_plain_restore() {
+    follow_and_finish(true);
+}
+
+fn follow_and_finish(compress: bool) {
     let mut site = Site::new(1);
     site.cluster.set_all(INTERVAL, "100ms");
     site.start();
@@ -119,10 +140,15 @@ fn however_a_standby_got_there_it_equals_a_plain_restore() {
     let backup = site.path("backup");
     let run = |site: &Site| {
         back_up(|| site.backup(&backup));
-        succeeds(site.backup(&backup).args(["--keep", "20"]));
+        let form = compress.then_some(COMPRESS);
+        succeeds(site.backup(&backup).args(["--keep", "20"]).args(form));
         listed(&mut site.backup(&backup)).remove(0)
     };
     let [steady, late] = [(); 2].map(|()| Site::new(3));
+    for standby in [&steady, &late] {
+        let setting = format!("[partition]\ncompress = {compress}");
+        standby.cluster.configure_with(0, &setting);
+    }
     let follower = Follower::start(&steady, steady.restore(0, &backup));
     follower.wait_for("holds no backup");
     let mut generations = Vec::new();
@@ -132,29 +158,30 @@ fn however_a_standby_got_there_it_equals_a_plain_restore() {
     };
     limit_size(&mut site, TOPICS[1], 3 << 20);
     site.send_to_all(3, 10);
-    site.send((TOPICS[1], 0), 30, 30_000);
+    site.send_text((TOPICS[1], 0), 30, 30_000);
     step(&site);
     // This one is killed at the first generation, and misses all that follows.
     Follower::start(&late, late.restore(0, &backup)).wait_for("has generation");
-    site.send((TOPICS[1], 0), 50, 30_000);
+    site.send_text((TOPICS[1], 0), 50, 30_000);
     wait_for_removal(&mut site, TOPICS[1], 0);
     site.store_offset(TOPICS[0], 1);
     step(&site);
     site.purge(TOPICS[0]);
     site.send((TOPICS[0], 1), 2, 20);
-    site.send((TOPICS[1], 0), 35, 30_000);
+    site.send_text((TOPICS[1], 0), 35, 30_000);
     wait_for_removal(&mut site, TOPICS[1], 40);
     step(&site);
     let topic = format!("/streams/{STREAM}/topics/{}", TOPICS[0]);
     site.call("DELETE", &topic, json!({}));
     site.create_topic(TOPICS[0]);
     site.send((TOPICS[0], 2), 4, 30);
-    site.send((TOPICS[1], 0), 3, 30_000);
+    site.send_text((TOPICS[1], 0), 3, 30_000);
     step(&site);
     let metrics = fs::read_to_string(steady.cluster.data(0).join("standby.prom")).unwrap();
     assert_says(&metrics, "biplane_standby_current_timestamp_seconds 1");
 
     // Back through all generations, and forward again.
+    let mut has_compressed = false;
     for index in [3, 2, 1, 0, 3] {
         let plain = Site::new(3);
         let [told, ..] = [&steady, &late, &plain]
@@ -162,7 +189,9 @@ fn however_a_standby_got_there_it_equals_a_plain_restore() {
         assert_says(&told, "not final");
         assert_equal(&steady, &plain);
         assert_equal(&late, &plain);
+        has_compressed |= !ending_with(&steady.cluster.data(0), ".zst").is_empty();
     }
+    assert_eq!(has_compressed, compress);
     follower.wait_for("another `biplane restore` finishes it");
     let mut single = Site::new(1);
     fs::rename(steady.cluster.data(0), single.path("moved")).unwrap();

@@ -41,7 +41,7 @@ fn segment(standby: &Site, (topic, partition): (u32, u32), ending: &str) -> Path
 }
 
 /// `outer` with the arguments and variables of `command`.
-fn under(mut outer: Command, command: &Command) -> Command {
+pub(super) fn under(mut outer: Command, command: &Command) -> Command {
     outer.args(command.get_args());
     for (name, value) in command.get_envs() {
         match value {

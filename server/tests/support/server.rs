@@ -58,6 +58,7 @@ pub(crate) fn old_level() -> u8 {
     match String::from_utf8_lossy(&version).split('.').nth(1) {
         Some("2") => 1,
         Some("3" | "4") => 2,
-        _ => 3,
+        Some("5") => 3,
+        _ => 4,
     }
 }

@@ -15,6 +15,9 @@ use crate::core::progress_counters::{self, ProgressCounters};
 /// The file that an error of [`check`] names.
 pub(crate) const RECORD_FILE: &str = FILE;
 
+/// The level that a folder with compressed segments needs.
+pub(crate) const COMPRESSION: u8 = 5;
+
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
     let stored = LevelRecord::read(view).unwrap_or_default().level;
@@ -62,6 +65,17 @@ pub(super) fn record_new_folder(folder: &mut dyn Folder, nodes: u8) -> Result<()
         Some(_) => Ok(()),
         None => folder::write(folder, FILE, &LevelRecord::of_new_folder(nodes).encode()),
     }
+}
+
+/// Returns the content of [`RECORD_FILE`] for a restored folder with compressed segments. It is the
+/// record with which a first start would begin, at a level that older builds refuse.
+pub(crate) fn record_of_compressed_restore(nodes: u8) -> String {
+    let mut record = match nodes {
+        1 => LevelRecord::default(),
+        _ => LevelRecord::of_new_folder(nodes),
+    };
+    record.level = Level(COMPRESSION);
+    record.encode()
 }
 
 /// Whether the folder's cluster has left the first level, after which no release without feature

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use biplane_journal::{Chunk, DirEntry, DiskError, DiskOp, DiskPath, DiskView};
@@ -202,7 +202,8 @@ fn write(path: &DiskPath, real: &Path, offset: u64, bytes: &[u8]) -> io::Result<
     let mut options = File::options();
     let file = match options.read(true).write(true).open(real) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let file = options.create_new(true).open(real)?;
+            // It has messages, which only the owner may read.
+            let file = options.create_new(true).mode(0o600).open(real)?;
             give_to_owner_of(real.parent().unwrap_or(real), &file)?;
             file
         }

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use biplane_partition_plane::segments::log_name;
 use biplane_wire::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,7 @@ use super::segmentation::SegmentRecord;
 use super::segments::Folder;
 use crate::tools::archive::Manifest;
 use crate::tools::archive::generations::Generation;
+use crate::tools::files::FileError;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct CompleteGeneration {
@@ -171,19 +173,44 @@ impl Record {
     }
 }
 
-/// Returns the group id and the byte count of each partition for which `old` has segment data that
-/// `new` no longer refers to.
-pub(super) fn surplus(old: &PartitionRecords, new: &PartitionRecords) -> Vec<(u64, u64)> {
-    let of_partition = |(group, old): (&u64, &PartitionRecord)| {
-        let new = new
-            .get(group)
-            .filter(|new| new.incarnation() == old.incarnation());
-        let of_segment = |segment: &SegmentRecord| {
-            let named = new.and_then(|new| Some(new.pieces[new.position(segment.start)?].size));
-            segment.size.saturating_sub(named.unwrap_or(0))
-        };
-        let bytes: u64 = old.pieces.iter().map(of_segment).sum();
-        (bytes > 0).then_some((*group, bytes))
+/// Returns the group id of each partition for which `old` has segment data that `new` no longer
+/// refers to.
+pub(super) fn shrunk(old: &PartitionRecords, new: &PartitionRecords) -> Vec<u64> {
+    let has_shrunk = |(group, old): &(&u64, &PartitionRecord)| {
+        let mut segments = old.pieces.iter();
+        segments.any(|segment| still_named(segment, old, new.get(group)) < segment.size)
     };
-    old.iter().filter_map(of_partition).collect()
+    let groups = old.iter().filter(has_shrunk).map(|(group, _)| *group);
+    groups.collect()
+}
+
+/// Returns the space on the disk that the removal of this data frees.
+pub(super) fn surplus_bytes(
+    root: &Path,
+    old: &PartitionRecords,
+    new: &PartitionRecords,
+) -> Result<u64, FileError> {
+    let mut bytes = 0;
+    for group in shrunk(old, new) {
+        let old = &old[&group];
+        let files = Folder::of(root, GroupId(group), old).stored()?;
+        for segment in &old.pieces {
+            let named = still_named(segment, old, new.get(&group));
+            let file = files.get(&log_name(segment.start));
+            let file = file.filter(|_| named < segment.size);
+            bytes += file.map_or(0, |file| file.stored.saturating_sub(named));
+        }
+    }
+    Ok(bytes)
+}
+
+/// How many bytes of the file of a segment of `old` are named by `new`.
+fn still_named(
+    segment: &SegmentRecord,
+    old: &PartitionRecord,
+    new: Option<&PartitionRecord>,
+) -> u64 {
+    let new = new.filter(|new| new.incarnation() == old.incarnation());
+    let named = new.and_then(|new| Some(new.pieces[new.position(segment.start)?].size));
+    named.unwrap_or(0)
 }

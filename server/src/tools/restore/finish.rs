@@ -7,6 +7,7 @@ use biplane_partition_plane::offline::{Contents, restored_files, summary_files};
 use biplane_partition_plane::{ConsumerKey, GroupSpec};
 use biplane_wire::{GroupId, View, xxh3};
 
+use super::compression::has_compressed_files;
 use super::expiry::ExpiryForecast;
 use super::metadata::Restored;
 use super::round::Standby;
@@ -14,7 +15,7 @@ use super::segmentation::SegmentRecord;
 use super::segments::lengths;
 use super::target::{Target, create_dirs_unsynced};
 use super::{Node, RestoreError};
-use crate::core::boot::Origin;
+use crate::core::boot::{Origin, levels};
 use crate::core::used_keys::UsedKeys;
 use crate::driver::storage::boot_folder::FINGERPRINT;
 use crate::tools::archive::Manifest;
@@ -77,6 +78,10 @@ pub(super) fn finish(
     }
     if let Some(record) = source.used_keys().encode() {
         target.write(UsedKeys::FILE, &record)?;
+    }
+    if has_compressed_files(target.root(), record)? {
+        let level = levels::record_of_compressed_restore(node.identity.replica_count);
+        target.write(levels::RECORD_FILE, level.as_bytes())?;
     }
     let origin = Origin {
         digest: xxh3(digest.finalize().as_bytes()),

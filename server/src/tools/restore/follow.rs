@@ -53,7 +53,7 @@ pub(super) fn follow(
         return Ok(());
     }
     end_on_request(node.data.clone(), interruption, node.format);
-    let mut standby = Standby::open(target, Budget::beside_node(node))?;
+    let mut standby = Standby::open(node, target, Budget::beside_node(node))?;
     standby.target.begin(node)?;
     standby.record.is_followed = true;
     standby.commit()?;
@@ -192,13 +192,23 @@ impl Follower<'_> {
             }
         }
         let progress = |total| Progress::start_quietly("Copying", total, words::bytes);
-        standby.round(self.node, source, Run::Follower(&self.gauges), progress)
+        let round = |standby: &mut Standby| {
+            standby.round(self.node, source, Run::Follower(&self.gauges), progress)
+        };
+        match round(standby) {
+            // The messages may have shrunk less than expected, and the estimate is better now.
+            Err(RestoreError::NoSpace(..)) if standby.compression.is_on() => round(standby),
+            outcome => outcome,
+        }
     }
 
-    /// Uses the time until the next poll for removals that were put off, and for the scrub.
+    /// Uses the time until the next poll for removals and compression that were put off, and for
+    /// the scrub.
     fn rest(&mut self, pause: Duration) -> Result<(), FileError> {
         self.standby.sweep_for(&Run::Follower(&self.gauges))?;
         let end = Instant::now() + pause;
+        // The scrub gets the other half.
+        self.standby.compress_backlog(Some(end - pause / 2));
         if self.scrub.run_until(&mut self.standby, end)? {
             self.generation = None;
             self.gauges.publish_or_complain(&self.standby.record);

@@ -97,7 +97,7 @@ fn from_folder(
 ) -> Result<bool, RestoreError> {
     let target = Target::lock(node, None, Some(args.choice.timeout))?;
     // The budget is unlimited, because a round that freed space first would delete its own source.
-    let mut standby = Standby::open(target, Budget::unlimited(node))?;
+    let mut standby = Standby::open(node, target, Budget::unlimited(node))?;
     let record = &mut standby.record;
     let is_usable = own_damage == OwnDamage::Read || record.intact().is_some();
     if !is_usable || record.generation() != args.choice.generation {

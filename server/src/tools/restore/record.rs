@@ -21,6 +21,9 @@ use crate::tools::archive::Manifest;
 
 const MAGIC: &str = "biplane-restore";
 const FORMAT: u32 = 2;
+/// The format of a folder that may have compressed segments. Builds without compression refuse it,
+/// and would otherwise remove those files.
+const FORMAT_COMPRESSED: u32 = 3;
 /// The older format, without a complete generation or partitions in a temporary directory.
 const FIRST_FORMAT: u32 = 1;
 
@@ -31,6 +34,9 @@ pub(super) type PartitionRecords = BTreeMap<u64, PartitionRecord>;
 pub(super) struct Record {
     /// `--follow` has run on the folder, so its content is kept after any failure.
     pub(super) is_followed: bool,
+    /// Whether the format is [`FORMAT_COMPRESSED`].
+    #[serde(skip)]
+    pub(super) may_have_compressed: bool,
     /// `None` before the first round, and for the copy of a node.
     pub(super) basis: Option<Basis>,
     /// The last generation that was copied completely. `None` until the first round has ended, and
@@ -105,7 +111,12 @@ impl Record {
         body.extend(self.basis.iter().flat_map(|basis| &basis.snapshot));
         let kept = self.whole.iter().flat_map(|complete| &complete.kept);
         body.extend(kept.flat_map(|kept| &kept.snapshot));
-        [first_line(FORMAT, &body).as_bytes(), b"\n", &body].concat()
+        let format = if self.may_have_compressed {
+            FORMAT_COMPRESSED
+        } else {
+            FORMAT
+        };
+        [first_line(format, &body).as_bytes(), b"\n", &body].concat()
     }
 
     /// `None` if it is damaged, or of a later format. A restore begins with an empty one.
@@ -114,11 +125,12 @@ impl Record {
             return Some(Self::default());
         }
         let (head, body) = split_line(bytes)?;
-        let is_intact = (FIRST_FORMAT..=FORMAT)
-            .rev()
-            .any(|format| head == first_line(format, body).as_bytes());
-        let (json, mut snapshot) = split_line(body).filter(|_| is_intact)?;
+        let format = [FORMAT, FORMAT_COMPRESSED, FIRST_FORMAT]
+            .into_iter()
+            .find(|format| head == first_line(*format, body).as_bytes())?;
+        let (json, mut snapshot) = split_line(body)?;
         let mut record: Self = serde_json::from_slice(json).ok()?;
+        record.may_have_compressed = format == FORMAT_COMPRESSED;
         if let Some(kept) = record
             .whole
             .as_mut()

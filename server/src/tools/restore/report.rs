@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use biplane_wire::GroupId;
 use serde_json::{Value, json};
 
+use super::compression::has_compressed_files;
 use super::expiry::ExpiryForecast;
 use super::record::Record;
 use super::segmentation::SegmentRecord;
@@ -16,6 +17,7 @@ use crate::tools::words;
 
 const RESTART: &str = "Its offsets are given out again, so restart every consumer that has read \
                        beyond it, before producers send.";
+const COMPRESSED: &str = "It has compressed segments, so releases before 0.7.0 refuse it.";
 
 pub(super) struct Report<'a> {
     pub(super) node: &'a Node,
@@ -31,17 +33,21 @@ impl Report<'_> {
     pub(super) fn show(&self) -> Result<(), FileError> {
         let is_encrypted = self.source.key_fingerprint()?.is_some();
         let mut lines = vec![self.summary(is_encrypted)];
+        let is_compressed = has_compressed_files(&self.node.data, self.record)?;
+        lines.extend(is_compressed.then(|| COMPRESSED.to_owned()));
         lines.extend(self.skipped_offsets());
         lines.extend(self.forecast.lines());
         lines.extend(self.next_steps());
-        self.node.format.show(&self.to_json(is_encrypted), lines);
+        self.node
+            .format
+            .show(&self.to_json(is_encrypted, is_compressed), lines);
         if let Some(warning) = keys::warning(self.node, &self.source.used_keys()) {
             words::complain(warning);
         }
         Ok(())
     }
 
-    fn to_json(&self, is_encrypted: bool) -> Value {
+    fn to_json(&self, is_encrypted: bool, is_compressed: bool) -> Value {
         let manifest = self.source.manifest();
         let state = Some(&self.source.metadata.state);
         let left_out = Vec::from_iter(self.left_out.iter().map(|gap| {
@@ -64,6 +70,7 @@ impl Report<'_> {
             "bytes": self.record.all_segments().map(|segment| segment.size).sum::<u64>(),
             "copied_bytes": self.copied_bytes,
             "encrypted": is_encrypted,
+            "compressed": is_compressed,
             "left_out": left_out,
             "expired": self.forecast.to_json(),
         })

@@ -5,13 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
+use std::time::Instant;
 
 use biplane_metadata_plane::snapshot::{TableImage, encode_snapshot};
 use biplane_partition_plane::offline::Contents;
 use biplane_partition_plane::{GroupSpec, gap};
 use biplane_wire::GroupId;
 
-use super::complete_generation::{CompleteGeneration, surplus};
+use super::complete_generation::{CompleteGeneration, shrunk, surplus_bytes};
+use super::compression::Compression;
 use super::gauges::Gauges;
 use super::record::{Basis, PartitionRecord, Record};
 use super::segmentation::{SegmentRecord, Segmentation};
@@ -53,6 +55,7 @@ pub(super) struct Outcome {
 pub(super) struct Standby {
     pub(super) target: Target,
     pub(super) record: Record,
+    pub(super) compression: Compression,
     record_bytes: u64,
     uncommitted_bytes: u64,
     budget: Budget,
@@ -74,10 +77,11 @@ enum SegmentPlacement {
 }
 
 impl Standby {
-    pub(super) fn open(target: Target, budget: Budget) -> Result<Self, RestoreError> {
+    pub(super) fn open(node: &Node, target: Target, budget: Budget) -> Result<Self, RestoreError> {
         let mut record = read_record(target.root())?;
         record.mark_missing(target.root());
         Ok(Self {
+            compression: Compression::open(node, &mut record)?,
             target,
             record,
             record_bytes: 0,
@@ -91,6 +95,12 @@ impl Standby {
         self.record_bytes = self.target.commit(&self.record)?;
         self.uncommitted_bytes = 0;
         Ok(())
+    }
+
+    /// Compresses the segments that earlier runs have left plain, and begins none after `end`.
+    pub(super) fn compress_backlog(&mut self, end: Option<Instant>) {
+        self.compression
+            .catch_up(self.target.root(), &self.record, end);
     }
 
     /// The source must have passed [`history::check`]. After a [`RestoreError::File`] the record in
@@ -107,6 +117,10 @@ impl Standby {
         if matches!(self.pending_sweep, PendingSweep::Everywhere) || self.record.whole.is_none() {
             self.commit()?;
             self.sweep_for(&run)?;
+        }
+        // A standby does this between rounds, and its finish leaves the rest to the node.
+        if !self.record.is_followed {
+            self.compress_backlog(None);
         }
         self.make_space(source, &specs, &run)?;
         for spec in &specs {
@@ -186,9 +200,8 @@ impl Standby {
             partition.keep_only(&offsets, &folder)?;
             self.record.partitions.insert(spec.group.0, partition);
         }
-        let shrunk = surplus(&earlier, &self.record.partitions);
         self.pending_sweep
-            .add(shrunk.into_iter().map(|(group, _)| group));
+            .add(shrunk(&earlier, &self.record.partitions));
         self.record.basis = source.manifest().map(|manifest| {
             let table = TableImage::default();
             let snapshot =
@@ -206,25 +219,23 @@ impl Standby {
         specs: &[GroupSpec],
         run: &Run<'_>,
     ) -> Result<(), RestoreError> {
-        let wants = self.wants(source, specs).into_iter();
-        let wants = wants.filter(|want| !want.offsets.is_empty());
-        let needed = wants
-            .map(|want| want.bytes(source) + PARTITION_OVERHEAD)
-            .sum();
-        if self.budget.check(needed, 0).is_ok() {
+        let [least, _] = self.needed_space(source, specs);
+        if self.budget.check(least, 0).is_ok() {
             return Ok(());
         }
         self.commit()?;
         self.sweep()?;
-        if self.budget.check(needed, 0).is_ok() {
+        self.compress_backlog(None);
+        let [least, most] = self.needed_space(source, specs);
+        if self.budget.check(least, 0).is_ok() {
             return Ok(());
         }
-        let freed = surplus(
+        let freed = surplus_bytes(
+            self.target.root(),
             self.record.complete_or_current_partitions(),
             &self.record.partitions,
-        );
-        self.budget
-            .check(needed, freed.iter().map(|(_, bytes)| bytes).sum())?;
+        )?;
+        self.budget.check(most, freed)?;
         match run {
             Run::Follower(gauges) => gauges.withdraw()?,
             Run::Finish(_) => Gauges::new(self.target.root(), None).withdraw()?,
@@ -238,13 +249,25 @@ impl Standby {
         Ok(self.sweep()?)
     }
 
+    /// Estimates the least and the most space that the round takes.
+    fn needed_space(&self, source: &Source<'_>, specs: &[GroupSpec]) -> [u64; 2] {
+        let wants = self.wants(source, specs).into_iter();
+        let wants = wants.filter(|want| !want.offsets.is_empty());
+        wants.fold([0; 2], |sums, want| {
+            let group = want.spec.group.0;
+            let partition = &self.record.partitions[&group];
+            let bytes = self
+                .compression
+                .estimate(group, partition, want.bytes(source));
+            [0, 1].map(|index| sums[index] + bytes[index] + PARTITION_OVERHEAD)
+        })
+    }
+
     fn release_complete(&mut self) {
-        let shrunk = surplus(
+        self.pending_sweep.add(shrunk(
             self.record.complete_or_current_partitions(),
             &self.record.partitions,
-        );
-        self.pending_sweep
-            .add(shrunk.into_iter().map(|(group, _)| group));
+        ));
         self.record.whole = None;
     }
 
@@ -283,16 +306,33 @@ impl Standby {
         let entry = folder.last_entry(oldest, |entry| entry.offset <= first)?;
         let is_intact = folder.replay(oldest, entry, &mut |header, bytes| {
             if header.base_offset >= first && written.is_ok() {
-                written = writer.append(&mut rest, header, bytes);
+                written = writer.append(&mut rest, header, bytes).map(drop);
             }
             ControlFlow::Continue(())
         })?;
         written.and_then(|()| writer.close())?;
         if is_intact {
-            self.partition_mut(group).pieces.splice(..1, rest);
+            self.replace_segment(group, &folder, 0, rest);
         }
         self.pending_sweep.add([group.0]);
         Ok(())
+    }
+
+    /// Puts segments that were just written in the place of the one at `index`. The writer has
+    /// closed all but the last of them.
+    fn replace_segment(
+        &mut self,
+        group: GroupId,
+        folder: &Folder,
+        index: usize,
+        segments: Vec<SegmentRecord>,
+    ) {
+        let is_closed = index < self.partition_mut(group).closed().len();
+        if let Some(last) = segments.last().filter(|_| is_closed) {
+            self.compression.on_closed(group.0, folder, last);
+        }
+        let pieces = &mut self.partition_mut(group).pieces;
+        pieces.splice(index..=index, segments);
     }
 
     fn wants<'a>(&self, source: &Source<'_>, specs: &'a [GroupSpec]) -> Vec<MissingRange<'a>> {
@@ -378,15 +418,19 @@ impl Standby {
                 self.uncommitted_bytes += header.length;
                 let partition = self.partition_mut(group);
                 partition.lacks_messages |= has_left_out.get();
-                written = match want.placement {
+                let appended = match want.placement {
                     // The next message, or the end, leaves a gap without bytes.
-                    _ if gap::is_gap(bytes) => Ok(()),
+                    _ if gap::is_gap(bytes) => Ok(None),
                     SegmentPlacement::Instead(_) => writer.append(&mut replacement, header, bytes),
                     SegmentPlacement::Back => {
                         partition.end = header.meta().next_offset();
                         writer.append(&mut partition.pieces, header, bytes)
                     }
                 };
+                if let Ok(Some(closed)) = &appended {
+                    self.compression.on_closed(group.0, &folder, closed);
+                }
+                written = appended.map(drop);
                 let most = UNCOMMITTED_BYTES_MAX.max(RECORD_FACTOR * self.record_bytes);
                 if written.is_ok() && self.uncommitted_bytes >= most {
                     written = writer.close().and_then(|()| self.commit());
@@ -404,16 +448,16 @@ impl Standby {
         }
         self.pending_sweep
             .add((want.placement != SegmentPlacement::Back).then_some(group.0));
-        let partition = self.partition_mut(group);
-        partition.lacks_messages |= has_left_out.get();
+        self.partition_mut(group).lacks_messages |= has_left_out.get();
         Ok(read.map(|contents| match want.placement {
             SegmentPlacement::Instead(start) => {
+                let partition = self.partition_mut(group);
                 let index = partition.position(start).expect("a piece is wanted once");
                 partition.first = partition.first.min(want.offsets.start);
-                partition.pieces.splice(index..=index, replacement);
+                self.replace_segment(group, &folder, index, replacement);
             }
             SegmentPlacement::Back => {
-                partition.end = contents.end;
+                self.partition_mut(group).end = contents.end;
                 outcome.contents.insert(group, contents);
             }
         }))

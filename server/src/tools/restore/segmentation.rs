@@ -49,6 +49,10 @@ impl Segmentation {
         }
     }
 
+    pub(super) fn mean_bytes(self) -> u64 {
+        self.mean_bytes
+    }
+
     /// Whether `batch` belongs into the segment that has the batch before it.
     pub(super) fn continues(self, segment: &SegmentRecord, batch: &BatchHeader) -> bool {
         let period = |timestamp| self.span_micros.map(|span| timestamp / span);

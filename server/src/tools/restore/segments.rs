@@ -1,13 +1,16 @@
-//! The segments and indexes of one partition in the folder that a restore fills. Nothing here
-//! syncs: a file counts only as far as the [record](super::record) says.
+//! The segments and indexes of one partition in the folder that a restore fills. A write is not
+//! synced: a file counts only as far as the [record](super::record) says.
+//!
+//! A segment may be plain or compressed, whatever the setting is now. So every access to one goes
+//! through the [compression layer](crate::driver::storage::compression).
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
+use std::fs;
+use std::io::{self, BufReader, Read as _};
 use std::ops::{ControlFlow, Range};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use biplane_journal::{DiskError, DiskErrorKind, DiskOp, DiskPath, DiskView as _};
 use biplane_partition_plane::batch::{self, BATCH_HEADER, BatchHeader};
 use biplane_partition_plane::offline::Sink;
 use biplane_partition_plane::segments::{IndexEntry, index_name, log_name};
@@ -16,11 +19,17 @@ use rustix::io::Errno;
 
 use super::record::PartitionRecord;
 use super::segmentation::{SegmentRecord, Segmentation};
-use super::target::{create_dirs_unsynced, remove, shorten};
+use super::target::{create_dirs_unsynced, remove};
+use crate::core::boot::{self, Folder as _};
+use crate::driver::storage::boot_folder::BootFolder;
+use crate::driver::storage::compression::{Outcome, StoredSegment, names};
+use crate::driver::storage::file_disk::FileView;
 use crate::tools::files::{self, At as _, FileError};
 
 const WRITE_BYTES: usize = 1 << 20;
-const READ_BYTES: usize = 64 << 10;
+/// Reads end at multiples of this, as the frames of a compressed segment do. So each frame is
+/// expanded once, and a damaged one fails no read of another.
+const READ_BYTES: u64 = 128 << 10;
 
 /// A purged or recreated partition reuses the file names of its predecessor. So it is copied into a
 /// directory below this one, and moves when the predecessor goes. That is inside `streams`, which
@@ -66,11 +75,44 @@ impl Folder {
         &self.0
     }
 
+    /// The file that has the messages of a segment, as an operator sees it.
+    pub(super) fn log_file(&self, segment: &SegmentRecord) -> PathBuf {
+        let name = log_name(segment.start);
+        let plain = self.0.join(&name);
+        let compressed = names::compressed(&disk_path(&name)).map(|it| self.0.join(it.as_str()));
+        let compressed = compressed.ok().filter(|it| it.exists() && !plain.exists());
+        compressed.unwrap_or(plain)
+    }
+
+    fn execute(&self, op: &DiskOp) -> Result<(), FileError> {
+        let path = self.0.join(op.path().as_str());
+        BootFolder::of(&self.0).execute(op).at(&path)
+    }
+
+    /// Compresses a segment, or folds its patches. Returns its new size, unless it stays as it is.
+    pub(super) fn compress(&self, segment: &SegmentRecord) -> Result<Option<u64>, FileError> {
+        let name = log_name(segment.start);
+        let outcome = BootFolder::of(&self.0).compress(&disk_path(&name), &mut |_| true);
+        Ok(match outcome.at(&self.0.join(name))? {
+            Outcome::Compressed { stored, .. } => Some(stored),
+            Outcome::Unchanged | Outcome::Incompressible | Outcome::Cancelled => None,
+        })
+    }
+
+    /// The form and the size of each segment's file, by its plain name.
+    pub(super) fn stored(&self) -> Result<BTreeMap<String, StoredSegment>, FileError> {
+        let files = FileView::of(&self.0).segments(&DiskPath::root());
+        let files = files.map_err(io_error).at(&self.0)?.into_iter();
+        Ok(files.map(|it| (it.path.name().to_owned(), it)).collect())
+    }
+
     /// Whether the files are as long as `segment` says.
     pub(super) fn has(&self, segment: &SegmentRecord) -> bool {
-        lengths(segment)
-            .into_iter()
-            .all(|(name, len)| fs::metadata(self.0.join(name)).is_ok_and(|file| file.len() >= len))
+        let view = FileView::of(&self.0);
+        lengths(segment).into_iter().all(|(name, len)| {
+            view.len(&disk_path(&name))
+                .is_ok_and(|found| found >= Some(len))
+        })
     }
 
     /// Reads every byte of a segment and of its index.
@@ -86,18 +128,17 @@ impl Folder {
             );
             ControlFlow::Continue(())
         })?;
-        let (name, offsets) = if is_intact {
+        let (file, offsets) = if is_intact {
             if found.sum != segment.sum {
-                (log_name(segment.start), Some(segment.start..segment.next))
+                (self.log_file(segment), Some(segment.start..segment.next))
             } else if self.index(segment)? != index {
-                (index_name(segment.start), None)
+                (self.0.join(index_name(segment.start)), None)
             } else {
                 return Ok(None);
             }
         } else {
-            (log_name(segment.start), Some(found.next..segment.next))
+            (self.log_file(segment), Some(found.next..segment.next))
         };
-        let file = self.0.join(name);
         Ok(Some(Damage { file, offsets }))
     }
 
@@ -111,11 +152,23 @@ impl Folder {
             let longest = wanted.entry(name).or_default();
             *longest = len.max(*longest);
         }
-        for name in files::list(&self.0)? {
-            let path = self.0.join(&name);
-            match wanted.get(&name) {
-                None => remove(&path)?,
-                Some(len) => shorten(&path, *len)?,
+        // This listing also has what a kill has left of a compression: a temporary file, or a
+        // compressed file beside the plain one. The plain one counts then.
+        let stored = files::list(&self.0)?;
+        for name in &stored {
+            let plain = names::plain_name(name).to_owned();
+            let is_second_form = plain != *name && stored.binary_search(&plain).is_ok();
+            if is_second_form || !wanted.contains_key(&plain) {
+                remove(&self.0.join(name))?;
+            }
+        }
+        // A truncation expands a compressed segment, so it waits for the space of the removals.
+        let view = FileView::of(&self.0);
+        for (name, len) in wanted {
+            let path = disk_path(&name);
+            let found = view.len(&path).map_err(io_error).at(&self.0.join(name))?;
+            if found > Some(len) {
+                self.execute(&DiskOp::Truncate { path, len })?;
             }
         }
         Ok(())
@@ -157,18 +210,20 @@ impl Folder {
         from: IndexEntry,
         sink: &mut Sink<'_>,
     ) -> Result<bool, FileError> {
-        let path = self.0.join(log_name(segment.start));
-        let Some(mut file) = unless_lost(File::open(&path).map(Some).at(&path))? else {
-            return Ok(false);
-        };
+        let name = log_name(segment.start);
+        let path = self.0.join(&name);
         let left = segment.size.saturating_sub(from.position);
-        file.seek(SeekFrom::Start(segment.size - left)).at(&path)?;
-        let mut file = BufReader::with_capacity(READ_BYTES, file.take(left));
+        let file = LogReader {
+            view: FileView::of(&self.0),
+            name: disk_path(&name),
+            position: segment.size - left,
+        };
+        let mut file = BufReader::with_capacity(READ_BYTES as usize, file.take(left));
         let mut bytes = Vec::new();
         let mut next = from.offset;
         while next < segment.next {
             let mut read_more = |bytes: &mut Vec<u8>, count: u64| {
-                unless_lost(file.by_ref().take(count).read_to_end(bytes).at(&path))
+                file.by_ref().take(count).read_to_end(bytes).at(&path)
             };
             bytes.clear();
             read_more(&mut bytes, BATCH_HEADER as u64)?;
@@ -215,16 +270,63 @@ pub(super) fn lengths(segment: &SegmentRecord) -> [(String, u64); 2] {
     ]
 }
 
-/// Never truncates: the record may name bytes beyond `position`.
-fn open_at(path: &Path, position: u64) -> Result<File, FileError> {
-    let open = || -> io::Result<File> {
-        let mut options = File::options();
-        let options = options.write(true).create(true).truncate(false).mode(0o600);
-        let mut file = options.open(path)?;
-        file.seek(SeekFrom::Start(position))?;
-        Ok(file)
-    };
-    open().at(path)
+/// Reads the plain bytes of a segment. The file ends early if it is missing, or where a block or a
+/// frame cannot be read.
+struct LogReader {
+    view: FileView,
+    name: DiskPath,
+    position: u64,
+}
+
+impl io::Read for LogReader {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let to_boundary = READ_BYTES - self.position % READ_BYTES;
+        let len = buf.len().min(to_boundary as usize);
+        let mut read = || self.view.read(&self.name, self.position, &mut buf[..len]);
+        // A read misses both forms if a follower expands the segment at that moment.
+        let count = match read().or_else(|_| read()) {
+            Ok(count) => count,
+            Err(error) if is_lost(&error) => 0,
+            Err(error) => return Err(io_error(error)),
+        };
+        self.position += count as u64;
+        Ok(count)
+    }
+}
+
+fn is_lost(error: &DiskError) -> bool {
+    let unreadable = DiskErrorKind::Io(Some(Errno::IO.raw_os_error()));
+    [DiskErrorKind::NotFound, unreadable].contains(&error.kind)
+}
+
+fn io_error(error: DiskError) -> io::Error {
+    boot::FileError::from(error).source
+}
+
+fn disk_path(name: &str) -> DiskPath {
+    DiskPath::new(name).expect("the name of a segment's file is legal")
+}
+
+/// The bytes that are yet to be written to a file. It is never truncated, because the record may
+/// name bytes beyond them.
+struct PendingWrite {
+    name: String,
+    position: u64,
+    bytes: Vec<u8>,
+}
+
+impl PendingWrite {
+    fn flush(&mut self, folder: &Folder) -> Result<(), FileError> {
+        let bytes = std::mem::take(&mut self.bytes);
+        let offset = self.position;
+        self.position += bytes.len() as u64;
+        folder.execute(&DiskOp::Write {
+            path: disk_path(&self.name),
+            offset,
+            data: vec![bytes.into()],
+            sync: false,
+        })
+    }
 }
 
 /// Appends batches to consecutive segments.
@@ -232,7 +334,7 @@ pub(super) struct Writer<'a> {
     folder: &'a Folder,
     cuts: Segmentation,
     /// Log and index of the last segment.
-    open: Option<[(PathBuf, BufWriter<File>); 2]>,
+    open: Option<[PendingWrite; 2]>,
 }
 
 impl<'a> Writer<'a> {
@@ -244,42 +346,47 @@ impl<'a> Writer<'a> {
         }
     }
 
+    /// If the batch begins a segment, returns the one before it, whose files are then complete.
     pub(super) fn append(
         &mut self,
         segments: &mut Vec<SegmentRecord>,
         header: &BatchHeader,
         bytes: &[u8],
-    ) -> Result<(), FileError> {
+    ) -> Result<Option<SegmentRecord>, FileError> {
+        let mut closed = None;
         if !segments
             .last()
             .is_some_and(|segment| self.cuts.continues(segment, header))
         {
             self.close()?;
+            closed = segments.last().cloned();
             segments.push(SegmentRecord::empty(header.base_offset));
         }
         let segment = segments.last_mut().expect("one was continued or begun");
-        let [(log_path, log), (index_path, index)] = match &mut self.open {
+        let [log, index] = match &mut self.open {
             Some(open) => open,
-            closed => {
+            none => {
                 create_dirs_unsynced(&self.folder.0)?;
-                let [log, index] = lengths(segment).map(|(name, len)| {
-                    let path = self.folder.0.join(name);
-                    open_at(&path, len)
-                        .map(|file| (path, BufWriter::with_capacity(WRITE_BYTES, file)))
-                });
-                closed.insert([log?, index?])
+                none.insert(lengths(segment).map(|(name, position)| PendingWrite {
+                    name,
+                    position,
+                    bytes: Vec::new(),
+                }))
             }
         };
-        log.write_all(bytes).at(log_path)?;
-        match segment.append(header) {
-            Some(entry) => index.write_all(&entry.encode()).at(index_path),
-            None => Ok(()),
+        log.bytes.extend_from_slice(bytes);
+        if let Some(entry) = segment.append(header) {
+            index.bytes.extend(entry.encode());
         }
+        if log.bytes.len() >= WRITE_BYTES {
+            log.flush(self.folder)?;
+        }
+        Ok(closed)
     }
 
     /// Flushes the buffers without a sync. More batches may be appended afterwards.
     pub(super) fn close(&mut self) -> Result<(), FileError> {
         let mut open = self.open.take().into_iter().flatten();
-        open.try_for_each(|(path, mut file)| file.flush().at(&path))
+        open.try_for_each(|mut file| file.flush(self.folder))
     }
 }

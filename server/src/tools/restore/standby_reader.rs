@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use biplane_metadata_plane::snapshot::decode_snapshot;
 use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::{Contents, Sink};
-use biplane_partition_plane::segments::log_name;
 use biplane_wire::GroupId;
 
 use super::complete_generation::CompleteGeneration;
@@ -242,7 +241,7 @@ impl StandbyReader {
             let behind = entries.iter().find(|entry| entry.offset > next);
             let resumed = behind.map_or(end, |entry| entry.offset.min(end));
             let damage = Damage {
-                file: folder.path().join(log_name(segment.start)),
+                file: folder.log_file(segment),
                 offsets: Some(next..resumed),
             };
             let finding = self.finding(spec, segment, damage);

@@ -20,7 +20,9 @@ use super::segments::Folder;
 use super::standby_reader::StandbyReadError;
 use super::{Node, RestoreError};
 use crate::core::boot::formats::LEVELS_MARKER;
-use crate::core::boot::{CLEAN_STOP, FRESH_UNFINISHED, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED};
+use crate::core::boot::{
+    CLEAN_STOP, FRESH_UNFINISHED, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED, levels,
+};
 use crate::core::used_keys::UsedKeys;
 use crate::driver::os::platform;
 use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
@@ -36,8 +38,9 @@ const READERS: &str = "restore.readers";
 /// How often both sides of a handover poll.
 pub(super) const HANDOVER_PERIOD: Duration = Duration::from_millis(20);
 /// What a finish writes beside `metadata` and `streams`.
-const MARKS: [&str; 5] = [
+const MARKS: [&str; 6] = [
     CLEAN_STOP,
+    levels::RECORD_FILE,
     FINGERPRINT,
     UsedKeys::FILE,
     RESTORE_ID,
@@ -45,13 +48,12 @@ const MARKS: [&str; 5] = [
 ];
 /// The files in which a failed start may have recorded the identity and the generation with which
 /// the restore was finished.
-const START_FILES: [&str; 7] = [
+const START_FILES: [&str; 6] = [
     "redo.in-use",
     "commits",
     REGISTRY_FILE,
     "partitions.view",
     "roster.history",
-    "roster.level",
     "roster.progress",
 ];
 
@@ -296,15 +298,6 @@ pub(super) fn replace_unsynced(path: &Path, bytes: &[u8]) -> Result<(), FileErro
     // Some file systems have no modes.
     let _ = fs::set_permissions(&temporary, fs::Permissions::from_mode(0o644));
     fs::rename(&temporary, path).at(path)
-}
-
-/// Cuts a file that is longer than this.
-pub(super) fn shorten(path: &Path, len: u64) -> Result<(), FileError> {
-    if fs::metadata(path).at(path)?.len() <= len {
-        return Ok(());
-    }
-    let file = fs::File::options().write(true).open(path);
-    file.and_then(|file| file.set_len(len)).at(path)
 }
 
 /// Removes a file or a directory, if it is there.
