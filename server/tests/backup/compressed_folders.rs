@@ -14,6 +14,7 @@ use super::standby::{Follower, assert_equal, back_up, finish};
 use super::standby_alone::{plain_restore, standby_at};
 use super::standby_care::under;
 use crate::faults::full_disks::SmallDisk;
+use crate::operations::histories::wait_owner;
 use crate::support::deployment::LIMIT;
 use crate::support::wait_until;
 
@@ -171,6 +172,31 @@ fn verify_names_any_damage_to_a_compressed_segment_and_the_follower_repairs_it()
     }
     succeeds(&mut finish(&standby, 0, &backup, &name));
     assert_equal(&standby, &plain);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_compressed_partition_is_adopted_only_at_level_5() {
+    const FOLDER: &str = "streams/0/topics/1/partitions/0";
+    let (mut site, backup, _) = backed_up();
+    let content = site.content(0);
+    site.cluster.stop_all();
+    let mut restored = Site::restored_with(1, &backup, |it| _ = it.env(SETTING, "true"));
+    wait_owner(restored.cluster.data(0).join(FOLDER));
+    restored.cluster.stop_all();
+    let data = site.cluster.data(0);
+    fs::remove_dir_all(data.join(FOLDER)).unwrap();
+    fs::rename(restored.cluster.data(0).join(FOLDER), data.join(FOLDER)).unwrap();
+
+    let mut adopt = program("recover", "adopt".as_ref());
+    adopt.arg("--data").arg(&data);
+    let (level, saved) = (data.join("roster.level"), site.path("roster.level"));
+    fs::rename(&level, &saved).unwrap();
+    assert_says(&ends_with(1, &mut adopt), "which need feature level 5");
+    fs::rename(&saved, &level).unwrap();
+    succeeds(&mut adopt);
+    site.start();
+    site.assert_holds(&content);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::core::progress_counters::{self, ProgressCounters};
 pub(crate) const RECORD_FILE: &str = FILE;
 
 /// The level that a folder with compressed segments needs.
-pub(crate) const COMPRESSION: u8 = 5;
+pub(crate) const COMPRESSION: u8 = Level::COMPRESSION.0;
 
 /// Refuses a folder that a later build has used at a feature level that this one would misread.
 pub(crate) fn check(view: &dyn DiskView) -> Result<(), FileError> {
@@ -74,8 +74,13 @@ pub(crate) fn record_of_compressed_restore(nodes: u8) -> String {
         1 => LevelRecord::default(),
         _ => LevelRecord::of_new_folder(nodes),
     };
-    record.level = Level(COMPRESSION);
+    record.level = Level::COMPRESSION;
     record.encode()
+}
+
+/// Whether builds that read no compressed segments refuse the folder.
+pub(crate) fn allows_compression(view: &dyn DiskView) -> bool {
+    LevelRecord::read(view).unwrap_or_default().level >= Level::COMPRESSION
 }
 
 /// Whether the folder's cluster has left the first level, after which no release without feature

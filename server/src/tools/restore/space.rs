@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{Node, RestoreError};
-use crate::driver::storage::file_disk::space::Headroom;
+use crate::driver::storage::file_disk::space::{Headroom, room_for_jobs};
 use crate::tools::words;
 
 /// What a directory and the ends of two files take beyond the messages in them.
@@ -22,6 +22,8 @@ pub(super) struct Budget {
     root: PathBuf,
     /// `partition.min_free_space`.
     min_free: Option<u64>,
+    /// `partition.compress`, with which a node stops sends earlier.
+    compresses: bool,
     limit: Limit,
     unmeasured: u64,
 }
@@ -47,6 +49,7 @@ impl Budget {
         Self {
             root: node.data.clone(),
             min_free,
+            compresses: node.config.added().partition.compress,
             limit: if min_free == Some(0) {
                 Limit::None
             } else {
@@ -58,13 +61,17 @@ impl Budget {
 
     /// Whether `needed` bytes fit once `freed` bytes are deleted.
     pub(super) fn check(&self, needed: u64, freed: u64) -> Result<(), RestoreError> {
-        let Some(Headroom { free, for_node, .. }) = Headroom::of(&self.root, self.min_free) else {
+        let Some(disk) = Headroom::of(&self.root, self.min_free) else {
             return Ok(());
         };
+        let free = disk.free;
         let spared = match self.limit {
             Limit::None => return Ok(()),
             Limit::WholeDisk => 0,
-            Limit::BesideNode => for_node,
+            Limit::BesideNode if self.compresses => {
+                disk.for_node.saturating_add(room_for_jobs(disk.total))
+            }
+            Limit::BesideNode => disk.for_node,
         };
         if needed <= free.saturating_add(freed).saturating_sub(spared) {
             return Ok(());

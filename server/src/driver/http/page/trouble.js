@@ -21,7 +21,9 @@ export function explain(reason) {
 }
 
 export function isShortOfSpace(node) {
-  return node.disk !== null && node.disk.free < node.disk.total * FREE_SHARE_MIN;
+  // Sends cannot use what a node keeps free for compression.
+  const kept = node.report?.compression?.room_bytes ?? 0;
+  return node.disk !== null && node.disk.free - kept < node.disk.total * FREE_SHARE_MIN;
 }
 
 export function isFrozen(node) {

@@ -16,7 +16,7 @@ use crossbeam::channel::{self, RecvTimeoutError};
 use rustix::process::{Resource, getrlimit};
 use tracing::{debug, info};
 
-pub(crate) use self::job_space::{FreeForJobs, JobSpace};
+pub(crate) use self::job_space::{FreeForJobs, JobSpace, room_for_jobs};
 use super::reserve_guard::ReserveGuard;
 use crate::driver::os::platform;
 

@@ -8,8 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::{RESERVE_FILE, Usage};
 
-/// The room is the size of the largest segment, or a tenth of the file system if that is less.
+/// The size of the largest segment.
 const ROOM_MAX: u64 = 1 << 30;
+
+/// Returns the room on a file system of `total` bytes.
+pub(crate) fn room_for_jobs(total: u64) -> u64 {
+    ROOM_MAX.min(total / 10)
+}
 
 /// Shared by the compressor and the thread that watches the free space.
 #[derive(Debug)]
@@ -59,7 +64,7 @@ impl JobSpace {
     /// never stops sends.
     pub(super) fn for_sends(&self, usage: Usage) -> Usage {
         let keeps_room = self.keeps_room.load(Ordering::Relaxed);
-        let room = u64::from(keeps_room) * ROOM_MAX.min(usage.total / 10);
+        let room = u64::from(keeps_room) * room_for_jobs(usage.total);
         self.room.store(room, Ordering::Relaxed);
         let unused = room.saturating_sub(self.used.load(Ordering::Relaxed));
         Usage {
