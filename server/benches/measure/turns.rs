@@ -211,7 +211,11 @@ impl Bench {
             order.swap(0, round % 2);
             order.rotate_left(round % 3);
             order.insert(
-                if round % 2 == 0 { order.len() } else { 0 },
+                if round.is_multiple_of(2) {
+                    order.len()
+                } else {
+                    0
+                },
                 Contender::Kafka,
             );
             for contender in order {
