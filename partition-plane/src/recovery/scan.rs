@@ -40,11 +40,18 @@ pub(crate) fn push_batch_id(ids: &mut Vec<BatchId>, id: BatchId) {
     }
 }
 
+const EIO: i32 = 5;
+const EBADMSG: i32 = 74;
+
+/// Whether the bytes were read and have failed a checksum below the disk interface, as those of a
+/// compressed segment can. Unlike other medium errors, that does not pass when it is retried.
+pub(crate) fn is_checksum_error(error: &DiskError) -> bool {
+    error.kind == DiskErrorKind::Io(Some(EBADMSG))
+}
+
 /// Whether a failed read means that the storage medium is damaged, and not that the process lacks a
 /// permission or a resource. A folder that cannot be listed says nothing about any file's content.
 pub(crate) fn is_medium_error(error: &DiskError) -> bool {
-    const EIO: i32 = 5;
-    const EBADMSG: i32 = 74;
     error.verb != DiskVerb::List && matches!(error.kind, DiskErrorKind::Io(Some(EIO | EBADMSG)))
 }
 

@@ -233,7 +233,8 @@ impl Verifier {
                 job.gathered = Some(Vec::new());
             }
             Err(error)
-                if scan::is_medium_error(error) && job.backoff.failures() >= ATTEMPTS_MAX =>
+                if scan::is_checksum_error(error)
+                    || scan::is_medium_error(error) && job.backoff.failures() >= ATTEMPTS_MAX =>
             {
                 job.on_data(&vec![0; asked as usize], asked, cx);
             }

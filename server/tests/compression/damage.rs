@@ -114,19 +114,23 @@ fn verify_names_any_damage_that_costs_messages_and_the_peers_repair_it() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
-fn running_nodes_that_are_each_damaged_in_another_frame_of_one_segment_heal_each_other() {
+fn nodes_that_are_each_damaged_in_another_frame_of_one_segment_heal_each_other() {
     let mut scene = compressed(3, 2);
+    scene.nodes.stop_all();
     let files = Vec::from_iter((0..3).map(|node| scene.files(node, ".log.zst").remove(0)));
     let plain = zstd::decode_all(fs::File::open(&files[0]).unwrap()).unwrap();
     for (node, path) in files.iter().enumerate() {
         let bytes = fs::read(path).unwrap();
         let at = bytes.len() * (1 + 6 * node) / 16;
-        let file = fs::File::options().write(true).open(path).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&file, &[bytes[at] ^ 4], at as u64).unwrap();
+        fs::write(path, flipped(at, bytes).unwrap()).unwrap();
     }
+    scene.nodes.start_all();
     for (node, path) in files.iter().enumerate() {
         scene.check_polls(node, 0);
         wait_whole(&mut scene, path, &plain);
+        // Retries would take seconds for each frame, and blame the disk.
+        let log = scene.nodes.log(node);
+        assert!(!log.contains("verifying a segment failed"), "{log}");
     }
 }
 
@@ -145,6 +149,7 @@ fn a_flipped_bit_costs_a_single_node_the_messages_of_one_frame() {
 
     // The node finds the damage when it is read, and an operator can then accept the loss.
     scene.nodes.start(0);
+    scene.nodes.renew_token(0);
     scene.nodes.wait("a report of the damage", |nodes| {
         let _ = nodes.raw(0).poll("shop", "events", 0, 0, 100);
         let report = nodes.report(0)?.to_string();

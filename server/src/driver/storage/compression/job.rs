@@ -91,7 +91,7 @@ impl Layer {
     /// cancels the job by returning false.
     ///
     /// # Errors
-    /// Those of the disk, and EIO for a damaged frame. The segment's content is then as before.
+    /// Those of the disk, and a medium error for a damaged frame. The content is then as before.
     pub(crate) fn compress(
         &self,
         files: &mut impl WriteFiles,

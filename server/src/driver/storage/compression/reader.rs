@@ -15,6 +15,8 @@ use super::{Form, StoredFile};
 const FRAMES_PER_READ: u64 = 8;
 /// The unit in which a disk fails to read.
 const BLOCK_BYTES: u64 = 4096;
+/// The error of a wrong checksum, by its number on Linux, which the partition plane knows.
+pub(super) const EBADMSG: i32 = 74;
 
 /// A compressed segment, with the patches that it had when it was opened.
 pub(crate) struct Reader<'a, F> {
@@ -25,6 +27,8 @@ pub(crate) struct Reader<'a, F> {
     /// The first read fills this with the position of each frame and the end of the last. It stays
     /// empty if both tables are damaged, and every frame then counts as damaged.
     positions: Vec<u64>,
+    /// Whether the disk has failed to read a block of a table or a frame.
+    has_unreadable_block: bool,
 }
 
 impl<'a, F: StoredFile> Reader<'a, F> {
@@ -37,6 +41,7 @@ impl<'a, F: StoredFile> Reader<'a, F> {
             summary,
             patches,
             positions: Vec::new(),
+            has_unreadable_block: false,
         }))
     }
 
@@ -67,11 +72,13 @@ impl<'a, F: StoredFile> Reader<'a, F> {
     /// Reads until `buf` is full or the segment ends, and returns the number of bytes.
     ///
     /// # Errors
-    /// EIO if the bytes include some of a damaged frame that no patch touches.
+    /// A medium error if the bytes include some of a damaged frame that no patch touches. It is EIO
+    /// if the disk has failed, which a retry may cure, and EBADMSG for a wrong checksum.
     pub(crate) fn read(&mut self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         match self.read_with_zeros(offset, buf)? {
             (len, false) => Ok(len),
-            (_, true) => Err(Errno::IO.into()),
+            _ if self.has_unreadable_block => Err(Errno::IO.into()),
+            _ => Err(io::Error::from_raw_os_error(EBADMSG)),
         }
     }
 
@@ -121,7 +128,8 @@ impl<'a, F: StoredFile> Reader<'a, F> {
         for first in frames.clone().step_by(FRAMES_PER_READ as usize) {
             let end = frames.end.min(first + FRAMES_PER_READ);
             stored.resize((position(end) - position(first)) as usize, 0);
-            read_around_damage(&self.file, position(first), &mut stored)?;
+            self.has_unreadable_block |=
+                read_around_damage(&self.file, position(first), &mut stored)?;
             for frame in first..end {
                 let [from, to] = [frame, frame + 1].map(|it| position(it) - position(first));
                 let mut expand = |plain: &mut [u8]| {
@@ -146,10 +154,11 @@ impl<'a, F: StoredFile> Reader<'a, F> {
         Ok(damaged)
     }
 
-    fn read_table(&self) -> io::Result<Vec<u64>> {
+    fn read_table(&mut self) -> io::Result<Vec<u64>> {
         for place in self.summary.tables() {
             let mut bytes = vec![0; place.len];
-            read_around_damage(&self.file, place.position, &mut bytes)?;
+            self.has_unreadable_block |=
+                read_around_damage(&self.file, place.position, &mut bytes)?;
             if let Some(positions) = self.summary.decode_table(place, &bytes) {
                 return Ok(positions);
             }
@@ -171,12 +180,12 @@ fn find_summary(file: &impl StoredFile, size: u64) -> io::Result<Option<Summary>
 }
 
 /// Fills `buf`, with zeros for unreadable blocks and beyond the end of the file. The checksums then
-/// tell which parts of the file are lost.
+/// tell which parts of the file are lost. Returns whether a block was unreadable.
 pub(super) fn read_around_damage(
     file: &impl StoredFile,
     mut offset: u64,
     mut buf: &mut [u8],
-) -> io::Result<()> {
+) -> io::Result<bool> {
     let is_readable = |offset: u64, buf: &mut [u8]| match file.read_at(offset, buf) {
         Ok(len) => {
             buf[len..].fill(0);
@@ -188,17 +197,19 @@ pub(super) fn read_around_damage(
         },
     };
     if is_readable(offset, buf)? {
-        return Ok(());
+        return Ok(false);
     }
+    let mut has_unreadable = false;
     while !buf.is_empty() {
         let len = buf.len().min((BLOCK_BYTES - offset % BLOCK_BYTES) as usize);
         let (block, rest) = buf.split_at_mut(len);
         if !is_readable(offset, block)? {
             block.fill(0);
+            has_unreadable = true;
         }
         (offset, buf) = (offset + len as u64, rest);
     }
-    Ok(())
+    Ok(has_unreadable)
 }
 
 /// Copies those bytes of `source` that `target` covers too. Each begins at its own position.

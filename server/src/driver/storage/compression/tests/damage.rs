@@ -4,11 +4,12 @@ use biplane_journal::{DiskErrorKind, DiskOp, DiskPath, DiskView as _, MemoryDisk
 use biplane_vsr::Prng;
 
 use super::super::format::{SKIPPABLE_HEAD, SUMMARY_BYTES};
+use super::super::reader::EBADMSG;
 use super::super::{Gain, Outcome, names};
 use super::model::{FRAME, Model};
 use super::script::{Script, content, folder};
 
-const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(5));
+const MEDIUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(EBADMSG));
 
 fn segment() -> DiskPath {
     folder(0).join("0.log").unwrap()
