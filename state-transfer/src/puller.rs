@@ -104,6 +104,8 @@ pub struct Puller {
     verified: BTreeSet<ManifestEntry>,
     prefix: Option<Box<SegmentPrefix>>,
     asks_for_sums: bool,
+    /// Whether a segment waits for [`Puller::admit_segments`].
+    asks_before_segments: bool,
     paused: bool,
     /// Ticks that an answer may be under way.
     answer_delay: u32,
@@ -138,6 +140,7 @@ impl Puller {
             verified: BTreeSet::new(),
             prefix: None,
             asks_for_sums: false,
+            asks_before_segments: false,
             paused: false,
             answer_delay: 0,
             artifacts_at_once: 1,

@@ -194,3 +194,32 @@ fn sums_are_refused_unasked_and_listed_segments_keep_their_cap() {
     pair.run().unwrap();
     assert!(pair.puller.offer().is_none() && pair.puller.is_scheduled());
 }
+
+#[test]
+fn a_segment_waits_for_its_admission_without_a_timeout() {
+    let mut pair = Pair::new(3, 10, true);
+    pair.puller.ask_before_segments(true);
+    pair.run().unwrap();
+    // The owner has the first segment, so that needs no admission.
+    let held = |frontier| if frontier == 0 { 10 } else { 0 };
+    pair.puller
+        .plan(|entry| held(entry.frontier), &mut pair.out);
+    let view = PullView {
+        view: View(0),
+        commit_min: Op(5),
+        commit_max: COMMITTED,
+        absent: ReplicaSet::EMPTY,
+    };
+    for admitted in 1..=2 {
+        for _ in 0..10_000 {
+            let budget = &mut PullBudget::unlimited();
+            pair.puller.tick(&view, budget, &mut pair.out);
+        }
+        pair.run().unwrap();
+        assert_eq!(pair.puller.progress().unwrap().bytes_done, 10 * admitted);
+        pair.puller
+            .admit_segments(|entry| entry.frontier == admitted, &mut pair.out);
+        pair.run().unwrap();
+    }
+    assert!(pair.puller.is_fetched());
+}

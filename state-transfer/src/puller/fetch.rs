@@ -210,6 +210,11 @@ impl Fetch {
         })
     }
 
+    /// Undoes [`Self::take_next`].
+    pub(super) fn put_back(&mut self) {
+        self.next -= 1;
+    }
+
     pub(super) fn open(&mut self, download: Download) {
         self.open.push(download);
     }

@@ -33,6 +33,22 @@ impl Puller {
         self.asks_for_sums = is_wanted && self.config.plane == PlaneKind::Partition;
     }
 
+    /// Whether the download of each segment waits until [`Puller::admit_segments`] allows it, so
+    /// that the owner can first find space for it. That wait never times out.
+    pub fn ask_before_segments(&mut self, is_wanted: bool) {
+        self.asks_before_segments = is_wanted;
+    }
+
+    /// Begins the segments that are due, in order, until `admits` refuses one. The next call asks
+    /// about that segment again.
+    pub fn admit_segments(
+        &mut self,
+        mut admits: impl FnMut(&ManifestEntry) -> bool,
+        out: &mut Vec<PullOutput>,
+    ) {
+        self.pull_admitted(&mut admits, out);
+    }
+
     /// The offer that is being pulled, once all its entries are known.
     #[must_use]
     pub fn offer(&self) -> Option<&Offer> {
@@ -82,8 +98,17 @@ impl Puller {
         self.pull(out);
     }
 
-    /// Completes what is complete, then asks for the next bytes or reports that all are there.
     pub(super) fn pull(&mut self, out: &mut Vec<PullOutput>) {
+        let is_admitted = !self.asks_before_segments;
+        self.pull_admitted(&mut |_| is_admitted, out);
+    }
+
+    /// Completes what is complete, then asks for the next bytes or reports that all are there.
+    fn pull_admitted(
+        &mut self,
+        admits: &mut dyn FnMut(&ManifestEntry) -> bool,
+        out: &mut Vec<PullOutput>,
+    ) {
         if self.stage != Stage::Fetching || self.is_fetched() {
             return;
         }
@@ -112,12 +137,21 @@ impl Puller {
                 }
                 (download.index, download.entry, false)
             } else if let Some((index, entry)) = fetch.take_next() {
-                if entry.kind == artifact_kind::SUMMED_SEGMENT {
-                    if fetch.local_bytes(index) < entry.length {
-                        fetch.open(Download::from_byte(index, entry, fetch.local_bytes(index)));
-                        continue;
-                    }
-                } else if !self.verified.contains(&entry) {
+                let is_summed = entry.kind == artifact_kind::SUMMED_SEGMENT;
+                let is_here = if is_summed {
+                    fetch.local_bytes(index) >= entry.length
+                } else {
+                    self.verified.contains(&entry)
+                };
+                if is_here {
+                    (index, entry, true)
+                } else if artifact_kind::is_segment(entry.kind) && !admits(&entry) {
+                    fetch.put_back();
+                    return self.request_chunks(out);
+                } else if is_summed {
+                    fetch.open(Download::from_byte(index, entry, fetch.local_bytes(index)));
+                    continue;
+                } else {
                     let prefix = self.prefix.take_if(|prefix| prefix.may_begin(&entry));
                     fetch.open(match prefix {
                         Some(prefix) => Download::behind(index, entry, *prefix),
@@ -125,11 +159,8 @@ impl Puller {
                     });
                     continue;
                 }
-                (index, entry, true)
-            } else if self.paused {
-                return;
             } else {
-                return self.send_requests(out);
+                return self.request_chunks(out);
             };
             fetch.complete(&entry);
             out.push(PullOutput::Complete {
@@ -139,5 +170,11 @@ impl Puller {
             });
         }
         out.push(PullOutput::Fetched(fetch.offer.clone()));
+    }
+
+    fn request_chunks(&mut self, out: &mut Vec<PullOutput>) {
+        if !self.paused {
+            self.send_requests(out);
+        }
     }
 }
