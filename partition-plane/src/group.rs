@@ -231,8 +231,10 @@ impl Group {
             }
             // A backup with too much unflushed data drops the prepare, as if it were lost. It has
             // no other way to slow the primary. Repair fetches it when the disk has caught up.
+            // The same holds while the last free space is needed to compress segments.
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
-                if !part.replica.is_primary() && storage.flusher.is_overfull(cx) => {}
+                if !part.replica.is_primary()
+                    && (storage.flusher.is_overfull(cx) || cx.awaits_compressor(&frame)) => {}
             // A prepare is also dropped if the prepare log has no capacity for it.
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
             ReplicaFrame::Prepare(ref it) => {
@@ -255,7 +257,7 @@ impl Group {
                 let prepare = (from, it.into_message(), fits);
                 let other_tasks = (&self.purge, &self.transfer);
                 let found = self.repair.on_prepare(prepare, part, other_tasks, cx);
-                self.on_divergence(found, cx);
+                self.escalate(found, cx);
             }
             ReplicaFrame::RepairDone(it) => {
                 self.apply_committed(cx);

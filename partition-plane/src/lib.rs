@@ -263,7 +263,9 @@ mod clients {
 mod purge;
 /// State transfer: the serving side and the receiving side.
 mod transfer {
+    mod acceptable_ops;
     pub(crate) mod checksum_scheme;
+    mod compressor;
     pub(crate) mod install;
     mod last_batch;
     mod local_segments;
@@ -314,6 +316,7 @@ pub use node::disk::queues::QueueClass;
 pub use node::disk::rule::DiskRule;
 pub use node::disk::write_backlog::{Arrears, DiskPace};
 pub use node::io::{Input, OffsetReply, Output, Outputs, PollQuery, RoleChange};
+pub use node::limits::space_claims::{SpaceDemand, SpaceShare, SpaceTurns};
 pub use node::problems::findings::Skip;
 pub use node::requests::fingerprints::REMEMBERED_MAX;
 pub use node::requests::preconditions::{StoreMode, Terms};

@@ -8,6 +8,8 @@
 //! A *session* here is one repair exchange with one peer. In the repair crate's names, a *gap* is a
 //! hole in the log, and a *held* op is one that the log has.
 
+mod space;
+
 use biplane_repair::{
     self as repair, GroupStatus, GroupView, HeldOp, Ingested, NoHistory, PrepareSource,
     RepairLimits, RepairOutput, Requester, RequesterConfig, ServeFacts, TransferState,
@@ -20,6 +22,7 @@ use biplane_wire::{
     RequestPreparesHeader, prepare,
 };
 
+use self::space::CatchUpSpace;
 use crate::format::batch;
 use crate::log::partition::Partition;
 use crate::log::state::OffsetMismatch;
@@ -50,6 +53,7 @@ pub(crate) struct Repair {
     refusing_since: Option<u64>,
     /// Why the last attempt to catch up failed, if it did.
     last_failure: Option<String>,
+    space: CatchUpSpace,
 }
 
 /// An input of the requester.
@@ -95,6 +99,7 @@ impl Repair {
             normal_since: part.replica.is_normal().then_some(cx.now),
             refusing_since: None,
             last_failure: None,
+            space: CatchUpSpace::default(),
         }
     }
 
@@ -131,6 +136,7 @@ impl Repair {
 
     pub(crate) fn on_peer_lost(&mut self, peer: ReplicaId) {
         self.requester.on_peer_lost(peer);
+        self.space = CatchUpSpace::default();
     }
 
     pub(crate) fn on_transfer_ended(&mut self, outcome: Ended, repair_from: Option<ReplicaId>) {
@@ -166,6 +172,9 @@ impl Repair {
                 // The requester ignores the deprecated argument for which `NoHistory` stands.
                 requester.on_done(&view, need, it, &NoHistory, budget, &mut out)
             }
+        }
+        if !requester.has_session() || transfer.is_active() {
+            self.space = CatchUpSpace::default();
         }
         out
     }
@@ -243,7 +252,7 @@ impl Repair {
         part: &mut Partition,
         (purge, transfer): (&Purge, &Transfer),
         cx: &mut Context,
-    ) -> Option<Divergence> {
+    ) -> Option<Escalation> {
         let prepare = message.repair_to_prepare();
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
@@ -253,6 +262,10 @@ impl Repair {
             self.requester.admits(&view, header).is_ok() || part.replica.has_asked_for(header);
         if purge.is_running() || !is_wanted {
             return None;
+        }
+        // Only a session claims space, because its end is what returns the claim.
+        if self.requester.has_session() && !self.space.admits(op, prepare.size(), part, cx) {
+            return (!transfer.is_active()).then_some(Escalation::Transfer(from));
         }
         let outcome = match fits.then(|| part.ingest_repaired(prepare.clone(), cx)) {
             Some(vsr::Ingest::Journaled) => Ingested::Stored,
@@ -264,7 +277,7 @@ impl Repair {
             }
             Some(vsr::Ingest::Ignored(reason)) => {
                 tracing::debug!(group = %part.id(), %op, ?reason, "repair");
-                return divergence::in_repair(from, header, part);
+                return divergence::in_repair(from, header, part).map(Escalation::Diverged);
             }
         };
         // The requester ignores the last argument, which would describe the op's content.

@@ -20,6 +20,7 @@ mod lookup;
 mod range_check;
 mod repairer;
 mod serve;
+mod space;
 mod verifier;
 
 use std::collections::BTreeMap;
@@ -130,7 +131,7 @@ impl SegmentRepair {
         }
         if conditions.is_locked {
             self.verifier.abandon();
-            return self.repairer.abandon();
+            return self.repairer.stop();
         }
         // New damage restarts the repairer's attempts.
         if self.verifier.advance(part, storage, cx) {
@@ -160,7 +161,7 @@ impl SegmentRepair {
         cx: &mut Context,
     ) -> bool {
         if conditions.is_locked {
-            self.repairer.abandon();
+            self.repairer.stop();
         }
         // The verifier's only writes are the index files that it rebuilds.
         self.verifier.on_written(done, part);

@@ -5,6 +5,7 @@ mod checkpoints;
 mod clocks;
 mod cluster;
 mod cold_reads;
+mod compression;
 mod conditional_writes;
 mod contract;
 mod crowd;

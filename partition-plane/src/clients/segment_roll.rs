@@ -3,6 +3,9 @@
 //! Retention deletes whole segments, so on a slow topic old messages would outlive their expiry or
 //! size limit. The primary logs a roll marker before a batch, which makes all replicas start a new
 //! segment at the same offset.
+//!
+//! Only sealed segments are compressed. So a primary that compresses also rolls segments of the
+//! default size early, or a partition below that size would gain nothing.
 
 use biplane_vsr::constants::TICK_MICROS;
 
@@ -17,6 +20,26 @@ const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// With this many segments, age causes no further roll while the oldest is *pinned*: a consumer
 /// with a stored offset has not read all of it, so retention keeps it.
 const PINNED_SEGMENTS_MAX: usize = 8;
+
+/// For compression, a segment of the default size rolls at this part of it: 128 MiB of 1 GiB.
+const COMPRESSION_DIVISOR: u64 = 8;
+
+/// Returns the size at which the partition's segments roll for compression, if they do.
+fn size_for_compression(part: &Partition, cx: &Context) -> Option<u64> {
+    let options = &part.spec.options;
+    // Without prompt retention, smaller segments would change which messages a limit removes.
+    let keeps_retention = || {
+        cx.retention.rolls_early(part.id())
+            || rule::share(options).is_none() && rule::expiry(options).is_none()
+    };
+    let rolls = cx.options.compresses
+        // Replicas that understand drop markers understand roll markers too.
+        && cx.retention.uses_drop_markers
+        && options.segment_size == cx.options.default_segment_size
+        && !cx.disk.preallocates(part.id())
+        && keeps_retention();
+    rolls.then_some(options.segment_size / COMPRESSION_DIVISOR)
+}
 
 /// The size and age of the active segment, including admitted batches that have not committed.
 #[derive(Debug, Clone, Copy)]
@@ -86,7 +109,9 @@ impl RollState {
         cx: &mut Context,
     ) -> Result<(), u32> {
         // The host decides for each partition whether its segments roll before they are full.
-        if !cx.rolls_early(part.id()) {
+        let rolls_for_retention = cx.rolls_early(part.id());
+        let bytes_max = size_for_compression(part, cx);
+        if !rolls_for_retention && bytes_max.is_none() {
             self.active_segment = None;
             return Ok(());
         }
@@ -98,7 +123,9 @@ impl RollState {
         let active_segment = self
             .active_segment
             .get_or_insert_with(|| ActiveSegment::of(part, cx.stamp_micros()));
-        if is_emptied || active_segment.is_due(part, cx) {
+        if bytes_max.is_some_and(|most| active_segment.bytes >= most)
+            || rolls_for_retention && (is_emptied || active_segment.is_due(part, cx))
+        {
             part.propose(
                 SERVER_REQUEST_TOKEN,
                 Marker::Roll.request_frame(part.id()),

@@ -61,6 +61,17 @@ pub struct RecoveryOptions {
     /// Bytes for the buffers of the state transfers that a node receives. Those that it serves may
     /// read half as much ahead. The planes of a node share them, and each gets at least 4 MiB.
     pub transfer_memory_bytes: usize,
+    /// Whether the host stores sealed segments compressed, below the disk interface. State
+    /// transfers and repairs then have each segment [compressed](crate::QueueClass::Compression) as
+    /// they go, and segments of the default size roll at an eighth of it.
+    pub compresses: bool,
+    /// The segment size that counts as the default one for those rolls. A simulation lowers it.
+    #[doc(hidden)]
+    pub default_segment_size: u64,
+    /// The free space that each plain byte needs until it is compressed: its own, and at most as
+    /// much for the copy. A simulation raises it, so that space is short.
+    #[doc(hidden)]
+    pub space_claim_factor: u64,
     /// The most partitions that may have deferred ("held") ops at a time. All other limits on
     /// deferred ops derive from it, so a simulation lowers it to reach them.
     #[doc(hidden)]
@@ -96,6 +107,9 @@ impl Default for RecoveryOptions {
             has_group_commit: false,
             hold_ticks: 0,
             transfer_memory_bytes: 256 << 20,
+            compresses: false,
+            default_segment_size: super::limits::TopicOptions::default().segment_size,
+            space_claim_factor: 2,
             holders_max: DEFERRING_PARTITIONS_MAX,
             tail_crowd: TAIL_LOG_PARTITIONS_MIN,
             jump_lease: JUMP_LEASE,

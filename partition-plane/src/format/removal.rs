@@ -40,6 +40,8 @@ pub(crate) enum RemovalReason {
     Foreign,
     /// The verified state of a peer replaces them.
     Installed,
+    /// They precede the state that a peer offers, and its transfer needs their space.
+    Superseded,
     /// They contradict the group's log.
     Diverged,
     /// They belong to an unsynced write that did not fully reach the disk.

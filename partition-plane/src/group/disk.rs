@@ -308,6 +308,9 @@ impl Group {
         if cx.disk.is_full && self.purge.awaits_marker() {
             self.remove_segments_for_space(RemovalReason::Purged, cx);
         }
+        if let Some(first) = self.transfer.first_offset_if_short() {
+            self.remove_segments_for_transfer(first, cx);
+        }
         // Offsets restart at each purge, so an offset from the metadata names a message of this log
         // only while both are in the same purge generation.
         let is_current = self.purge.allows_offsets(&self.part)
@@ -327,6 +330,24 @@ impl Group {
         if part.segments.active().start != active {
             storage.flusher.free_unfinished(part, cx);
         }
+    }
+
+    /// Makes room for a state transfer whose messages begin at offset `first`. After a long
+    /// absence, a replica still has the segments that its peers have dropped or purged, and the
+    /// disk may not hold both those and the new ones.
+    fn remove_segments_for_transfer(&mut self, first: u64, cx: &mut Context) {
+        let stored = &self.part.state.stored_messages;
+        // An install quarantines diverged messages, and an unfinished one may have left new ones.
+        if stored.is_diverged() || stored.is_incomplete() {
+            return;
+        }
+        let (below, reason) = if self.purge.has_unapplied() {
+            (u64::MAX, RemovalReason::Purged)
+        } else {
+            (first, RemovalReason::Superseded)
+        };
+        let retention = &mut self.storage.retention;
+        retention.remove_before_install(below, reason, &mut self.part, cx);
     }
 
     /// On a full disk, removes the segments early for a committed purge or deletion. The purge

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use biplane_journal::{DiskOp, DiskRequest, QueueId};
+use biplane_journal::{DiskOp, DiskPath, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
-use biplane_wire::{GroupId, Message, Operation, ReplicaId};
+use biplane_wire::{GroupId, Message, Operation, ReplicaFrame, ReplicaId};
 
 use super::cluster::barriers::Barriers;
 use super::cluster::clock::MajorityClock;
@@ -19,6 +19,7 @@ use super::cluster::incarnation_guard::IncarnationGuard;
 use super::cluster::peers::Peers;
 use super::cluster::read_index::ReadIndex;
 use super::cluster::retention_policy::RetentionPolicy;
+use super::disk::queues::Queues;
 use super::disk::state::DiskState;
 use super::disk::write_backlog::PlaneBacklog;
 use super::io::{Output, Outputs};
@@ -277,6 +278,25 @@ impl Context {
         self.out
             .push(Output::Disk(DiskRequest { queue, token, op }));
         token
+    }
+
+    /// Whether this prepare would take the space that the host needs to compress its backlog.
+    ///
+    /// The host learns of a sealed segment only after its sync. So a repair, which is fast and
+    /// which no client waits for, also pauses for that long when the space runs out.
+    #[inline]
+    pub(crate) fn awaits_compressor(&self, prepare: &ReplicaFrame) -> bool {
+        self.disk.without_room_since.is_some_and(|since| {
+            let is_repair = matches!(prepare, ReplicaFrame::RepairPrepare(_));
+            self.disk.is_compressor_busy
+                || is_repair && self.now - since < 2 * self.options.sync_delay_ticks
+        })
+    }
+
+    /// Asks the host to compress a segment file, and returns the token of that request.
+    pub(crate) fn compress(&mut self, queues: Queues, path: DiskPath) -> u64 {
+        let (offset, len) = (0, 0);
+        self.submit(queues.compression(), DiskOp::Read { path, offset, len })
     }
 
     /// Sends a frame of the group `spec`. If a connected peer does not know this incarnation of the

@@ -5,9 +5,11 @@
 //!   several to remove its gap batches, and compacting a prepare log to drop its old records.
 //! - `election_limit`: elections.
 //! - `deferral_budget`: deferred flushes.
+//! - `space_claims`: the disk space for segments that are written plain and then compressed.
 //! - `transfer_memory`: the buffers of state transfers.
 
 pub(crate) mod budgets;
 pub(crate) mod deferral_budget;
 pub(crate) mod election_limit;
+pub(crate) mod space_claims;
 pub(crate) mod transfer_memory;

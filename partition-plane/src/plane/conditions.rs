@@ -9,6 +9,7 @@ use super::handovers::Lead;
 use crate::node::cluster::clock::MajorityClock;
 use crate::node::disk::producer_throttle::DiskGrant;
 use crate::node::disk::write_backlog::DiskPace;
+use crate::node::limits::space_claims::SpaceShare;
 use crate::shared_commits::SharedCommits;
 
 /// The input of [`PartitionPlane::tick`](crate::PartitionPlane::tick). The fields that
@@ -32,6 +33,11 @@ pub struct Conditions {
     /// [deferring flushes](crate::RecoveryOptions::hold_ticks). If this is 0 and the disk is full,
     /// it writes deferred messages only if a later op could not be stored without them.
     pub disk_room: u64,
+    /// The host is compressing plain segments by itself, which frees space. While `disk_room` is
+    /// short, catching up waits for that. So the host must clear this if it makes no progress.
+    pub is_compressor_busy: bool,
+    /// How the node's other planes use the free space, from its [`SpaceTurns`](crate::SpaceTurns).
+    pub space_share: SpaceShare,
     /// The number of partitions of the node that may begin to defer flushes (*holders*). It should
     /// be the number whose files a graceful stop can sync in time.
     pub holders_max: usize,
@@ -87,6 +93,8 @@ impl Conditions {
             features: Features::ALL,
             is_disk_full: false,
             disk_room: u64::MAX,
+            is_compressor_busy: false,
+            space_share: SpaceShare::default(),
             holders_max: usize::MAX,
             is_closed: false,
             disk_grant: DiskGrant::default(),
@@ -176,6 +184,10 @@ pub struct Features {
     /// has [`SharedCommits`](crate::SharedCommits). Builds up to 0.6.0 do not read its files, so
     /// this is off while the node may be downgraded to one.
     pub shared_commits: bool,
+    /// A plane that [compresses](crate::RecoveryOptions::compresses) may ask its host to do so.
+    /// Builds up to 0.6.0 do not read compressed segments, so this is off while the node may be
+    /// downgraded to one.
+    pub compression: bool,
 }
 
 impl Features {
@@ -188,6 +200,7 @@ impl Features {
         tail_log: true,
         file_records: true,
         shared_commits: true,
+        compression: true,
     };
 }
 

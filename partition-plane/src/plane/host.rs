@@ -213,6 +213,16 @@ impl PartitionPlane {
         self.cx.deferrals.set_limit(conditions.holders_max);
         let is_full = conditions.is_disk_full || conditions.lacks_inodes;
         let free_space = if is_full { 0 } else { conditions.disk_room };
+        let disk = &mut self.cx.disk;
+        disk.compresses = self.cx.options.compresses && features.compression;
+        disk.is_compressor_busy = disk.compresses && conditions.is_compressor_busy;
+        let since = disk.without_room_since.unwrap_or(self.cx.now);
+        disk.without_room_since = (disk.compresses && conditions.disk_room == 0).then_some(since);
+        let budgets = &mut self.cx.budgets;
+        let (free, share) = ((free_space, budgets.planes()), conditions.space_share);
+        budgets
+            .space_claims
+            .update(free, share, disk.is_compressor_busy);
         for deferring in self.cx.deferrals.set_free_bytes(free_space) {
             self.call_group(deferring, Group::flush_deferred);
         }

@@ -17,6 +17,7 @@ use biplane_wire::GroupId;
 
 use super::PartitionPlane;
 use crate::node::io::Outputs;
+use crate::node::limits::space_claims::SpaceDemand;
 use crate::node::shared_files::bundle::SharedFiles;
 use crate::node::shared_files::row_file::Change;
 use crate::node::shared_files::rows::{DormantViews, RegistryRow};
@@ -146,6 +147,12 @@ impl PartitionPlane {
                 .for_each(|it| plane.on_views_written(it));
             plane.receive_for_tail_log(rows.tail);
         });
+    }
+
+    /// Returns the plane's claims on disk space, for the node's [`SpaceTurns`](crate::SpaceTurns).
+    #[inline]
+    pub fn space_demand(&self) -> SpaceDemand {
+        self.cx.budgets.space_claims.demand()
     }
 
     /// Whether any group is open, opening or closing.

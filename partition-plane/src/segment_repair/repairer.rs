@@ -9,6 +9,7 @@ use biplane_state_transfer::ConsumerOffsets;
 use biplane_wire::{Op, ReplicaFrame, ReplicaId};
 
 use super::fetch::{self, Fetch, Fetched};
+use super::space::RepairSpace;
 use super::{RepairConditions, estimate};
 use crate::config::options::{Loss, LossCause};
 use crate::format::consumer_offsets::ConsumerKey;
@@ -53,6 +54,7 @@ pub(super) struct Repairer {
     offered: Option<(Op, Vec<(ConsumerKey, u64)>)>,
     /// The quarantine folder for the bytes that gap batches replace.
     quarantine_folder: Option<DiskPath>,
+    space: RepairSpace,
 }
 
 #[derive(Default)]
@@ -66,6 +68,8 @@ enum Stage {
     ReadingDamage(u64, Hole, Vec<u8>),
     /// Writing batches over this part of a hole.
     Writing(IoSequence, Hole, Patch),
+    /// Waiting for the request with this token to compress the repaired segment.
+    Compressing(u64),
 }
 
 /// What is written into a hole.
@@ -92,7 +96,13 @@ impl Repairer {
         self.rounds >= ROUNDS_MAX && self.has_asked_all
     }
 
-    pub(super) fn abandon(&mut self) {
+    /// Gives up the running repair and its claim on disk space.
+    pub(super) fn stop(&mut self) {
+        self.abandon();
+        self.space.release();
+    }
+
+    fn abandon(&mut self) {
         self.stage = Stage::Idle;
         self.fetch = None;
     }
@@ -153,6 +163,7 @@ impl Repairer {
             // Wait during a state transfer, and while the local messages differ from the group's or
             // are about to be purged.
             if conditions.is_pulling || conditions.has_obsolete_messages {
+                self.space.release();
                 self.pause_until = cx.now + 1
             } else {
                 self.ask_next(conditions, part, cx)
@@ -177,6 +188,9 @@ impl Repairer {
             || hole.is_none() && !wants_offsets
         {
             return self.cursor = (peer.0 + 1, (0, 0));
+        }
+        if !self.space.claim(hole.as_ref(), part, cx) {
+            return self.pause_until = cx.now + 1;
         }
         let mut request = RangeRequest::default();
         request.segment = hole
@@ -208,6 +222,7 @@ impl Repairer {
     /// Counts the round and schedules the next. Gives up lost consumer offsets that no peer has.
     fn end_round(&mut self, part: &mut Partition, cx: &mut Context) {
         self.cursor = (0, (0, 0));
+        self.space.release();
         self.fetch = None;
         self.has_asked_all = cx.peers.disconnected().is_empty();
         let was_out_of_rounds = self.rounds >= ROUNDS_MAX;
@@ -384,6 +399,10 @@ impl Repairer {
                     // too.
                     part.manifest.on_failed_sync();
                 }
+                // A write that keeps failing must not block the other partitions.
+                if done.result.is_err() {
+                    self.space.release();
+                }
                 if part.segments.get(filled.segment).is_none() {
                     return Some(None);
                 }
@@ -397,7 +416,15 @@ impl Repairer {
                     self.rounds = self.rounds.min(ROUNDS_BEFORE_ANY_SOURCE);
                 }
                 shrink_hole(&filled, patch, part, cx);
+                if let Some(token) = self.space.compress_if_repaired(part, cx) {
+                    self.stage = Stage::Compressing(token);
+                }
                 Some(Some(filled.segment))
+            }
+            // After a failure the segment is left to the host's own compression.
+            Stage::Compressing(token) if token == done.token => {
+                self.space.release();
+                Some(None)
             }
             other => {
                 self.stage = other;

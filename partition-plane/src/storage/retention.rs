@@ -183,6 +183,22 @@ impl Retention {
         }
     }
 
+    /// Removes a limited number of segments below `offset`, which the install of a state transfer
+    /// would remove anyway. The last segment with messages stays, because it shows whether the
+    /// replica has diverged.
+    pub(crate) fn remove_before_install(
+        &mut self,
+        offset: u64,
+        reason: RemovalReason,
+        part: &mut Partition,
+        cx: &mut Context,
+    ) {
+        let last = part.stored_segments().next_back().map_or(0, |it| it.start);
+        let wanted = rule::count_below(&part.segments, offset.min(last));
+        let count = count_removable(wanted.min(cx.limits.retention_segments_max), part);
+        self.remove_covered(count, reason, part, cx);
+    }
+
     fn retry(&mut self, cx: &Context) {
         self.due = self.due.min(cx.now + RETRY_TICKS);
     }
@@ -329,17 +345,7 @@ fn remove_below(
     if wanted == part.segments.count() && !rule::ends_active_segment(part) && !is_rest_due {
         wanted -= 1;
     }
-    // A partition whose log is in memory restarts from a checkpoint, and could not go back to one
-    // whose messages are gone. So it removes only synced segments.
-    let is_synced = |segment: &&Segment| {
-        !part.state.has_memory_log() || segment.next <= part.manifest.synced.next
-    };
-    let count = part
-        .segments
-        .iter()
-        .take(wanted)
-        .take_while(is_synced)
-        .count();
+    let count = count_removable(wanted, part);
     if count > 0 {
         if is_strict_below(part.segments.start() + 1, part, cx)
             && let Some(skip) = skips::in_oldest(count, part)
@@ -349,6 +355,17 @@ fn remove_below(
         remove_oldest(count, reason, remover, part, cx);
     }
     count < wanted
+}
+
+/// Returns how many of the oldest `wanted` segments may go now. A partition whose log is in memory
+/// restarts from a checkpoint, and could not go back to one whose messages are gone. So it removes
+/// only synced segments.
+fn count_removable(wanted: usize, part: &Partition) -> usize {
+    let is_synced = |segment: &&Segment| {
+        !part.state.has_memory_log() || segment.next <= part.manifest.synced.next
+    };
+    let oldest = part.segments.iter().take(wanted);
+    oldest.take_while(is_synced).count()
 }
 
 fn remove_oldest(

@@ -328,6 +328,9 @@ impl Install {
                 self.write_frontier(superblock.frontier(), superblock, part, cx)
             }
             InstallStep::RemoveSegments => {
+                // No file may be left under the name of a staged segment. A host would have to
+                // expand a compressed file to replace a plain one in one step.
+                storage.flusher.remove_unfinished(part, cx);
                 let before = part.manifest.clone();
                 let reset = part.reset_manifest(|start| self.kept.contains(&start));
                 // After a failed sync, the kept segments still have to be written again.

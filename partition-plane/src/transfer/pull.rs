@@ -18,7 +18,9 @@ use biplane_wire::{
     HEADER_SIZE, Op, ReplicaId, StateChunkHeader, StateTransferTargetHeader, Typed,
 };
 
+use super::acceptable_ops::{known_committed, lowest_acceptable_op};
 use super::checksum_scheme::{self, ChecksumScheme};
+use super::compressor::Compressor;
 use super::install::Install;
 use super::local_segments::{self, SegmentSource};
 use super::pulled::SpoolError;
@@ -43,7 +45,7 @@ pub(crate) enum PullCommand<'a> {
     /// frame.
     Target(ReplicaId, &'a Typed<StateTransferTargetHeader>),
     Chunk(ReplicaId, &'a Typed<StateChunkHeader>),
-    /// A disk request of the spool has completed.
+    /// A disk request of the spool or the compressor has completed.
     SpoolCompletion(&'a DiskCompletion),
 }
 
@@ -52,6 +54,8 @@ pub(crate) struct Transfer {
     stage: Stage,
     puller: Puller,
     spool: Spool,
+    /// `None` unless the node compresses its segments.
+    compressor: Option<Box<Compressor>>,
     is_paused: bool,
     /// The tick since which nothing has needed the staged segments.
     unused_since: Option<u64>,
@@ -124,6 +128,7 @@ impl Transfer {
             stage: Stage::Pulling,
             puller,
             spool: Spool::default(),
+            compressor: None,
             is_paused: false,
             unused_since: None,
             known_at_offer: Op::ZERO,
@@ -197,9 +202,42 @@ impl Transfer {
         cx: &mut Context,
     ) {
         let mut out = std::mem::take(&mut cx.scratch.pull);
+        self.puller.ask_before_segments(cx.disk.compresses);
         self.command(command, part, &mut out, cx);
         self.carry_out(out, part, cx);
         self.plan(part, cx);
+        self.advance_compressor(part, cx);
+    }
+
+    /// Has saved segments compressed, and lets the next ones begin as space allows.
+    fn advance_compressor(&mut self, part: &mut Partition, cx: &mut Context) {
+        let mut out = Vec::new();
+        if !cx.disk.compresses {
+            if self.compressor.take().is_none() {
+                return;
+            }
+            self.puller.admit_segments(|_| true, &mut out);
+        } else if let (Stage::Pulling | Stage::Fetched(_), Some(offer)) =
+            (&self.stage, self.puller.offer())
+        {
+            let compressor = self.compressor.get_or_insert_default();
+            compressor.advance(offer, &self.spool, part, cx);
+            let admits = |entry: &_| compressor.admit(entry, &self.spool, cx);
+            self.puller.admit_segments(admits, &mut out);
+        }
+        if !out.is_empty() {
+            self.carry_out(out, part, cx);
+        }
+    }
+
+    /// Returns the first offset of the state that is being pulled, if disk space is short for it.
+    pub(crate) fn first_offset_if_short(&self) -> Option<u64> {
+        self.compressor.as_ref()?.first_offset_if_short()
+    }
+
+    /// Whether no request for a staged file is in progress.
+    fn is_staging_idle(&self) -> bool {
+        self.spool.is_idle() && self.compressor.as_ref().is_none_or(|it| it.is_idle())
     }
 
     /// Compares a new offer with the local and staged segments, once those have been verified. The
@@ -210,7 +248,7 @@ impl Transfer {
         };
         let mut out = Vec::new();
         let is_summed = offer.entries.iter().any(checksum_scheme::is_summed);
-        if is_summed && (!self.spool.is_idle() || local_segments::awaits_sums(offer, part)) {
+        if is_summed && (!self.is_staging_idle() || local_segments::awaits_sums(offer, part)) {
             return;
         }
         self.stage = Stage::Pulling;
@@ -218,6 +256,9 @@ impl Transfer {
         if is_summed {
             // The *prefix* is the last local segment, with which an offered segment may begin.
             self.spool.refresh_prefix(part);
+            if cx.disk.compresses {
+                self.spool.avoid_sealed_tail(offer, part, cx);
+            }
             self.puller
                 .plan(|entry| self.spool.bytes_present(entry, part), &mut out);
         }
@@ -273,6 +314,13 @@ impl Transfer {
             PullCommand::Chunk(from, chunk) => {
                 ignored = self.puller.on_chunk(from, chunk, out).err()
             }
+            PullCommand::SpoolCompletion(done) if !self.spool.awaits(done.token) => {
+                if let Some(start) = self.compressor.as_mut().and_then(|it| it.complete(done)) {
+                    tracing::warn!(group = %part.id(), start, "no space to compress a segment");
+                    self.spool.remove(start, part, cx);
+                    self.puller.reject(None, out);
+                }
+            }
             PullCommand::SpoolCompletion(done) => match self.spool.complete(done, part, cx) {
                 Ok(()) => {}
                 // The pulled rest of a segment does not continue its local prefix.
@@ -294,7 +342,8 @@ impl Transfer {
 
     /// Whether a completion is for [`PullCommand::SpoolCompletion`].
     pub(crate) fn awaits(&self, done: &DiskCompletion) -> bool {
-        self.spool.awaits(done.token)
+        let compressor = self.compressor.as_ref();
+        self.spool.awaits(done.token) || compressor.is_some_and(|it| it.awaits(done.token))
     }
 
     fn carry_out(&mut self, mut out: Vec<PullOutput>, part: &mut Partition, cx: &mut Context) {
@@ -368,6 +417,7 @@ impl Transfer {
     }
 
     fn forget_offer(&mut self) {
+        self.compressor.iter_mut().for_each(|it| it.forget_offer());
         if let Stage::Offered | Stage::Fetched(_) = self.stage {
             self.stage = Stage::Pulling;
         }
@@ -382,7 +432,7 @@ impl Transfer {
         cx: &mut Context,
     ) {
         let offer = match &self.stage {
-            Stage::Fetched(offer) if self.spool.is_idle() && self.puller.is_fetched() => offer,
+            Stage::Fetched(offer) if self.is_staging_idle() && self.puller.is_fetched() => offer,
             _ => return,
         };
         let checked = self.check(offer, purged, part, cx);
@@ -497,37 +547,6 @@ impl Transfer {
         self.puller.installed(&mut out);
         self.carry_out(out, part, cx);
     }
-}
-
-/// Returns the highest op that this replica knows to be committed, capped at the head of its log.
-fn known_committed(replica: &vsr::Replica) -> Op {
-    replica.commit_max().min(replica.op_head())
-}
-
-/// Returns the lowest op at which an acceptable offer may end.
-///
-/// Under load, heartbeats announce a higher commit point than any offer has, so that cannot be the
-/// bound. An offer only must not undo an acknowledgement. What this replica may have acknowledged
-/// ends with its log, which does not grow meanwhile. So an offer is safe if it reaches the head of
-/// that log, or the commit point.
-///
-/// A lower offer is safe too if the local log continues from it without a missing op, because an
-/// install keeps those ops. A primary needs this if it lacks the messages that its log continues:
-/// no peer could apply more than it has.
-fn lowest_acceptable_op(replica: &vsr::Replica) -> Op {
-    let log = replica.log();
-    let mut lowest = known_committed(replica);
-    let mut above = log.header(lowest.next());
-    // An unsure entry is unreadable or not verified yet.
-    while lowest > replica.commit_min()
-        && !log.is_unsure(lowest)
-        && let Some(header) = log.header(lowest)
-        && above.is_none_or(|above| above.parent() == header.frame.checksum())
-    {
-        above = Some(header);
-        lowest = lowest.previous().unwrap_or_default();
-    }
-    lowest
 }
 
 #[cfg(test)]

@@ -175,6 +175,11 @@ impl PulledSegment {
         checksum_scheme::matches_entry(entry, &self.staged.segment, Some(self.staged.sum))
     }
 
+    /// Whether no pull is in progress, and the bytes are those of `entry`.
+    pub(super) fn is_complete(&self, entry: &ManifestEntry) -> bool {
+        self.work.is_none() && self.matches_entry(entry)
+    }
+
     /// Adds the next chunk, and returns the number of bytes that wait to be written.
     pub(super) fn gather(&mut self, chunk: Typed<StateChunkHeader>) -> Option<u64> {
         let work = self.work.as_mut()?;

@@ -11,21 +11,23 @@
 //! later offer that identifies its segments by sums continues them. If only the end of a local
 //! segment is missing, its local bytes are the *prefix*, and the pulled bytes the *tail*.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod batch_ids;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use biplane_journal::{DiskCompletion, DiskOp};
 use biplane_state_transfer::{MemorySpool, Offer, Puller, artifact_kind};
 use biplane_wire::{ManifestEntry, StateChunkHeader, Typed};
 
+use self::batch_ids::KeptBatchIds;
 use super::checksum_scheme;
 use super::local_segments::{self, SegmentSource};
 use super::pulled::{Chunks, Ending, PullNeed, PulledSegment, SpoolError};
 use crate::format::removal;
 use crate::format::segments::Segment;
-use crate::format::staged::{ProgressLog, RelationToLocal, StagedSegment};
+use crate::format::staged::{PROGRESS_LOG_NAME, ProgressLog, RelationToLocal, StagedSegment};
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-use crate::recovery::scan::BATCH_IDS_MAX;
 
 /// The number of disk requests in progress at which no further chunk is requested.
 const WRITES_MAX: usize = 28;
@@ -37,7 +39,8 @@ type Attempt = (u64, u64);
 #[derive(Debug)]
 enum Purpose {
     Segment(Attempt, SpoolStep),
-    ProgressLog,
+    /// A change of the progress log, for the segment with this start.
+    ProgressLog(u64),
     /// A removal. It may fail, because the next startup removes what is left.
     Removal,
 }
@@ -65,12 +68,10 @@ pub(super) struct Spool {
     known_digests: Vec<ManifestEntry>,
     /// The last local segment when the offer arrived. The puller may request only its tail.
     prefix: Option<Box<StagedSegment>>,
-    /// The start of the segment that a pulled tail did not match. It is pulled whole from then on.
+    /// The start of a local segment that is pulled whole, for example because a pulled tail did not
+    /// match it.
     mismatch: Option<u64>,
-    /// The start of each recently saved segment, with the number of its batch ids.
-    id_counts: VecDeque<(u64, usize)>,
-    /// The total of those numbers.
-    id_total: usize,
+    batch_ids: KeptBatchIds,
     /// The disk requests in progress, by token.
     requests: BTreeMap<u64, Purpose>,
     /// Numbers the pulls of segments, so that a completion of an earlier pull is recognised.
@@ -120,6 +121,21 @@ impl Spool {
 
     pub(super) fn awaits(&self, token: u64) -> bool {
         self.requests.contains_key(&token)
+    }
+
+    /// Whether anything is staged of the segment at `start`.
+    pub(super) fn has(&self, start: u64) -> bool {
+        self.segments.contains_key(&start)
+    }
+
+    /// Returns an offered segment once it is complete, durable and recorded.
+    pub(super) fn saved(&self, entry: &ManifestEntry) -> Option<&StagedSegment> {
+        let pulled = self.segments.get(&entry.frontier)?;
+        let is_busy = self.requests.values().any(|purpose| {
+            matches!(purpose, Purpose::Segment((start, _), _) | Purpose::ProgressLog(start)
+                if *start == entry.frontier)
+        });
+        (pulled.is_complete(entry) && !is_busy).then_some(&pulled.staged)
     }
 
     /// Returns the source of each segment of an offer, in order: pulled, or the replica's own.
@@ -187,7 +203,7 @@ impl Spool {
         }
     }
 
-    fn remove(&mut self, start: u64, part: &Partition, cx: &mut Context) {
+    pub(super) fn remove(&mut self, start: u64, part: &Partition, cx: &mut Context) {
         if self.segments.remove(&start).is_some() {
             for path in part.paths.staged(start) {
                 self.submit(removal::discard(path), Purpose::Removal, part, cx);
@@ -210,7 +226,18 @@ impl Spool {
         self.prefix = local_segments::last(part).map(Box::new);
     }
 
-    /// Returns the segment in `prefix`, unless a pulled tail did not match it.
+    /// Gives up the tail of a local segment that the peer has sealed since, and pulls it whole.
+    /// Only a whole segment can be compressed while it is staged.
+    pub(super) fn avoid_sealed_tail(&mut self, offer: &Offer, part: &Partition, cx: &mut Context) {
+        let last = segments_of(offer).last().map(|entry| entry.frontier);
+        let own = self.prefix.as_ref().map(|own| own.segment.start);
+        if own != last {
+            self.mismatch = own;
+            self.retain(|pulled| pulled.staged.local_bytes() == 0, part, cx);
+        }
+    }
+
+    /// Returns the segment in `prefix`, unless it is to be pulled whole.
     fn usable_prefix(&self) -> Option<&Segment> {
         Some(&self.prefix.as_ref()?.segment).filter(|own| self.mismatch != Some(own.start))
     }
@@ -362,7 +389,7 @@ impl Spool {
     /// Removes a segment's records from the progress log, before its staged bytes change.
     fn retract(&mut self, start: u64, part: &Partition, cx: &mut Context) {
         if let Some(retraction) = self.progress_log.truncate_at_segment(start, &part.paths) {
-            self.submit(retraction, Purpose::ProgressLog, part, cx);
+            self.submit(retraction, Purpose::ProgressLog(start), part, cx);
         }
     }
 
@@ -438,7 +465,7 @@ impl Spool {
     ) -> Result<(), SpoolError> {
         let ((start, number), step) = match self.requests.remove(&done.token) {
             Some(Purpose::Segment(attempt, step)) => (attempt, step),
-            Some(Purpose::ProgressLog) if done.result.is_err() => {
+            Some(Purpose::ProgressLog(_)) if done.result.is_err() => {
                 self.remove_progress_log(part, cx);
                 return Ok(());
             }
@@ -493,7 +520,12 @@ impl Spool {
                 let append =
                     self.progress_log
                         .append(&staged, &part.paths, part.spec.created_revision);
-                self.submit(append, Purpose::ProgressLog, part, cx);
+                self.submit(append, Purpose::ProgressLog(start), part, cx);
+                // Without this record, a restart would expand the compressed file to truncate it.
+                if cx.disk.compresses {
+                    let path = part.paths.file(PROGRESS_LOG_NAME);
+                    self.submit(DiskOp::Sync { path }, Purpose::ProgressLog(start), part, cx);
+                }
             }
             SpoolStep::SyncAhead(_) | SpoolStep::Other => {}
         }
@@ -529,7 +561,7 @@ impl Spool {
                     self.submit(step, Purpose::Segment(attempt, SpoolStep::Other), part, cx);
                 }
                 self.save(staged, part, cx);
-                self.forget_old_batch_ids(start);
+                self.batch_ids.on_saved(start, &mut self.segments);
             }
         }
         Ok(())
@@ -548,33 +580,9 @@ impl Spool {
             cx,
         );
     }
-
-    /// Drops the batch ids of older segments, because an install needs only the last ones.
-    fn forget_old_batch_ids(&mut self, saved: u64) {
-        let count = self.pulled(saved).batch_ids.len();
-        let at = self.id_counts.partition_point(|(start, _)| *start < saved);
-        match self
-            .id_counts
-            .get_mut(at)
-            .filter(|(start, _)| *start == saved)
-        {
-            Some((_, before)) => self.id_total -= std::mem::replace(before, count),
-            None => self.id_counts.insert(at, (saved, count)),
-        }
-        self.id_total += count;
-        while let Some(&(start, oldest)) = self.id_counts.front()
-            && self.id_total - oldest >= BATCH_IDS_MAX
-        {
-            self.id_counts.pop_front();
-            self.id_total -= oldest;
-            if let Some(pulled) = self.segments.get_mut(&start) {
-                pulled.batch_ids = Vec::new();
-            }
-        }
-    }
 }
 
-fn segments_of(offer: &Offer) -> impl Iterator<Item = &ManifestEntry> {
+pub(super) fn segments_of(offer: &Offer) -> impl Iterator<Item = &ManifestEntry> {
     offer
         .entries
         .iter()

@@ -6,6 +6,7 @@
 
 pub mod cost;
 pub mod host;
+mod node;
 pub mod space;
 pub mod world;
 

@@ -52,3 +52,70 @@ pub fn refuse(op: &DiskOp, disk: &mut MemoryDisk) {
         after: 0,
     });
 }
+
+/// Accounts for the segment files, staged or not, of a host that compresses them on request.
+#[derive(Debug)]
+pub struct CompressingDisk {
+    capacity: u64,
+    /// The plain length of each file, and whether it is compressed.
+    files: BTreeMap<DiskPath, (u64, bool)>,
+    /// The number of requests that did not fit.
+    pub refusals: u64,
+}
+
+impl CompressingDisk {
+    /// A compressed file is this many times smaller.
+    pub const RATIO: u64 = 4;
+
+    pub fn new(capacity: u64) -> Self {
+        Self {
+            capacity,
+            files: BTreeMap::new(),
+            refusals: 0,
+        }
+    }
+
+    pub fn add(&mut self, path: DiskPath, len: u64, is_compressed: bool) {
+        self.files.insert(path, (len, is_compressed));
+    }
+
+    /// Accounts for a request, and returns whether it fits.
+    pub fn take(&mut self, op: &DiskOp) -> bool {
+        if !op.path().name().contains(".log") {
+            return true;
+        }
+        let stored = |(len, is_compressed)| len / if is_compressed { Self::RATIO } else { 1 };
+        let before = self.files.get(op.path()).copied().unwrap_or_default();
+        let after = match op {
+            DiskOp::Write { offset, data, .. } => {
+                (before.0.max(offset + Chunk::total(data)), false)
+            }
+            DiskOp::Truncate { len, .. } => (*len, before.1 && *len == before.0),
+            DiskOp::Read { len: 0, .. } => (before.0, true),
+            DiskOp::Remove { path } => {
+                self.files.remove(path);
+                return true;
+            }
+            DiskOp::Rename { from, to } => {
+                self.files.remove(from);
+                let replaced = self.files.insert(to.clone(), before);
+                assert!(replaced.is_none(), "{to} is replaced, which expands it");
+                return true;
+            }
+            _ => return true,
+        };
+        // While a file changes its form, both forms exist.
+        let freed = if before.1 == after.1 {
+            stored(before)
+        } else {
+            0
+        };
+        let used: u64 = self.files.values().copied().map(stored).sum();
+        let fits = used - freed + stored(after) <= self.capacity;
+        if fits {
+            self.files.insert(op.path().clone(), after);
+        }
+        self.refusals += u64::from(!fits);
+        fits
+    }
+}

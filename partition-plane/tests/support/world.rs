@@ -11,24 +11,9 @@ use biplane_vsr::Timers;
 use biplane_wire::{Command, FrameBuffer, GroupId, Message, ReplicaId, decode_replica};
 
 use super::cost::{Cost, Metered};
+pub use super::node::Node;
 use super::space::{SegmentSpace, refuse};
 use super::{Answer, JUMP, Random, WALL, config, group, host, messages, poll_query, send_request};
-
-/// One process and its disk.
-pub struct Node {
-    pub plane: Option<PartitionPlane>,
-    pub disk: MemoryDisk,
-    pub options: RecoveryOptions,
-    /// Partitions up to this revision may have run on a disk that it lost.
-    pub refilled_revision: u64,
-    /// The conditions that the node's ticks carry, except for the time.
-    pub conditions: Conditions,
-    /// How far its clock is ahead.
-    pub skew_micros: i64,
-    pub cost: Cost,
-    pub space: SegmentSpace,
-    boots: u64,
-}
 
 type Choice = fn(&DiskOp) -> bool;
 
@@ -110,6 +95,7 @@ impl World {
             refilled_revision: 0,
             cost: Cost::default(),
             space: SegmentSpace::default(),
+            compressing: None,
             boots: 0,
         });
         let mut world = Self {
@@ -265,7 +251,7 @@ impl World {
                     {
                         held.push(request);
                     } else if !(is_log && self.stuck_logs.contains(&at)) {
-                        self.nodes[at].disk.submit(request);
+                        self.nodes[at].submit(request);
                     }
                 }
                 Output::Send { to, message } => {
@@ -429,8 +415,13 @@ impl World {
 
     pub fn release(&mut self, at: usize) {
         for request in self.held.remove(&at).unwrap().1 {
-            self.nodes[at].disk.submit(request);
+            self.nodes[at].submit(request);
         }
+    }
+
+    /// Drops the waiting requests of a node that has crashed.
+    pub fn forget_held(&mut self, at: usize) {
+        self.held.remove(&at);
     }
 
     /// In each queue, lets the first request that waits go on, and those up to the next chosen one.

@@ -88,6 +88,9 @@ pub enum Input {
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
     InodesLow(bool),
+    /// Whether the driver is compressing a backlog of plain segments. While disk space is short,
+    /// catching up then waits.
+    CompressorBusy(bool),
     /// The totals of what the disk has synced so far. The driver sends them before each tick.
     #[doc(hidden)]
     Syncs(super::disk::SyncTotals),

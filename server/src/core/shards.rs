@@ -25,7 +25,7 @@ mod routing;
 use std::collections::{BTreeMap, VecDeque};
 
 use biplane_journal::{DiskRequest, DiskView, GroupCommit, QueueId};
-use biplane_partition_plane::{self as plane, Arrears, PartitionPlane};
+use biplane_partition_plane::{self as plane, Arrears, PartitionPlane, SpaceDemand, SpaceTurns};
 use biplane_wire::GroupId;
 
 pub(super) use self::commit::Commit;
@@ -60,6 +60,8 @@ struct Slot {
     /// The shard's completed scrub passes (reads of all segments), as of the start of its last job,
     /// or of the last tick.
     scrub_passes: ScrubPasses,
+    /// The shard's claims on disk space as of the start of its last job.
+    space_demand: SpaceDemand,
 }
 
 impl Slot {
@@ -68,11 +70,17 @@ impl Slot {
         here.unwrap_or(self.write_backlog)
     }
 
+    fn space_demand(&self) -> SpaceDemand {
+        let here = self.shard.as_ref().map(|it| it.plane().space_demand());
+        here.unwrap_or(self.space_demand)
+    }
+
     /// Takes the shard out, and keeps the figures that a tick needs while it is away.
     fn lend(&mut self) -> Option<Box<Shard>> {
         let shard = self.shard.take()?;
         self.write_backlog = shard.plane().arrears();
         self.scrub_passes.update(shard.plane());
+        self.space_demand = shard.plane().space_demand();
         Some(shard)
     }
 }
@@ -101,6 +109,8 @@ pub(super) struct Shards {
     partial_answers: BTreeMap<u64, PartialAnswer>,
     /// The number of scrub passes that all shards have completed.
     scrub_passes: u64,
+    /// Shares the free disk space among the shards' state transfers and repairs.
+    space_turns: SpaceTurns,
     wall_micros: u64,
     since_boot_micros: Option<u64>,
     /// Inputs for one shard that result from the outputs of another. Empty between steps, like the
@@ -132,6 +142,7 @@ impl Shards {
             memory_use: ShardMemory::default(),
             write_backlog: Arrears::default(),
             scrub_passes: ScrubPasses::default(),
+            space_demand: SpaceDemand::default(),
         });
         Self {
             slots: slots.collect(),
@@ -145,6 +156,7 @@ impl Shards {
             },
             partial_answers: BTreeMap::new(),
             scrub_passes: 0,
+            space_turns: SpaceTurns::default(),
             wall_micros: 0,
             since_boot_micros: None,
             relayed: VecDeque::new(),

@@ -46,7 +46,7 @@ impl RetentionPolicy {
 
     /// Whether a group rolls segments before they are full. All replicas must roll at the same op,
     /// so that needs a roll marker, which they understand if they understand drop markers.
-    pub(in crate::node) fn rolls_early(&self, group: GroupId) -> bool {
+    pub(crate) fn rolls_early(&self, group: GroupId) -> bool {
         self.uses_drop_markers && self.early_rolling.contains(&group)
     }
 

@@ -10,7 +10,7 @@ use biplane_journal::QueueId;
 const QUEUE_TAG: u64 = 1 << 62;
 /// The distance between the queue ids of two groups. It is odd, so that a host which assigns queues
 /// to threads by id does not put the same kind of queue of all groups on one thread.
-const QUEUE_STRIDE: u64 = 13;
+const QUEUE_STRIDE: u64 = 15;
 const READ_QUEUES: u64 = 3;
 const SYNC_QUEUES: u64 = 3;
 
@@ -24,6 +24,10 @@ pub enum QueueClass {
     Background,
     /// Any other queue, including those of the metadata plane.
     Ordinary,
+    /// Each request is a read of no bytes, which asks the host to compress that segment file before
+    /// it answers. A lack of space must fail the request. Only a plane that
+    /// [compresses](crate::RecoveryOptions::compresses) uses such a queue.
+    Compression,
 }
 
 impl QueueClass {
@@ -36,6 +40,7 @@ impl QueueClass {
     pub fn of(queue: QueueId) -> Self {
         match Queues::owner(queue) {
             Some(Queues::SHARED) => Self::Shared,
+            Some(owner) if owner.compression() == queue => Self::Compression,
             Some(owner) if owner.background() <= queue => Self::Background,
             _ => Self::Ordinary,
         }
@@ -111,7 +116,7 @@ impl Queues {
     }
 
     /// Returns the queue for the files that a state transfer stages, and for syncs that no client
-    /// waits for. The queues below also belong to the background class.
+    /// waits for. The next three kinds of queues also belong to the background class.
     pub(crate) const fn background(self) -> QueueId {
         self.queue(7)
     }
@@ -131,6 +136,12 @@ impl Queues {
     /// Returns one of several queues for the syncs of small files and folders, which need no order.
     pub(crate) fn syncs(self, number: u64) -> QueueId {
         self.queue(10 + number % SYNC_QUEUES)
+    }
+
+    /// Returns the queue for the compression of segments. That can take many seconds, for which no
+    /// sync round may wait.
+    pub(crate) const fn compression(self) -> QueueId {
+        self.queue(13)
     }
 }
 

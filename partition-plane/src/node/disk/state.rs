@@ -18,6 +18,12 @@ pub(crate) struct DiskState {
     /// Whether only the reserve is left, which is too small to flush the messages of all deferred
     /// ops.
     pub(crate) has_only_reserve: bool,
+    /// Whether the host compresses segments now: it has the setting, and the feature is on.
+    pub(crate) compresses: bool,
+    /// Whether the host is working off a backlog of plain segments, which frees space.
+    pub(crate) is_compressor_busy: bool,
+    /// On a node that compresses, the tick since which it has had no space for messages.
+    pub(crate) without_room_since: Option<u64>,
     /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
     /// refused.
     pub(crate) lacks_inodes: bool,

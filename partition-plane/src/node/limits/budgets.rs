@@ -9,6 +9,7 @@ use biplane_state_transfer::PullBudget;
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
 use super::election_limit::ElectionLimit;
+use super::space_claims::SpaceClaims;
 use super::transfer_memory::{CopyBudget, TransferMemory};
 use crate::config::limits::Limits;
 use crate::config::options::RecoveryOptions;
@@ -51,6 +52,8 @@ pub(crate) struct Budgets {
     pub(crate) unwritten_transfers: UnwrittenTransferBytes,
     /// Limits the memory with which installs append staged tails to their segments.
     pub(crate) tail_copies: CopyBudget,
+    /// Limits the segments that are written plain, to be compressed afterwards.
+    pub(crate) space_claims: SpaceClaims,
     /// Limits the elections that run at once, and queues the groups that wait for one.
     pub(crate) elections: ElectionLimit,
     planes: usize,
@@ -70,6 +73,7 @@ impl Budgets {
             transfer_pulls: PullBudget::new(pulled),
             unwritten_transfers: UnwrittenTransferBytes::default(),
             tail_copies: CopyBudget::default(),
+            space_claims: SpaceClaims::default(),
             elections: ElectionLimit::of(planes),
             planes,
             split_until: 0,

@@ -4,9 +4,9 @@
 //! Requests belong to queues. A queue runs one request at a time, on any free thread. Each class of
 //! requests has a bounded number of threads, so a burst in one class never starves another. When
 //! many syncs wait, they share one sync of the whole file system. While writes or syncs are late,
-//! uncached reads and state transfers run one at a time.
+//! uncached reads, state transfers and compressions run one at a time.
 //!
-//! Those two classes are *bulk* work, which `BulkThrottle` limits. A request is *late* after
+//! Those classes are *bulk* work, which `BulkThrottle` limits. A request is *late* after
 //! `LATE_TICKS`, and a queue is *ready* while its first request waits for a thread.
 
 mod bulk_throttle;
@@ -23,6 +23,8 @@ use self::bulk_throttle::{BulkThrottle, LATE_TICKS};
 const URGENT_THREADS: usize = 8;
 const WRITE_THREADS: usize = 4;
 const OTHER_THREADS: usize = 8;
+/// Each compression keeps a CPU busy.
+const COMPRESSION_THREADS: usize = 2;
 /// The size of the largest write that may run right after its predecessor, without being scheduled.
 const SMALL_WRITE_MAX: u64 = 64 << 10;
 /// Syncing one file costs a disk about as much as writing this many bytes.
@@ -57,10 +59,12 @@ enum Class {
     UncachedRead,
     /// Background reads and unsynced background writes, such as the staging of a state transfer.
     Background,
+    /// The compression of a segment that a state transfer or a repair has written.
+    Compression,
 }
 
 impl Class {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Urgent,
         Self::Write,
         Self::Commit,
@@ -69,10 +73,14 @@ impl Class {
         Self::Shared,
         Self::UncachedRead,
         Self::Background,
+        Self::Compression,
     ];
 
     fn is_bulk(self) -> bool {
-        matches!(self, Self::UncachedRead | Self::Background)
+        matches!(
+            self,
+            Self::UncachedRead | Self::Background | Self::Compression
+        )
     }
 
     fn of(request: &DiskRequest) -> Self {
@@ -86,6 +94,7 @@ impl Class {
             return Self::Urgent;
         }
         match &request.op {
+            _ if purpose == QueueClass::Compression => Self::Compression,
             DiskOp::Write { sync: false, .. } if purpose != QueueClass::Background => Self::Write,
             DiskOp::Write { sync: true, .. } if QueueClass::is_of_prepare_log(queue) => {
                 Self::Commit
@@ -229,7 +238,8 @@ impl Scheduler {
 
     /// Submits a read that the page cache can answer, which need not wait behind uncached reads.
     pub fn submit_cached(&mut self, read: DiskRequest) {
-        if self.is_idle(read.queue) && Class::of(&read).is_bulk() {
+        let is_read = matches!(Class::of(&read), Class::UncachedRead | Class::Background);
+        if self.is_idle(read.queue) && is_read {
             self.make_ready(read.queue, Class::Other, VecDeque::from([read]))
         } else {
             self.submit(read)
@@ -268,6 +278,7 @@ impl Scheduler {
                 Class::Other => OTHER_THREADS,
                 Class::Commit | Class::Sync => self.syncs_max,
                 Class::UncachedRead | Class::Background => self.throttle.threads(self.now),
+                Class::Compression => self.throttle.threads(self.now).min(COMPRESSION_THREADS),
             };
             class_state.waiting > 0 && class_state.running < threads
         })

@@ -5,7 +5,7 @@
 use biplane_partition_plane as plane;
 use biplane_wire::GroupId;
 
-use super::{Shards, index_of};
+use super::{Shards, Slot, index_of};
 use crate::core::shard::{Answer, Input, Output, Question};
 
 /// The answers so far to a question that went to several shards.
@@ -134,11 +134,16 @@ impl Shards {
         self.polls.iter_mut().for_each(|polls| polls.tick(out));
         // The shards that are scrubbing share one rate, so each is told how many others are.
         let scrubbing = self.count_scrub_passes();
-        for index in 0..self.slots.len() {
+        let demands = Vec::from_iter(self.slots.iter().map(Slot::space_demand));
+        self.space_turns.tick(&demands);
+        for (index, &demand) in demands.iter().enumerate() {
             let is_scrubbing = self.slots[index].scrub_passes.is_scrubbing;
             let mut of_shard = Box::new(*conditions);
             of_shard.since_boot_micros = self.since_boot_micros;
             of_shard.others_scrubbing = scrubbing.saturating_sub(is_scrubbing.into());
+            if demands.len() > 1 {
+                of_shard.space_share = self.space_turns.share(index, demand);
+            }
             self.deliver(index, Input::Tick(of_shard), out);
         }
         // Deliver the inputs that `commit` and the shards have produced for other shards.

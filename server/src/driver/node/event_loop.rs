@@ -142,6 +142,7 @@ impl Node {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
             self.step(Input::DiskRoom(self.space.space_for_messages()));
+            self.step(Input::CompressorBusy(self.compressor.is_busy()));
             self.compressor
                 .set_has_level(self.core.has_compression_level());
             if let Some(disk) = &self.disk {

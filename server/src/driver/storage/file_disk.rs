@@ -28,7 +28,7 @@ mod writeback;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use biplane_journal::{
     DiskCompletion, DiskError, DiskErrorKind, DiskOp, DiskPath, DiskRequest, DiskVerb,
@@ -238,6 +238,7 @@ impl FileDisk {
             throttles_reads: false.into(),
             may_compress: false.into(),
             changes: Changes::default(),
+            compressor: OnceLock::new(),
             meter: SyncMeter::default(),
             guard: Arc::clone(guard),
             memory: Arc::clone(memory),

@@ -13,11 +13,12 @@ const PREPARE_LOG: u64 = 1;
 const FILES: u64 = 2;
 const READS: u64 = 4;
 const BACKGROUND: u64 = 7;
+const COMPRESSION: u64 = 13;
 const METADATA: QueueId = QueueId(1 << 61);
 
 fn queue(group: u64, kind: u64) -> QueueId {
-    // Bit 62 marks the queues of partitions, and each partition has 13 numbers.
-    QueueId(1 << 62 | (group * 13 + kind))
+    // Bit 62 marks the queues of partitions, and each partition has a range of numbers.
+    QueueId(1 << 62 | (group * QueueClass::PERIOD + kind))
 }
 
 fn sync(queue: QueueId, token: u64) -> DiskRequest {
@@ -134,4 +135,19 @@ fn syncs_are_not_shared_while_another_program_has_many_dirty_pages() {
     assert_eq!(start_all(&mut scheduler), [[1]]);
     scheduler.update_shared_sync_cost(|| 4_096);
     assert_eq!(start_all(&mut scheduler), [[2, 3, 4]]);
+}
+
+#[test]
+fn compressions_have_two_threads_and_never_count_as_late() {
+    let mut scheduler = Scheduler::new(2);
+    for group in 1..=3 {
+        scheduler.submit_cached(read(queue(group, COMPRESSION), group));
+    }
+    scheduler.submit(write(queue(1, BACKGROUND), 4, false));
+    assert_eq!(start_all(&mut scheduler), [[4], [1], [2]]);
+    scheduler.finish(queue(1, BACKGROUND));
+    scheduler.tick(10 * LATE_TICKS);
+    assert!(!scheduler.throttles_reads());
+    scheduler.finish(queue(1, COMPRESSION));
+    assert_eq!(start_all(&mut scheduler), [[3]]);
 }

@@ -16,6 +16,7 @@ mod backlog;
 mod changes;
 mod choice;
 mod forced;
+pub(super) mod requested;
 mod runner;
 mod scan;
 
@@ -66,9 +67,11 @@ struct Figures {
 
 /// What the node and the thread share.
 #[derive(Debug)]
-struct Shared {
+pub(super) struct Shared {
     figures: Mutex<Figures>,
     is_stopped: AtomicBool,
+    /// Whether the thread runs a job, or has yet to finish its first scan.
+    is_busy: AtomicBool,
     space: Arc<JobSpace>,
 }
 
@@ -100,8 +103,10 @@ impl Compressor {
         let shared = Arc::new(Shared {
             figures: Mutex::default(),
             is_stopped: AtomicBool::new(false),
+            is_busy: AtomicBool::new(true),
             space: Arc::clone(space),
         });
+        files.compressor.get_or_init(|| Arc::clone(&shared));
         let forced = forced::Forced::if_switched_on();
         let is_wanted = is_enabled || forced.is_some();
         let runner = Runner::new(folder, &files, &shared, is_wanted, forced);
@@ -132,6 +137,11 @@ impl Compressor {
             .store(may_compress, Ordering::Relaxed);
         self.shared.space.keep_room(self.is_enabled && has_level);
         self.files.changes.wake();
+    }
+
+    /// Whether the thread is working off its backlog, which will free space.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.shared.is_busy.load(Ordering::Relaxed)
     }
 
     /// `plain_bytes` is the size of all partitions.

@@ -8,8 +8,8 @@ mod unreadable;
 use std::fs::{self, File};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use biplane_journal::{
     Chunk, DiskCompletion, DiskOp, DiskPath, DiskReply, DiskRequest, GroupCommit, QueueId,
@@ -19,7 +19,7 @@ use biplane_partition_plane::QueueClass;
 use biplane_wire::{Command, PrepareHeader, Recycler, ReplicaId};
 
 pub(crate) use self::unreadable::clear_unreadable;
-use super::compressor::Changes;
+use super::compressor::{self, Changes};
 use super::direct::{Direct, read_at};
 use super::file_systems::FileSystems;
 use super::handles::Handles;
@@ -68,6 +68,8 @@ pub(super) struct Files {
     pub(super) may_compress: AtomicBool,
     /// Tells the compressor which partitions to scan again.
     pub(super) changes: Changes,
+    /// Set once the compressor has started.
+    pub(super) compressor: OnceLock<Arc<compressor::Shared>>,
     pub(super) meter: SyncMeter,
     pub(super) guard: Arc<ReserveGuard>,
     /// The memory pool for large reads.
@@ -91,7 +93,13 @@ impl Files {
 
     /// Whether a request only copies from the page cache of an open file.
     pub(super) fn is_cached_read(&self, request: &DiskRequest) -> bool {
-        let DiskOp::Read { path, offset, len } = &request.op else {
+        // A read of no bytes may ask for a compression.
+        let DiskOp::Read {
+            path,
+            offset,
+            len: len @ 1..,
+        } = &request.op
+        else {
             return false;
         };
         let has_all = |file: Arc<OpenFile>| page_cache::has_all(&file, *offset, (*len).into());
@@ -182,7 +190,7 @@ impl Files {
             }
         } else {
             // Acknowledgements stop while a flush waits for the disk, as a direct one can.
-            let is_flush = !sync && QueueClass::of(queue) != QueueClass::Background;
+            let is_flush = !sync && !is_background(queue);
             let is_redo_batch = || self.replica.is_alone && GroupCommit::is_urgent(queue);
             let is_direct = route == Route::Alone
                 && !is_flush
@@ -253,7 +261,14 @@ impl Worker {
     }
 
     pub(super) fn execute(&mut self, request: DiskRequest) -> DiskCompletion {
-        let result = self.run(&request.op, request.queue, Route::Alone);
+        let result = match &request.op {
+            DiskOp::Read { path, .. }
+                if QueueClass::of(request.queue) == QueueClass::Compression =>
+            {
+                compressor::requested::execute(self, request.queue, path)
+            }
+            op => self.run(op, request.queue, Route::Alone),
+        };
         self.files.changes.on_executed(&request.op);
         completion(&request, result)
     }
@@ -274,7 +289,7 @@ impl Worker {
             DiskOp::Write { .. } => files.write(&mut self.direct, queue, op, route, None)?,
             DiskOp::Sync { path } => {
                 let file = files.open(queue, path)?;
-                if QueueClass::of(queue) == QueueClass::Background {
+                if is_background(queue) {
                     writeback::pace(&file).inspect_err(|_| forget(&file, path))?;
                 }
                 files.meter.time(of, || sync_or_forget(&file, path))?;
@@ -340,6 +355,14 @@ fn completion(request: &DiskRequest, result: io::Result<DiskReply>) -> DiskCompl
         token: *token,
         result: result.map_err(|error| disk_error(op.verb(), op.path(), &error)),
     }
+}
+
+/// Whether no client waits for the requests of `queue`.
+fn is_background(queue: QueueId) -> bool {
+    matches!(
+        QueueClass::of(queue),
+        QueueClass::Background | QueueClass::Compression
+    )
 }
 
 /// The disk space that a file takes in addition once it reaches `end`.

@@ -93,6 +93,13 @@ pub(super) fn space_needed(progress: &Progress) -> u64 {
     estimate_left.max(plain_left.min(PIECE_BYTES))
 }
 
+/// Whether a job has the space to go on, given the free bytes at its start and now.
+pub(super) fn fits(progress: &Progress, free_at_start: u64, free: u64) -> bool {
+    // Btrfs shows the job's own writes only after a sync.
+    let left = free_at_start.saturating_sub(progress.stored);
+    space_needed(progress) <= left.min(free)
+}
+
 /// Returns the pause after a piece that took `worked`. On a full disk, sends wait for the job.
 pub(super) fn pause(worked: Duration, is_throttled: bool, is_disk_full: bool) -> Duration {
     if is_throttled && !is_disk_full {

@@ -120,6 +120,8 @@ impl Runner {
             self.force();
             let next = self.next();
             self.publish(&next);
+            let is_busy = matches!(next, Next::Run(_));
+            self.shared.is_busy.store(is_busy, Ordering::Relaxed);
             match next {
                 Next::Run(job) => self.run_job(job),
                 _ if !self.compresses && !self.backlog.has_compressed_files() => break,
@@ -291,11 +293,8 @@ impl Runner {
         let mut proceed = |progress: Progress| {
             shared.space.set_used(progress.stored);
             let now_free = free(files, shared);
-            // Btrfs shows the job's own writes only after a sync.
-            let left = free_at_start.saturating_sub(progress.stored);
-            let needed = choice::space_needed(&progress);
-            if needed > left.min(now_free.bytes) {
-                lacked = Some(progress.stored + needed);
+            if !choice::fits(&progress, free_at_start, now_free.bytes) {
+                lacked = Some(progress.stored + choice::space_needed(&progress));
                 return false;
             }
             let is_throttled = files.throttles_reads.load(Ordering::Relaxed);
