@@ -8,6 +8,7 @@
 mod boot;
 mod broken;
 mod calls;
+mod compression;
 mod content;
 mod device;
 mod folder_mistakes;
@@ -153,6 +154,9 @@ pub struct VirtualDisk {
     pub(crate) reserve: Reserve,
     /// Whether logs keep the bytes that their last writes replaced, so that a write can be undone.
     remembers: bool,
+    /// Whether sealed segments may be compressed, and the number of requests to do that.
+    pub(crate) compresses: bool,
+    pub(crate) compressions: u64,
     /// Whether random errors of writes and syncs are suspended.
     spared: bool,
     /// Executed requests after which nothing more is executed until the crash.
@@ -185,6 +189,8 @@ impl VirtualDisk {
             is_exhausted: false,
             reserve: Reserve::Absent,
             remembers: false,
+            compresses: false,
+            compressions: 0,
             spared: false,
             power_off_at: None,
             breakpoint: Breakpoint::default(),
@@ -457,7 +463,7 @@ impl Disk for VirtualDisk {
             }
             return self.start_jobs();
         }
-        let time = self.latency(&request.op);
+        let time = self.latency(&request.op) + self.compression_time(&request);
         let last = self.queues.get(&request.queue).and_then(VecDeque::back);
         let start = last.map_or(self.now, |last| last.due.max(self.now));
         self.enqueue(request, start, start + time);

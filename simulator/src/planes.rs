@@ -291,11 +291,10 @@ impl PlanesNode {
         if self.planes().any(|plane| plane.held_disk_bytes() > 0) {
             self.marks.note_held();
         }
-        // With a tight budget the free space is tight too.
-        let room = self.variation.budget.map_or(u64::MAX, |it| it as u64 / 2);
         let tick = [
             self.threads.on_tick(),
-            Input::DiskRoom(if self.counts_as_full() { 0 } else { room }),
+            Input::DiskRoom(self.disk_room()),
+            Input::CompressorBusy(self.is_compressor_busy()),
             Input::Syncs(self.space.syncs),
             Input::DiskFull(self.counts_as_full()),
             Input::InodesLow(self.counts_as_full() && self.variation.budget.is_some()),

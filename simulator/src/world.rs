@@ -579,6 +579,7 @@ impl World {
             [
                 ("disk requests", disk.executed),
                 ("disk errors", disk.errors),
+                ("disk requests to compress", node.disk.compressions),
                 ("disk changes unsynced at crash", disk.unsynced_at_crash),
                 ("disk requests interrupted", disk.interrupted),
                 ("disk sectors damaged", disk.damaged),

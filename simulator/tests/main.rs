@@ -1,6 +1,7 @@
 //! The integration tests of this crate, in one binary.
 
 mod coincidences;
+mod compression;
 mod damage;
 mod first_boot;
 mod history;

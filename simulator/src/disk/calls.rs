@@ -2,7 +2,7 @@
 
 use biplane_journal::{Chunk, DiskErrorKind, DiskOp, DiskPath, DiskRequest, QueueId};
 
-use super::{FileContent, VirtualDisk, gather, is_journal, unreadable};
+use super::{FileContent, VirtualDisk, compression, gather, is_journal, unreadable};
 
 /// A fatal signal ends a write between two pages.
 const PAGE_BYTES: u64 = 4096;
@@ -200,6 +200,7 @@ impl VirtualDisk {
                 let file = self.tree.file_mut(path)?;
                 let len = Chunk::total(data);
                 if len > 0 {
+                    compression::clear_frames(file, &(*offset..offset + len));
                     unreadable::admit(path, *offset..offset + len, file)?;
                 }
                 file.remember(self.remembers && is_journal(path.as_str()));

@@ -148,6 +148,8 @@ pub struct FileContent {
     misread: Cell<bool>,
     /// Whether [`Self::fill_as_damage`] has been called.
     has_filler: bool,
+    /// The ranges that have become unreadable as a whole, like a frame of a compressed file.
+    pub(super) bad_frames: Vec<Range<u64>>,
     pub(super) pages: Pages,
 }
 
@@ -357,6 +359,7 @@ impl FileContent {
     /// Takes all damage back.
     pub fn heal(&mut self) {
         self.damage.clear();
+        self.bad_frames.clear();
     }
 
     /// Number of damaged sectors.

@@ -179,7 +179,7 @@ impl VirtualDisk {
             let ops = requests.iter().map(|request| &request.op);
             let transfer = Transfer {
                 bytes_left: ops.map(|op| self.take_bytes_to_transfer(op)).sum(),
-                due: self.now + self.latency(&requests[0].op),
+                due: self.now + self.latency(&requests[0].op) + self.compression_time(&requests[0]),
                 requests,
             };
             self.transfer_piece(transfer);

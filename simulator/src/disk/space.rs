@@ -16,6 +16,9 @@ impl VirtualDisk {
     }
 
     fn growth(&self, op: &DiskOp) -> u64 {
+        if let Some(bytes) = self.growth_with_compression(op) {
+            return bytes;
+        }
         match op {
             DiskOp::Write {
                 path, offset, data, ..
@@ -38,7 +41,9 @@ impl VirtualDisk {
     /// A write ends where the free space ends, which may be before its first byte.
     pub(super) fn run_out_of_space(&mut self, op: &DiskOp) -> DiskErrorKind {
         self.counts.refused += 1;
-        let is_refused = self.reserve.refuses(op, self.growth(op));
+        // A torn write into a compressed segment counts as absent.
+        let is_refused =
+            self.reserve.refuses(op, self.growth(op)) || self.may_be_compressed(op.path());
         if let DiskOp::Write {
             path, offset, data, ..
         } = op

@@ -79,6 +79,8 @@ pub(crate) struct Variation {
     pub(crate) has_conditional_writes: bool,
     /// In a run with `upkeep`, topics turn strict retention on and off.
     pub(crate) has_strict_retention: bool,
+    /// Most starts have `partition.compress`, and all disks have the faults of compressed files.
+    pub(crate) has_compression: bool,
     /// Most topics spread their primaries.
     pub(crate) has_spread: bool,
     /// Node reports replace idle heartbeats, as on nodes with many partitions.
@@ -119,6 +121,7 @@ impl Default for Variation {
             link_fault_parts: 0,
             has_conditional_writes: false,
             has_strict_retention: false,
+            has_compression: false,
             has_spread: false,
             coalesces_heartbeats: false,
             link_rate: None,
@@ -170,6 +173,7 @@ impl Variation {
         self.jump = [Some(JUMP_MIN), Some(100), None][streams.stream("options/jump").index(3)];
         self.has_conditional_writes = chance("options/conditional", 300_000);
         self.has_strict_retention = chance("options/strict", 400_000);
+        self.has_compression = chance("options/compress", 250_000);
         self.has_spread = chance("options/spread", 150_000);
         self.pins_level = chance("options/hold", 300_000);
         self.is_aged = chance("options/aged", 150_000);
@@ -228,6 +232,7 @@ impl Variation {
             "linkfaults" => self.link_fault_parts = number(0, 1_000_000)? as u32,
             "conditional" => self.has_conditional_writes = truth()?,
             "strict" => self.has_strict_retention = truth()?,
+            "compress" => self.has_compression = truth()?,
             "spread" => self.has_spread = truth()?,
             "hold" => self.pins_level = truth()?,
             "aged" => self.is_aged = truth()?,
@@ -284,6 +289,7 @@ mod tests {
         has(|it| it.v12_clients > 0);
         has(|it| it.v12_clients > 0 && it.has_conditional_writes);
         has(|it| it.has_strict_retention);
+        has(|it| it.has_compression);
         has(|it| it.coalesces_heartbeats);
         has(|variation| variation.link_rate.is_some());
         has(|variation| variation.link_rate.is_some() && variation.narrow.is_some());

@@ -15,6 +15,7 @@ use crate::bare::cluster;
 use crate::cipher::ToyCipher;
 use crate::machine::PASSWORD;
 use crate::options::Variation;
+use crate::prng::Prng;
 
 /// With tiny limits the smallest segment of a topic, a mebibyte, becomes two kibibytes.
 pub(crate) const TINY_SCALE: u64 = 512;
@@ -67,6 +68,9 @@ pub(super) fn of(config: &PlanesConfig, variation: &Variation, power_cuts: u64) 
     // The budget caps the new sizes as it did the old ones.
     setup.limit_memory(memory);
     shorten_timers(&mut setup, config);
+    if variation.has_compression {
+        draw_compression(&mut setup, seed);
+    }
     if variation.is_aged {
         setup.first_tick = (1 << 32) - seed % 1_000;
     }
@@ -122,6 +126,20 @@ fn shrink_sizes(setup: &mut Setup, config: &PlanesConfig, variation: &Variation)
         options.tail_crowd = 1;
     }
     options.scrub_bytes_per_second = if variation.has_scrub { 1 << 20 } else { 0 };
+}
+
+/// The nodes of a run differ in the setting, and a node may change it at each start.
+fn draw_compression(setup: &mut Setup, seed: u64) {
+    let mut prng = Prng::new(seed);
+    let options = &mut setup.partition_options;
+    options.compresses = prng.chance(750_000);
+    if prng.chance(500_000) {
+        // That is the size which topics with `upkeep` have.
+        options.default_segment_size = (1 << 20) / setup.policy.size_divisor;
+    }
+    if prng.chance(500_000) {
+        options.space_claim_factor = u64::MAX;
+    }
 }
 
 /// Short enough for a run to meet them.

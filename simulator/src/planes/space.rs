@@ -30,6 +30,17 @@ impl PlanesNode {
         self.core.tick() < self.space.full_until
     }
 
+    /// With a tight budget the free space is tight too.
+    pub(super) fn disk_room(&self) -> u64 {
+        let room = self.variation.budget.map_or(u64::MAX, |it| it as u64 / 2);
+        if self.counts_as_full() { 0 } else { room }
+    }
+
+    /// The driver's own compression works for a fifth of each second.
+    pub(super) fn is_compressor_busy(&self) -> bool {
+        self.variation.has_compression && self.core.tick() % 100 < 20
+    }
+
     /// The disk counts as full for as long as its reserve is released.
     pub(crate) fn note_released_reserve(&mut self) {
         self.space.full_until = self.core.tick() + FULL_TICKS;

@@ -24,6 +24,10 @@ use crate::oracle::promises::OpenRecord;
 const BATCH_HEADER: u64 = 256;
 const BATCH_LENGTH: Range<usize> = 32..40;
 
+/// The plain bytes of a frame of a compressed segment, and a size of which tiny segments have
+/// several.
+const FRAME_SIZES: [u64; 2] = [128 << 10, 2 * SECTOR];
+
 fn counter(role: Role) -> &'static str {
     match role {
         Role::Log => "damaged: logs",
@@ -63,6 +67,19 @@ impl World {
         } else {
             self.fault_prng.below(len)
         };
+        let disk = &self.nodes[usize::from(node)].disk;
+        if disk.may_be_compressed(&path) && self.fault_prng.chance(500_000) {
+            let size = FRAME_SIZES[self.fault_prng.index(FRAME_SIZES.len())];
+            let start = position - position % size;
+            let frame = start..len.min(start + size);
+            if self.corrupt(node, role, &path, frame.clone(), Damage::Unreadable) {
+                self.counters.add("damaged: frames of segments", 1);
+                self.nodes[usize::from(node)]
+                    .disk
+                    .damage_frame(&path, frame);
+            }
+            return true;
+        }
         let (damage, bytes) = if self.fault_prng.chance(200_000) {
             (Damage::Unreadable, sector_at(position, len))
         } else {

@@ -69,6 +69,7 @@ impl Node {
         let mut phase = streams.numbered("phase", number);
         let mut disk = VirtualDisk::new(options.disk, streams.numbered("disk", number));
         disk.set_speed(variation.disk_speed);
+        disk.compresses = variation.has_compression;
         if options.machine == MachineKind::Planes {
             disk.reserve = Reserve::WHOLE;
         }
