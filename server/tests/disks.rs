@@ -1,6 +1,7 @@
 //! Disks that are slow, hang or fail, under real processes.
 
 mod failing_ops;
+mod half_size;
 pub(crate) mod images;
 mod power_cuts;
 mod reserve;
