@@ -79,8 +79,9 @@ fn image(site: &Site) -> BTreeMap<PathBuf, Vec<u8>> {
     for name in ["restore.id", "restore.unused"] {
         found.remove(Path::new(name)).expect(name);
     }
-    let is_compressed = |path: &PathBuf, _: &mut _| path.extension().is_some_and(|it| it == "zst");
-    let compressed = Vec::from_iter(found.extract_if(.., is_compressed));
+    let (compressed, mut found): (BTreeMap<_, _>, BTreeMap<_, _>) = found
+        .into_iter()
+        .partition(|(path, _)| path.extension().is_some_and(|it| it == "zst"));
     if !compressed.is_empty() {
         found.remove(Path::new("roster.level")).expect("a level");
     }
