@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use biplane_journal::Chunk;
+use biplane_journal::{Chunk, DiskOp};
 
 use super::error::Unreadable;
 use super::scan::{self, BatchId};
@@ -69,7 +69,14 @@ impl Folder<'_> {
         let starts = self.starts(&evidence, found)?;
         for (at, start) in starts.iter().copied().enumerate() {
             let following = starts.get(at + 1).copied();
+            let planned = found.fixups.len();
             if let NextAction::Stop = self.read_segment(start, following, &evidence, found)? {
+                // An empty segment before another one marks skipped offsets. So a torn one is
+                // emptied only after the later ones are gone.
+                let is_emptied = found.segments.last().is_some_and(|it| it.size == 0);
+                let files = self.paths.segment(start);
+                let must_wait = |op: &mut DiskOp| is_emptied && files.contains(op.path());
+                let emptying = Vec::from_iter(found.fixups.extract_if(planned.., must_wait));
                 let names =
                     |start: &u64| [segments::log_name(*start), segments::index_name(*start)];
                 // Move the newest first, so that a crash in between leaves contiguous segments.
@@ -78,6 +85,7 @@ impl Folder<'_> {
                     starts[at + 1..].iter().rev().flat_map(names),
                     found,
                 )?;
+                found.fixups.extend(emptying);
                 break;
             }
         }

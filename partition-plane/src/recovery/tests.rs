@@ -326,6 +326,31 @@ fn files_of_another_incarnation_are_stale() {
 }
 
 #[test]
+fn a_crash_between_fixups_never_makes_a_torn_segment_mark_skipped_offsets() {
+    let mut disk = with_log(&[7; 672]);
+    put(
+        &mut disk,
+        "00000000000000000003.log",
+        &stamped(&[0], T, 3, 3, T),
+    );
+    // This file exists, and records nothing as synced.
+    put(&mut disk, "segments.end", &[]);
+    let fixups = recover_as(3, &disk).fixups;
+    assert!(fixups.iter().any(|op| matches!(op, DiskOp::Rename { .. })));
+    for (token, op) in (0..).zip(fixups) {
+        let queue = QueueId(1);
+        disk.submit(DiskRequest { queue, token, op });
+        disk.poll().unwrap().result.unwrap();
+        let found = recover_as(3, &disk);
+        assert_eq!(
+            found.segments.last().unwrap().next,
+            0,
+            "after fixup {token}"
+        );
+    }
+}
+
+#[test]
 fn quarantine_numbers_go_up() {
     let mut log = two_batch_segment();
     log[500] ^= 1;
