@@ -19,7 +19,7 @@ use rustix::io::Errno;
 
 use super::record::PartitionRecord;
 use super::segmentation::{SegmentRecord, Segmentation};
-use super::target::{create_dirs_unsynced, remove};
+use super::target::{create_dirs_unsynced, remove, shorten};
 use crate::core::boot::{self, Folder as _};
 use crate::driver::storage::boot_folder::BootFolder;
 use crate::driver::storage::compression::{Outcome, StoredSegment, names};
@@ -163,13 +163,8 @@ impl Folder {
             }
         }
         // A truncation expands a compressed segment, so it waits for the space of the removals.
-        let view = FileView::of(&self.0);
         for (name, len) in wanted {
-            let path = disk_path(&name);
-            let found = view.len(&path).map_err(io_error).at(&self.0.join(name))?;
-            if found > Some(len) {
-                self.execute(&DiskOp::Truncate { path, len })?;
-            }
+            shorten(&self.0, &name, len)?;
         }
         Ok(())
     }
@@ -299,11 +294,11 @@ fn is_lost(error: &DiskError) -> bool {
     [DiskErrorKind::NotFound, unreadable].contains(&error.kind)
 }
 
-fn io_error(error: DiskError) -> io::Error {
+pub(super) fn io_error(error: DiskError) -> io::Error {
     boot::FileError::from(error).source
 }
 
-fn disk_path(name: &str) -> DiskPath {
+pub(super) fn disk_path(name: &str) -> DiskPath {
     DiskPath::new(name).expect("the name of a segment's file is legal")
 }
 

@@ -11,21 +11,22 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use biplane_journal::{DiskOp, DiskView as _};
 use biplane_partition_plane::REGISTRY_FILE;
 use biplane_wire::{GroupId, HEADER_SIZE};
 
 use super::metadata::{JOURNAL, SUPERBLOCK, superblock_without_snapshot};
 use super::record::Record;
-use super::segments::Folder;
+use super::segments::{Folder, disk_path, io_error};
 use super::standby_reader::StandbyReadError;
 use super::{Node, RestoreError};
 use crate::core::boot::formats::LEVELS_MARKER;
 use crate::core::boot::{
-    CLEAN_STOP, FRESH_UNFINISHED, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED, levels,
+    CLEAN_STOP, FRESH_UNFINISHED, Folder as _, Origin, RESTORE_UNFINISHED, RESTORE_UNUSED, levels,
 };
 use crate::core::used_keys::UsedKeys;
 use crate::driver::os::platform;
-use crate::driver::storage::boot_folder::{FINGERPRINT, RESTORE_ID};
+use crate::driver::storage::boot_folder::{BootFolder, FINGERPRINT, RESTORE_ID};
 use crate::driver::storage::file_disk::LOCK;
 use crate::tools::files::{self, At as _, FileError, Lock, Owner};
 
@@ -307,6 +308,15 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
         Ok(_) => fs::remove_file(path).at(path),
         Err(_) => Ok(()),
     }
+}
+
+/// Cuts the file `name` of `folder` if it is longer than `len`. It may be a compressed segment.
+pub(super) fn shorten(folder: &Path, name: &str, len: u64) -> Result<(), FileError> {
+    let (mut files, path, real) = (BootFolder::of(folder), disk_path(name), folder.join(name));
+    if files.len(&path).map_err(io_error).at(&real)? > Some(len) {
+        files.execute(&DiskOp::Truncate { path, len }).at(&real)?;
+    }
+    Ok(())
 }
 
 fn give_to_owner(root: &Path, names: &[&str]) -> Result<(), FileError> {
