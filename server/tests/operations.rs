@@ -125,6 +125,11 @@ cases! {
     upgrade::a_cluster_of_9fb1b317_opens: Never,
     #[ignore = "slow: scripts/test-thorough"]
     upgrade::standbys_of_9fb1b317_form_a_cluster_with_a_new_restore: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::a_cluster_of_6acfdb75_opens: Never,
+    #[ignore = "slow: scripts/test-thorough"]
+    upgrade::standbys_of_6acfdb75_form_a_cluster_with_a_new_restore: Never,
+    upgrade::a_single_node_of_6acfdb75_opens: Never,
     upgrade::a_single_node_of_9fb1b317_opens: Never,
     upgrade::a_single_node_of_022334e_opens: Never,
     upgrade::a_single_node_of_23503f6_opens: Never,

@@ -159,6 +159,14 @@ pub(crate) fn a_cluster_of_9fb1b317_opens(variation: Variation) {
     cluster_opens("cluster-9fb1b317.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_6acfdb75_opens(variation: Variation) {
+    cluster_opens("cluster-6acfdb75.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_6acfdb75_opens(_: Variation) {
+    single_node_opens("single-6acfdb75.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_9fb1b317_opens(_: Variation) {
     single_node_opens("single-9fb1b317.tar.gz");
 }
@@ -197,6 +205,7 @@ fn single_node_opens(archive: &str) {
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     for archive in [
+        "backup-6acfdb75.tar.gz",
         "backup-9fb1b317.tar.gz",
         "backup-022334e.tar.gz",
         "backup-23503f6.tar.gz",
@@ -263,6 +272,10 @@ pub(crate) fn standbys_of_022334e_form_a_cluster_with_a_new_restore(_: Variation
 
 pub(crate) fn standbys_of_9fb1b317_form_a_cluster_with_a_new_restore(_: Variation) {
     standbys_form_a_cluster("9fb1b317");
+}
+
+pub(crate) fn standbys_of_6acfdb75_form_a_cluster_with_a_new_restore(_: Variation) {
+    standbys_form_a_cluster("6acfdb75");
 }
 
 fn standbys_form_a_cluster(release: &str) {
