@@ -31,7 +31,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = "deploy/helm/biplane"
 # The first chart records less about a release than later ones do.
 FIRST_RELEASE = "bd87ee8"
-LAST_RELEASE = "9fb1b317"
+LAST_RELEASE = "6acfdb75"
 
 KEY = base64.b64encode(b"a" * 32).decode()
 FINGERPRINT = "ea65aedb823f11de8267af242a21f3b701329d57b49a56f455a5c06399ccb387"
