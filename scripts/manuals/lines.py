@@ -186,6 +186,39 @@ def retention(box: Sandbox) -> None:
     box.run("biplane release shop orders --group billing")
 
 
+def copies(box: Sandbox) -> None:
+    single_node(box)
+    box.run("echo first | biplane produce shop/orders --create")
+    box.has_fields("topic copy", "biplane topic copy shop orders shop orders-2 --json")
+    box.run("biplane login --profile old && biplane login --profile new")
+    mirror = "biplane topic copy shop orders shop orders-2 --from-profile old --profile new"
+    follower = box.start(f"{mirror} --follow")
+    box.run("echo second | biplane produce shop orders")
+    box.until("biplane consume shop orders-2 | grep second")
+    follower.kill()
+    box.run(mirror)
+    box.prints("biplane consume shop orders-2", "first\nsecond\n")
+
+    box.has_fields("backup", "biplane backup /backups/prod --compress --json")
+    box.has_fields("backup list", "biplane backup /backups/prod --list --json")
+    box.has_fields("verify", "biplane verify /backups/prod --json")
+    box.run("biplane topic delete shop orders --yes")
+    box.run("biplane topic copy shop orders --from-backup /backups/prod")
+    box.prints("biplane consume shop orders", "first\nsecond\n")
+    box.run("biplane backup /backups/prod --no-compress")
+
+
+def declared_state(box: Sandbox) -> None:
+    single_node(box)
+    box.run("biplane topic create shop orders --retention 30d --retention-mode strict")
+    box.run("biplane export > cluster-state.toml")
+    box.run("biplane apply cluster-state.toml --dry-run")
+    box.run("echo '[streams.shop.topics.payments]' >> cluster-state.toml")
+    box.run("biplane apply cluster-state.toml --dry-run", 3)
+    box.has_fields("apply", "biplane apply cluster-state.toml --json")
+    box.run("biplane topic describe shop payments")
+
+
 def access(box: Sandbox) -> None:
     single_node(box)
     box.run("biplane topic create shop orders && biplane topic create shop payments")
@@ -459,6 +492,8 @@ CHAPTERS = [
     configuration,
     messages,
     retention,
+    copies,
+    declared_state,
     access,
     root_password,
     key_change,
