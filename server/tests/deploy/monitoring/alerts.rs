@@ -309,10 +309,11 @@ fn hung_disk(fired: &mut Fired) {
     node.open_shop();
     node.create_topic("orders", "replicated");
     let raw = &mut node.raw(0);
-    node.send(raw, "orders", 0, &[9]);
     let well = scrapes(node);
-    shim.hang_syncs(true);
+    // The hang begins within the sync delay. The send comes first, because with forced compression
+    // it may have to expand its segment, which takes syncs.
     node.send(raw, "orders", 0, &[9]);
+    shim.hang_syncs(true);
     node.wait_sum(0, "biplane_disk_behind_seconds_total", |seconds| {
         seconds > 5.0
     });
