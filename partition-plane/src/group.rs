@@ -231,10 +231,12 @@ impl Group {
             }
             // A backup with too much unflushed data drops the prepare, as if it were lost. It has
             // no other way to slow the primary. Repair fetches it when the disk has caught up.
-            // The same holds while the last free space is needed to compress segments.
+            // The same holds while the last free space is needed to compress segments or to shrink
+            // the prepare log.
             ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
                 if !part.replica.is_primary()
-                    && (storage.flusher.is_overfull(cx) || cx.awaits_compressor(&frame)) => {}
+                    && (storage.flusher.is_overfull(cx)
+                        || cx.awaits_space(&frame, || storage.log.can_free_space(part, cx))) => {}
             // A prepare is also dropped if the prepare log has no capacity for it.
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
             ReplicaFrame::Prepare(ref it) => {

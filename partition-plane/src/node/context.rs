@@ -280,16 +280,22 @@ impl Context {
         token
     }
 
-    /// Whether this prepare would take the space that the host needs to compress its backlog.
+    /// Whether this prepare would take the space that the host needs to compress its backlog, or
+    /// that the group needs to shrink its prepare log (`log_shrinks`).
     ///
     /// The host learns of a sealed segment only after its sync. So a repair, which is fast and
-    /// which no client waits for, also pauses for that long when the space runs out.
+    /// which no client waits for, also pauses for that long when the space runs out. The pause for
+    /// a log has the same limit, because its compaction may never find space.
     #[inline]
-    pub(crate) fn awaits_compressor(&self, prepare: &ReplicaFrame) -> bool {
+    pub(crate) fn awaits_space(
+        &self,
+        prepare: &ReplicaFrame,
+        log_shrinks: impl FnOnce() -> bool,
+    ) -> bool {
         self.disk.without_room_since.is_some_and(|since| {
             let is_repair = matches!(prepare, ReplicaFrame::RepairPrepare(_));
-            self.disk.is_compressor_busy
-                || is_repair && self.now - since < 2 * self.options.sync_delay_ticks
+            let is_recent = self.now - since < 2 * self.options.sync_delay_ticks;
+            self.disk.is_compressor_busy || is_recent && (is_repair || log_shrinks())
         })
     }
 

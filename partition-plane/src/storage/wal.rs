@@ -76,6 +76,12 @@ impl PrepareLog {
         self.compaction.want_memory();
     }
 
+    /// Whether a compaction of this log is about to free space on a full disk.
+    pub(crate) fn can_free_space(&self, part: &Partition, cx: &Context) -> bool {
+        let wal = self.wal.as_ref();
+        wal.is_some_and(|wal| self.compaction.can_free_space(wal, part, cx))
+    }
+
     fn needs_tick(&self) -> bool {
         self.wal.as_deref().is_some_and(Wal::needs_tick)
     }

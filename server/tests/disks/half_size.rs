@@ -1,5 +1,5 @@
 //! A node that compresses its segments, on a file system half the size of their plain bytes: it is
-//! refilled, and it repairs itself when that file system is full.
+//! refilled, it repairs itself when that file system is full, and it follows a `persisted` topic.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -48,6 +48,12 @@ struct Cluster {
 impl Cluster {
     /// Fills the other two nodes. The small one is down, and its disk is empty.
     fn without_small_node(kind: Kind) -> Self {
+        let mut this = Self::empty(kind);
+        this.send();
+        this
+    }
+
+    fn empty(kind: Kind) -> Self {
         let mut site = Site::new(3);
         site.cluster = Deployment::new(Setup {
             sections: "[partition]\ncompress = true\nsync_delay = \"200ms\"\n".into(),
@@ -73,9 +79,7 @@ impl Cluster {
         };
         let mut random = Random::new(1);
         let noise = Vec::from_iter((0..1 << 20).map(|_| random.between(0, 255) as u8));
-        let mut this = Self { disk, site, noise };
-        this.send();
-        this
+        Self { disk, site, noise }
     }
 
     /// Returns a payload that compresses to a fifth.
@@ -228,6 +232,49 @@ fn refill_and_repair(kind: Kind) {
 #[ignore = "needs user namespaces: scripts/test-long system"]
 fn a_node_is_refilled_and_repaired_on_a_tmpfs() {
     refill_and_repair(Kind::Tmpfs);
+}
+
+/// The prepare logs hold every message plain, and would fill the disk before their usual rewrite.
+#[test]
+#[ignore = "needs user namespaces: scripts/test-long system"]
+fn a_follower_shrinks_its_prepare_logs_when_they_fill_its_disk() {
+    const PERSISTED: &str = "persisted";
+    const PARTITIONS: u32 = 6;
+    const MESSAGES: u64 = 96;
+    let mut it = Cluster::empty(Kind::Tmpfs);
+    it.start();
+    let topic = json!({
+        "name": PERSISTED, "partitions_count": PARTITIONS, "compression_algorithm": "none",
+        "message_expiry": 0, "max_topic_size": 0,
+        "options": { "segment_size": "1 MiB", "durability": "persisted" },
+    });
+    let topics = format!("/streams/{STREAM}/topics");
+    it.site.call("POST", &topics, topic);
+    it.site.cluster.wait_all_ready();
+    let primary = it.site.cluster.primary_among(&[0, 1]);
+    let mut client = it.site.cluster.raw(primary);
+    for offset in 0..MESSAGES {
+        for partition in 0..PARTITIONS {
+            let payload = it.payload(partition, offset);
+            let body = send_body(STREAM, PERSISTED, partition, (offset + 1).into(), &payload);
+            client.next_request();
+            it.site.cluster.wait("an acknowledged send", |_| {
+                let reply = client.write(Operation::SendMessages, &body);
+                reply.map_err(|error| error.to_string())
+            });
+        }
+    }
+    let mut client = it.site.cluster.raw(SMALL);
+    for partition in 0..PARTITIONS {
+        let last = it.site.cluster.wait("the last message", |_| {
+            let polled = client.poll(STREAM, PERSISTED, partition, MESSAGES - 1, 1);
+            let mut messages = polled.map_err(|error| error.to_string())?.messages;
+            messages.pop().ok_or("none".to_owned())
+        });
+        assert!(last.payload == it.payload(partition, MESSAGES - 1));
+    }
+    it.site.cluster.wait_all_ready();
+    it.site.cluster.stop_all();
 }
 
 #[test]

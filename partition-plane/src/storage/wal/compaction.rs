@@ -116,8 +116,28 @@ impl Compaction {
         cx: &mut Context,
     ) -> Option<CompactionReason> {
         let is_wanted = std::mem::take(&mut self.is_memory_wanted) && is_possible(part, cx);
+        if self.can_free_space(wal, part, cx)
+            && CheckpointTarget::newest(part).is_some_and(|it| it.op > self.shrunk_at)
+            && cx.budgets.try_begin_compaction(cx.now)
+        {
+            return Some(CompactionReason::Size);
+        }
         self.check(wal, part, cx)
             .or(is_wanted.then_some(CompactionReason::Memory))
+    }
+
+    /// Whether the disk is full, and the log should shrink without waiting for its next check.
+    ///
+    /// That applies to a node that compresses its segments, where the logs can take more space than
+    /// the messages. Its disk counts as full while the room for compression is still free, so the
+    /// rewrite has space.
+    pub(super) fn can_free_space(&self, wal: &Wal, part: &Partition, cx: &Context) -> bool {
+        cx.disk.is_full
+            && cx.disk.compresses
+            && wal.file_len() >= idle_bytes(cx)
+            && part.replica.commit_min() > self.shrunk_at
+            && is_healthy(part)
+            && has_no_removal_pending(part)
     }
 
     fn check(&mut self, wal: &Wal, part: &Partition, cx: &mut Context) -> Option<CompactionReason> {
@@ -129,7 +149,7 @@ impl Compaction {
         let has_removed = applied > self.oldest.op
             && (self.oldest.epoch != Some(part.manifest.epoch)
                 || self.oldest.offset < part.segments.start());
-        let idle_bytes = IDLE_BYTES.min(cx.limits.wal_bytes_max / 4);
+        let idle_bytes = idle_bytes(cx);
         if !has_removed && (wal.file_len() < idle_bytes || applied <= self.shrunk_at) {
             return None;
         }
@@ -142,8 +162,8 @@ impl Compaction {
         } else {
             PEER_ABSENT_BYTES
         };
-        let is_healthy = part.replica.is_normal() && part.replica.is_member();
-        if !(has_removed || wal.file_len() >= bytes_min) || !is_healthy || !is_possible(part, cx) {
+        let is_due = has_removed || wal.file_len() >= bytes_min;
+        if !is_due || !is_healthy(part) || !is_possible(part, cx) {
             return None;
         }
         // The node limits how many logs begin a compaction in one period.
@@ -211,13 +231,24 @@ fn record_memory(wal: &Wal, below: Op) -> u64 {
     (live + wal.dead_ops() as u64) * RECORD_MEMORY
 }
 
+fn idle_bytes(cx: &Context) -> u64 {
+    IDLE_BYTES.min(cx.limits.wal_bytes_max / 4)
+}
+
+fn is_healthy(part: &Partition) -> bool {
+    part.replica.is_normal() && part.replica.is_member()
+}
+
 /// Whether a compaction is safe now. A rewrite needs free space, and a restart needs the purge or
 /// drop marker of an unfinished removal to stay in the log.
 fn is_possible(part: &Partition, cx: &Context) -> bool {
-    !cx.disk.is_full
-        // The replica awaits no state transfer, has applied the ops up to its last purge or
-        // install, and has removed the segments that its drop markers name.
-        && !part.needs_state_transfer()
+    !cx.disk.is_full && has_no_removal_pending(part)
+}
+
+/// Whether the replica awaits no state transfer, has applied the ops up to its last purge or
+/// install, and has removed the segments that its drop markers name.
+fn has_no_removal_pending(part: &Partition) -> bool {
+    !part.needs_state_transfer()
         && part.replica.commit_min() >= part.state.no_effect_through
         && rule::count_below(&part.segments, part.state.drop_markers.applied) == 0
 }
