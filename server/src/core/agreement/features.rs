@@ -350,7 +350,7 @@ impl Features {
             format!(
                 "partition.compress needs feature level 5, and {reason}: nothing is compressed"
             ),
-            "upgrade and start all nodes, and remove node.feature_level_max",
+            "if this lasts, upgrade and start all nodes, and remove node.feature_level_max",
         ))
     }
 

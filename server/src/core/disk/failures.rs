@@ -34,6 +34,10 @@ const FORGET_TICKS: u64 = ticks_from_secs(150);
 const ADVICE: &str = "remove the cause at that path (owner, mode, attributes, mount, quota, or the \
                       disk itself); the node tries again by itself. See \"A disk operation keeps \
                       failing\" in operations.md";
+/// A failed checksum below the disk interface, as of a compressed segment, is `EBADMSG`.
+const CHECKSUM_ERROR: DiskErrorKind = DiskErrorKind::Io(Some(74));
+const CHECKSUM_ADVICE: &str = "stored bytes have failed their checksum; a node of a cluster \
+                               repairs its messages from its peers. If this lasts, check the disk";
 
 /// The failures of one operation.
 #[derive(Debug)]
@@ -101,10 +105,14 @@ impl Failure {
             self.count,
             system_error(*kind)
         );
+        let advice = match *kind {
+            CHECKSUM_ERROR => CHECKSUM_ADVICE,
+            _ => ADVICE,
+        };
         OperatorWarning {
             // A lack of space makes the node unready, and that ends sooner than this warning.
             is_serious: *kind != DiskErrorKind::NoSpace,
-            ..OperatorWarning::new("disk_operation_fails", message, ADVICE)
+            ..OperatorWarning::new("disk_operation_fails", message, advice)
         }
     }
 }

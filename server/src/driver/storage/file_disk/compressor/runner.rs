@@ -324,7 +324,7 @@ impl Runner {
                     "compression fails for {count} of the files, last {}",
                     failures.last
                 ),
-                "check the disk and the file's permissions; the node tries again, and sends go on",
+                "check the disk, its free space and the file's permissions; the node tries again",
             )),
         }
         if let Next::LacksSpace(needed) = next {
