@@ -132,8 +132,8 @@ impl Compaction {
     /// the messages. Its disk counts as full while the room for compression is still free, so the
     /// rewrite has space.
     pub(super) fn can_free_space(&self, wal: &Wal, part: &Partition, cx: &Context) -> bool {
-        cx.disk.is_full
-            && cx.disk.compresses
+        // The host counts the room on every tick, and may notice a full disk only a second later.
+        (cx.disk.without_room_since.is_some() || cx.disk.is_full && cx.disk.compresses)
             && wal.file_len() >= idle_bytes(cx)
             && part.replica.commit_min() > self.shrunk_at
             && is_healthy(part)
