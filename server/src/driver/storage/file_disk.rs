@@ -293,6 +293,7 @@ impl FileDisk {
     }
 
     /// Gives the gathered writes to the threads, with one wake-up for all.
+    #[inline]
     pub(crate) fn hand_over(&mut self) {
         if !self.gathered.is_empty() {
             self.pool.submit(self.gathered.drain(..));

@@ -19,8 +19,9 @@ pub(crate) fn is_segment(path: &DiskPath) -> bool {
 
 #[inline]
 fn is_segment_name(name: &str) -> bool {
-    let is_log = name.ends_with(".log") || name.contains(".log.") && !name.contains(COMPRESSED);
-    is_log && name.starts_with(|first: char| first.is_ascii_digit())
+    // Every write asks this, so the searches come last.
+    name.starts_with(|first: char| first.is_ascii_digit())
+        && (name.ends_with(".log") || name.contains(".log.") && !name.contains(COMPRESSED))
 }
 
 /// Returns the plain name of a compressed segment, or else `name` itself.

@@ -92,6 +92,7 @@ impl Files {
     }
 
     /// Whether a request only copies from the page cache of an open file.
+    #[inline]
     pub(super) fn is_cached_read(&self, request: &DiskRequest) -> bool {
         // A read of no bytes may ask for a compression.
         let DiskOp::Read {
@@ -275,6 +276,7 @@ impl Worker {
 
     /// Executes a read or a write only if it has to open no file, wait for no lock and expand no
     /// frame.
+    #[inline]
     pub(super) fn execute_if_open(&mut self, request: &DiskRequest) -> Option<DiskCompletion> {
         let result = self.run_if_open(&request.op, request.queue, Route::Alone)?;
         self.files.changes.on_executed(&request.op);
@@ -348,6 +350,7 @@ impl Worker {
     }
 }
 
+#[inline]
 fn completion(request: &DiskRequest, result: io::Result<DiskReply>) -> DiskCompletion {
     let DiskRequest { queue, token, op } = request;
     DiskCompletion {
