@@ -39,6 +39,9 @@ pub struct Promises {
     went_bad: BTreeSet<(u8, GroupKey, Op, Checksum)>,
     /// The identity a primary prepared, by group, view and op.
     prepared: BTreeMap<(GroupKey, View, Op), (u8, Checksum)>,
+    /// The prepares that votes have named, by group, op and the view that prepared them. A primary
+    /// that was cut off has never sent its own.
+    voted: BTreeSet<(GroupKey, Op, View, Checksum)>,
     /// The highest view in a node's view messages and acknowledgements, by node and group.
     said: BTreeMap<(u8, GroupKey), View>,
     /// Views seen by node and group: view, then log view.
@@ -83,6 +86,7 @@ impl Promises {
             }
             Command::DoViewChange => {
                 let header: &DoViewChangeHeader = message.header();
+                self.note_vote(look, message);
                 self.view(look, header.group(), view, false, "DoViewChange")
             }
             Command::StartView => {
@@ -331,8 +335,14 @@ impl Promises {
                 return true;
             }
         }
-        let views = prepared_in.zip(self.started.get(&key));
-        views.is_some_and(|(earlier, (latest, head))| earlier < *latest && *head < op)
+        let Some(earlier) = prepared_in else {
+            return false;
+        };
+        let last = (key, op, View(u32::MAX), Checksum(u128::MAX));
+        let mut voted = self.voted.range((key, op, earlier, Checksum(0))..=last);
+        let started = self.started.get(&key);
+        voted.any(|(.., view, other)| *view > earlier && *other != identity)
+            || started.is_some_and(|(latest, head)| earlier < *latest && *head < op)
     }
 
     /// What a node promised of each of its groups, above what it has applied.
@@ -489,5 +499,10 @@ mod tests {
             ..KEY
         };
         assert!(!promises.is_superseded(other, Op(40), old));
+
+        promises.voted.insert((KEY, Op(40), View(1), old));
+        assert!(!promises.is_superseded(KEY, Op(40), new), "an earlier view");
+        promises.voted.insert((KEY, Op(41), View(2), Checksum(4)));
+        assert!(promises.is_superseded(KEY, Op(41), Checksum(3)));
     }
 }

@@ -6,7 +6,8 @@ use std::ops::Range;
 use biplane_journal::DiskPath;
 use biplane_vsr::{Durability, Status};
 use biplane_wire::{
-    Checksum, GroupId, Message, Op, Operation, StartViewHeader, Suffix, Typed, View,
+    Checksum, DoViewChangeHeader, GroupId, Message, Op, Operation, StartViewHeader, Suffix, Typed,
+    View,
 };
 
 use super::Promises;
@@ -54,6 +55,22 @@ impl Promises {
             open.map(|named| (named.op(), named.frame.checksum(), named.operation()))
                 .collect()
         });
+    }
+
+    /// Records the prepares that a `DoViewChange` names.
+    pub(super) fn note_vote(&mut self, look: Look<'_>, message: &Message) {
+        let Ok(frame) = Typed::<DoViewChangeHeader>::decode(message.clone()) else {
+            return;
+        };
+        let group = frame.header().group();
+        let (Some(facts), Ok(suffix)) = (look.facts(group), Suffix::of_do_view_change(&frame))
+        else {
+            return;
+        };
+        let key = GroupKey::of(group, &facts);
+        let named = suffix.iter().filter_map(|entry| entry.header);
+        self.voted
+            .extend(named.map(|it| (key, it.op(), it.frame.view(), it.frame.checksum())));
     }
 
     /// The lowest op of an announced log at which a later view, below `elected`, started with
