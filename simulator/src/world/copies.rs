@@ -112,8 +112,15 @@ impl World {
                 self.restoring = Some(Restoring::Linking);
             }
             Some(Restoring::FromOne { at, survivor }) if at <= self.queue.now() => {
-                self.force_lead(survivor);
-                self.restoring = None;
+                // A survivor that has just caught up may still be writing. No disk but its own
+                // would then have those ops, and the order would have to lose them.
+                if self.nodes[usize::from(survivor)].disk.next_due().is_some() {
+                    let at = self.queue.now() + SECOND;
+                    self.restoring = Some(Restoring::FromOne { at, survivor });
+                } else {
+                    self.force_lead(survivor);
+                    self.restoring = None;
+                }
             }
             Some(Restoring::Linking) if self.nodes.iter().all(is_linked) => {
                 nodes.for_each(|node| self.resume(node));

@@ -134,7 +134,7 @@ impl World {
             self.counters.add("operator: accept-damage", 1);
             self.restart_with(node, OrderKind::AcceptDamage);
         } else {
-            // By then the survivor has written everything.
+            // By then the survivor has begun to write everything.
             let at = self.queue.now() + SECOND;
             self.restoring = Some(Restoring::FromOne { at, survivor: node });
         }
