@@ -241,10 +241,13 @@ impl Folder {
     }
 }
 
+/// The errors of an unreadable block, and of a compressed frame that fails its checksum.
+const MEDIUM_ERRORS: [Errno; 2] = [Errno::IO, Errno::BADMSG];
+
 /// A missing file or an unreadable block reads as nothing, which makes it damage.
 fn unless_lost<T: Default>(read: Result<T, FileError>) -> Result<T, FileError> {
     read.or_else(|error| match Errno::from_io_error(&error.source) {
-        Some(Errno::NOENT | Errno::IO) => Ok(T::default()),
+        Some(code) if code == Errno::NOENT || MEDIUM_ERRORS.contains(&code) => Ok(T::default()),
         _ => Err(error),
     })
 }
@@ -290,8 +293,8 @@ impl io::Read for LogReader {
 }
 
 fn is_lost(error: &DiskError) -> bool {
-    let unreadable = DiskErrorKind::Io(Some(Errno::IO.raw_os_error()));
-    [DiskErrorKind::NotFound, unreadable].contains(&error.kind)
+    let unreadable = MEDIUM_ERRORS.map(|code| DiskErrorKind::Io(Some(code.raw_os_error())));
+    error.kind == DiskErrorKind::NotFound || unreadable.contains(&error.kind)
 }
 
 pub(super) fn io_error(error: DiskError) -> io::Error {
