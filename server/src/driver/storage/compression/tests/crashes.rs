@@ -110,11 +110,13 @@ impl Trial {
         let expected = run_on(&mut self.plain, op);
         let will_fail = self.will_fail();
         let mut result = self.model.run(op);
+        let mut attempts = vec![op];
         if will_fail && !self.will_fail() && result.is_err() {
             result = self.model.run(op);
+            attempts.push(op);
         }
         assert_eq!(result, expected, "{op:?}");
-        self.compare(before, Some(op));
+        self.compare(before, &attempts);
     }
 
     /// Runs a job, which other ops may interrupt.
@@ -123,7 +125,7 @@ impl Trial {
         self.note(&format!("job {path}"));
         let (will_fail, mut files) = (self.will_fail(), model.clone());
         let mut proceed = |_| {
-            self.compare(self.plain.clone(), None);
+            self.compare(self.plain.clone(), &[]);
             if self.script.below(6) == 0 {
                 self.random_op();
             }
@@ -137,14 +139,15 @@ impl Trial {
             Ok(_) => {}
             Err(error) => assert!(will_fail && !self.will_fail(), "{error}"),
         }
-        self.compare(self.plain.clone(), None);
+        self.compare(self.plain.clone(), &[]);
     }
 
-    /// Compares the disks after `op`, which has found the plain one as `before`.
-    fn compare(&mut self, before: MemoryDisk, op: Option<&DiskOp>) {
+    /// Compares the disks after the `attempts` of an op, which found the plain one as `before`.
+    /// An attempt that fails may have taken effect, as on a plain disk whose last sync fails.
+    fn compare(&mut self, before: MemoryDisk, attempts: &[&DiskOp]) {
         let steps = (self.model.device.borrow_mut().steps.as_mut()).map(std::mem::take);
         // The run without a failure checks all that comes before it.
-        if self.will_fail() || op.is_none() && steps.as_ref().is_some_and(Vec::is_empty) {
+        if self.will_fail() || attempts.is_empty() && steps.as_ref().is_some_and(Vec::is_empty) {
             return;
         }
         let expected = content(&self.plain);
@@ -156,8 +159,8 @@ impl Trial {
         let after = states_after_crash(&self.plain);
         self.check_crashes(&self.model.disk(), &after);
         let mut during = states_after_crash(&before);
-        if let Some(op) = op {
-            let mut disk = before;
+        let mut disk = before;
+        for op in attempts {
             submit(&mut disk, op);
             while disk.step() {
                 during.extend(states_after_crash(&disk));
