@@ -28,7 +28,8 @@ use biplane_wire::{ClientId, GroupId, ReplicaId, RequestNumber};
 
 use links::{Event, Fallible, Link, Links, QUEUE_FRAMES, random};
 
-const TICK: Duration = Duration::from_millis(10);
+/// The example's test ticks faster, since it waits for several timeouts.
+const TICK: Duration = Duration::from_millis(if cfg!(test) { 3 } else { 10 });
 /// Part of the log's identity: with another number it is another log, and this one is deleted.
 const CREATED_REVISION: u64 = 1;
 /// This host never changes its log. One that does counts on from here.

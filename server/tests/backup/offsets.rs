@@ -143,6 +143,7 @@ fn they_survive_the_kill_of_a_single_node_and_go_with_a_purge() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_partition_that_has_missed_the_deletion_of_a_group_catches_up() {
     let mut site = with_groups(1);
     store_both(&mut site);

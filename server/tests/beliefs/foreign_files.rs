@@ -88,6 +88,7 @@ fn a_fresh_start_leaves_and_names_the_files_of_others() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nothing_stays_of_the_folders_of_this_and_all_earlier_releases() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations");
     let mut emptied = 0;

@@ -103,6 +103,7 @@ fn a_source_whose_name_is_a_number_is_not_copied_into_the_topic_with_that_id() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_rights_to_consume_the_source_and_to_manage_the_target_are_enough() {
     let [old, new] = [1, 1].map(Site::start);
     old.run("topic create s t --partitions 2");

@@ -421,6 +421,7 @@ fn the_node_warns_of_each_new_name_that_is_a_number() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_printed_release_command_works_and_says_what_it_deletes() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all("IGGY_DATA_MAINTENANCE_MESSAGES_INTERVAL", "200ms");

@@ -148,6 +148,7 @@ fn a_remembered_address_gets_a_credential_only_from_its_own_cluster_and_only_at_
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_remembered_address_has_the_scheme_and_the_certificate_checks_of_the_typed_one() {
     let mut cluster = Deployment::new(Setup::new(1));
     let [own, other] = ["own", "other"].map(|name| Certificate::new(cluster.folder(), name));

@@ -149,6 +149,7 @@ fn a_backup_node_hands_an_offset_on_past_a_frozen_node() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_cluster_of_a_lower_level_refuses_a_seek_only_if_messages_are_due() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "1");

@@ -98,6 +98,7 @@ fn send_during_checks(site: &mut Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_whose_segment_is_deleted_refuses_sends_and_its_next_start_names_the_loss() {
     let mut site = filled(Setup::new(1));
     let mut client = site.cluster.raw(0);
@@ -116,6 +117,7 @@ fn a_single_node_whose_segment_is_deleted_refuses_sends_and_its_next_start_names
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_whose_folder_is_deleted_refuses_sends() {
     let mut site = filled(Setup::new(1));
     let mut client = site.cluster.raw(0);
@@ -141,6 +143,7 @@ fn a_stop_right_after_a_segment_is_deleted_or_emptied_fails() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_notices_that_its_writes_go_to_a_replaced_file() {
     let mut site = filled(Setup::new(1));
     let mut client = site.cluster.raw(0);

@@ -25,6 +25,7 @@ fn assert_refused(site: &Site, case: &str, flags: &str, cause: &str) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_wrong_file_changes_nothing() {
     let site = Site::start(1);
     let long = "n".repeat(256);

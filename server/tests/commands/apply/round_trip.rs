@@ -80,6 +80,7 @@ fn assert_export_rebuilds(site: &Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn every_option_of_a_topic_survives() {
     let site = Site::start(1);
     let mut arguments = Vec::new();

@@ -15,6 +15,7 @@ pub(super) fn assert_refused(sites: &[&Site], mut command: Command, code: i32, r
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_wrong_command_line_or_target_is_refused() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 2");
