@@ -44,6 +44,7 @@
 //! - Work that `settle` leaves unfinished is woken by a disk completion, a frame or a scheduled
 //!   tick. `Group::check_skipped_ticks` asserts that for flushes and for applying ops.
 
+mod backpressure;
 mod catch_up;
 mod disk;
 pub(crate) mod export;
@@ -217,6 +218,9 @@ impl Group {
 
     /// Handles a frame from the peer `from`.
     pub(crate) fn on_frame(&mut self, from: ReplicaId, frame: ReplicaFrame, cx: &mut Context) {
+        if self.drops_prepare(&frame, cx) {
+            return self.settle(cx);
+        }
         let part = &mut self.part;
         let storage = &self.storage;
         match frame {
@@ -229,15 +233,7 @@ impl Group {
                     return;
                 }
             }
-            // A backup with too much unflushed data drops the prepare, as if it were lost. It has
-            // no other way to slow the primary. Repair fetches it when the disk has caught up.
-            // The same holds while the last free space is needed to compress segments or to shrink
-            // the prepare log.
-            ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_)
-                if !part.replica.is_primary()
-                    && (storage.flusher.is_overfull(cx)
-                        || cx.awaits_space(&frame, || storage.log.can_free_space(part, cx))) => {}
-            // A prepare is also dropped if the prepare log has no capacity for it.
+            // A prepare is dropped if the prepare log has no capacity for it.
             ReplicaFrame::Prepare(ref it) if !storage.log.fits(it.header(), part, cx) => {}
             ReplicaFrame::Prepare(ref it) => {
                 self.on_divergence(divergence::in_prepare(it.header(), &self.part), cx);

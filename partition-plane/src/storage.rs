@@ -45,6 +45,7 @@ use self::wal::PrepareLog;
 use crate::format::tail_log::Record;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, NEVER};
+use crate::node::disk::backup_throttle::space_for;
 use crate::node::disk::write_backlog::{DiskPace, GroupBacklog, earlier};
 
 /// The number of consecutive failures after which a write or sync is not expected to succeed soon.
@@ -396,6 +397,11 @@ impl Storage {
             },
             unsynced_bytes: unsynced.bytes,
             syncing_bytes: self.syncer.syncing_bytes(),
+            unflushed_space: if cx.disk.compresses {
+                space_for(self.flusher.bytes(), part.spec.options.needs_prepare_log())
+            } else {
+                0
+            },
         };
         if self.is_stalled_alone || cx.disk.is_slow() && self.fails_without_peers(cx) {
             // A `persisted` topic goes on admitting sends, so its backlog may never be empty.

@@ -267,6 +267,51 @@ fn a_backup_leaves_the_last_free_space_to_a_busy_compressor() {
     catch_up(&mut world);
 }
 
+/// Gives these nodes no space for messages, and an idle compressor with so much room.
+fn fill(world: &mut World, nodes: &[usize], room: u64) {
+    for &at in nodes {
+        world.crash(at, false);
+        let node = &mut world.nodes[at];
+        node.options.compresses = true;
+        (node.conditions.disk_room, node.conditions.compression_room) = (0, room);
+        world.boot(at);
+        world.tick(300);
+    }
+}
+
+#[test]
+fn a_burst_of_sends_takes_only_a_part_of_the_room_for_compression() {
+    const ROOM: u64 = 64 * BATCH;
+    for durability in POLICIES {
+        let mut world = started(small_segments(durability), 1);
+        fill(&mut world, &[BACKUP], ROOM);
+        for client in 1..=u128::from(ROOM / BATCH) {
+            world.submit(0, send_request_to(group(), client, &[payload()]));
+            world.settle();
+        }
+        assert_eq!(world.status(0).unwrap().committed_next, ROOM / BATCH);
+        let taken = world.status(BACKUP).unwrap().committed_next * BATCH;
+        assert!((1..ROOM / 2).contains(&taken), "{durability:?}: {taken}");
+        world.nodes[BACKUP].conditions.disk_room = u64::MAX;
+        let is_done = world.run_until(10_000, is_equal);
+        assert!(is_done, "{}", world.picture());
+    }
+}
+
+#[test]
+fn sends_commit_although_all_replicas_are_throttled() {
+    for durability in POLICIES {
+        let mut world = started(small_segments(durability), 1);
+        fill(&mut world, &[0, 1, 2], 32 * BATCH);
+        let primary = world.primary().unwrap();
+        for client in 1..=24 {
+            let token = world.submit(primary, send_request_to(group(), client, &[payload()]));
+            assert!(world.run_until(1_000, |world| world.answers.contains_key(&token)));
+            assert_eq!(world.answers.remove(&token).unwrap().status(), 0);
+        }
+    }
+}
+
 #[test]
 fn a_primary_that_compresses_rolls_default_segments_at_an_eighth_on_all_replicas() {
     type Change = fn(&mut World, &mut Log);

@@ -137,7 +137,6 @@ pub struct Core {
     user_updates: u64,
     is_disk_full: bool,
     lacks_inodes: bool,
-    is_compressor_busy: bool,
     backlog: Backlog,
     disk_failures: DiskFailures,
     space: disk_space::DiskSpace,
@@ -160,7 +159,7 @@ impl Core {
         // skip the cost of `dispatch`.
         match input {
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
-            Input::CompressorBusy(is_busy) => self.is_compressor_busy = is_busy,
+            Input::Compressor { is_busy, room } => self.space.set_compressor(is_busy, room),
             Input::Threads(threads) => self.shards.set_threads(threads),
             Input::Unwritten(bytes) if !self.shards.has_waiting_polls() => {
                 self.shards.set_unread_reply_bytes(bytes);
@@ -221,7 +220,7 @@ impl Core {
             Input::Disk(_) => {}
             Input::FileLost(loss) => self.on_file_lost(loss, out),
             Input::DiskFull(is_full) => self.is_disk_full = is_full,
-            Input::CompressorBusy(is_busy) => self.is_compressor_busy = is_busy,
+            Input::Compressor { is_busy, room } => self.space.set_compressor(is_busy, room),
             Input::InodesLow(are_low) => self.lacks_inodes = are_low,
             Input::DiskRoom(bytes) => self.space.set_free(bytes),
             Input::SinceBoot(micros) => self.shards.set_since_boot(micros),
@@ -298,11 +297,10 @@ impl Core {
         conditions.features.compression &= may_compress;
         conditions.is_closed |= self.stop.is_stopping();
         conditions.is_disk_full = self.is_disk_full;
-        conditions.disk_room = self.space.free();
+        self.space.report(&mut conditions);
         // These limit the partitions that defer flushes, and the growth of the write backlog.
         conditions.holders_max = self.backlog.deferrals_max(self.policy.stop_ticks);
         conditions.disk_grant = self.backlog.grant();
-        conditions.is_compressor_busy = self.is_compressor_busy;
         conditions.lacks_inodes = self.lacks_inodes;
         self.queue_shard(shard::Input::Tick(Box::new(conditions)));
         self.run(out);

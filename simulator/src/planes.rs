@@ -294,7 +294,7 @@ impl PlanesNode {
         let tick = [
             self.threads.on_tick(),
             Input::DiskRoom(self.disk_room()),
-            Input::CompressorBusy(self.is_compressor_busy()),
+            self.compressor_state(),
             Input::Syncs(self.space.syncs),
             Input::DiskFull(self.counts_as_full()),
             Input::InodesLow(self.counts_as_full() && self.variation.budget.is_some()),

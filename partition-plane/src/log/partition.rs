@@ -292,6 +292,15 @@ impl Partition {
             .filter(|it| Some(it.digest()) == digest)
     }
 
+    /// Returns the first op after the applied ones that the log lacks, or `limit` if that is lower.
+    pub(crate) fn first_missing_op(&self, limit: Op) -> Op {
+        let mut next = self.replica.commit_min().next();
+        while next < limit && self.replica.log().checksum(next).is_some() {
+            next = next.next();
+        }
+        next.min(limit)
+    }
+
     /// Returns how many of the ops in memory have their messages in the segments.
     pub(crate) fn flushed_resident_count(&self) -> usize {
         let resident = &self.state.resident;

@@ -10,7 +10,7 @@ use biplane_journal::{DiskOp, DiskPath, DiskRequest, QueueId};
 use biplane_repair as repair;
 use biplane_state_transfer as transfer;
 use biplane_vsr as vsr;
-use biplane_wire::{GroupId, Message, Operation, ReplicaFrame, ReplicaId};
+use biplane_wire::{GroupId, Message, Operation, ReplicaId};
 
 use super::cluster::barriers::Barriers;
 use super::cluster::clock::MajorityClock;
@@ -278,25 +278,6 @@ impl Context {
         self.out
             .push(Output::Disk(DiskRequest { queue, token, op }));
         token
-    }
-
-    /// Whether this prepare would take the space that the host needs to compress its backlog, or
-    /// that the group needs to shrink its prepare log (`log_shrinks`).
-    ///
-    /// The host learns of a sealed segment only after its sync. So a repair, which is fast and
-    /// which no client waits for, also pauses for that long when the space runs out. The pause for
-    /// a log has the same limit, because its compaction may never find space.
-    #[inline]
-    pub(crate) fn awaits_space(
-        &self,
-        prepare: &ReplicaFrame,
-        log_shrinks: impl FnOnce() -> bool,
-    ) -> bool {
-        self.disk.without_room_since.is_some_and(|since| {
-            let is_repair = matches!(prepare, ReplicaFrame::RepairPrepare(_));
-            let is_recent = self.now - since < 2 * self.options.sync_delay_ticks;
-            self.disk.is_compressor_busy || is_recent && (is_repair || log_shrinks())
-        })
     }
 
     /// Asks the host to compress a segment file, and returns the token of that request.

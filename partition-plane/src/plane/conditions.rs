@@ -36,6 +36,9 @@ pub struct Conditions {
     /// The host is compressing plain segments by itself, which frees space. While `disk_room` is
     /// short, catching up waits for that. So the host must clear this if it makes no progress.
     pub is_compressor_busy: bool,
+    /// The free bytes beyond `disk_room` that the host keeps for writing compressed segments.
+    /// Backups take them only slowly, so that compression can still free space.
+    pub compression_room: u64,
     /// How the node's other planes use the free space, from its [`SpaceTurns`](crate::SpaceTurns).
     pub space_share: SpaceShare,
     /// The number of partitions of the node that may begin to defer flushes (*holders*). It should
@@ -94,6 +97,7 @@ impl Conditions {
             is_disk_full: false,
             disk_room: u64::MAX,
             is_compressor_busy: false,
+            compression_room: 0,
             space_share: SpaceShare::default(),
             holders_max: usize::MAX,
             is_closed: false,

@@ -13,6 +13,7 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
 use crate::group::Group;
 use crate::node::cluster::clock::MajorityClock;
+use crate::node::disk::backup_throttle::SpaceAtTick;
 use crate::node::io::{Input, Outputs};
 use crate::node::requests::preconditions::Terms;
 
@@ -215,14 +216,22 @@ impl PartitionPlane {
         let free_space = if is_full { 0 } else { conditions.disk_room };
         let disk = &mut self.cx.disk;
         disk.compresses = self.cx.options.compresses && features.compression;
-        disk.is_compressor_busy = disk.compresses && conditions.is_compressor_busy;
-        let since = disk.without_room_since.unwrap_or(self.cx.now);
-        disk.without_room_since = (disk.compresses && conditions.disk_room == 0).then_some(since);
+        let is_compressor_busy = disk.compresses && conditions.is_compressor_busy;
         let budgets = &mut self.cx.budgets;
-        let (free, share) = ((free_space, budgets.planes()), conditions.space_share);
-        budgets
-            .space_claims
-            .update(free, share, disk.is_compressor_busy);
+        let planes = budgets.planes();
+        disk.backup_throttle.on_tick(SpaceAtTick {
+            for_messages: conditions.disk_room / planes as u64,
+            unflushed: disk.backlog.unflushed_space(),
+            room: conditions.compression_room.div_ceil(planes as u64),
+            is_compressor_busy,
+            sync_delay_ticks: self.cx.options.sync_delay_ticks,
+        });
+        let claims = &mut budgets.space_claims;
+        claims.update(
+            (free_space, planes),
+            conditions.space_share,
+            is_compressor_busy,
+        );
         for deferring in self.cx.deferrals.set_free_bytes(free_space) {
             self.call_group(deferring, Group::flush_deferred);
         }

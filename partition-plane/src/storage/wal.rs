@@ -76,12 +76,6 @@ impl PrepareLog {
         self.compaction.want_memory();
     }
 
-    /// Whether a compaction of this log is about to free space on a full disk.
-    pub(crate) fn can_free_space(&self, part: &Partition, cx: &Context) -> bool {
-        let wal = self.wal.as_ref();
-        wal.is_some_and(|wal| self.compaction.can_free_space(wal, part, cx))
-    }
-
     fn needs_tick(&self) -> bool {
         self.wal.as_deref().is_some_and(Wal::needs_tick)
     }
@@ -122,11 +116,10 @@ impl PrepareLog {
         {
             return true;
         }
-        let mut next = part.replica.commit_min().next();
-        while next < prepare.op() && log.checksum(next).is_some() {
-            next = next.next();
-        }
-        next == prepare.op() && space.free_bytes >= size
+        let op = prepare.op();
+        op > part.replica.commit_min()
+            && part.first_missing_op(op) == op
+            && space.free_bytes >= size
     }
 
     /// Calls the log, and forwards its outputs to the disk and the replica.

@@ -7,7 +7,7 @@
 //!
 //! This is only bookkeeping, and is separate from the reserve that a node keeps for a full disk.
 
-use biplane_partition_plane::PartitionPlane;
+use biplane_partition_plane::{Conditions, PartitionPlane};
 use biplane_vsr::constants::ticks_from_millis;
 use biplane_wire::ReplicaFrame;
 
@@ -26,6 +26,9 @@ pub(super) struct DiskSpace {
     reserved: u64,
     /// The tick of the last count, and its result. A result of `u64::MAX` requests a new count.
     counted: (u64, u64),
+    is_compressor_busy: bool,
+    /// The free bytes beyond `free` that are kept for compression.
+    compression_room: u64,
 }
 
 impl Default for DiskSpace {
@@ -34,6 +37,8 @@ impl Default for DiskSpace {
             free: u64::MAX,
             reserved: 0,
             counted: (0, 0),
+            is_compressor_busy: false,
+            compression_room: 0,
         }
     }
 }
@@ -43,8 +48,15 @@ impl DiskSpace {
         self.free = bytes;
     }
 
-    pub(super) fn free(&self) -> u64 {
-        self.free
+    pub(super) fn set_compressor(&mut self, is_busy: bool, room: u64) {
+        (self.is_compressor_busy, self.compression_room) = (is_busy, room);
+    }
+
+    /// Tells the partition planes of the free space.
+    pub(super) fn report(&self, conditions: &mut Conditions) {
+        conditions.disk_room = self.free;
+        conditions.is_compressor_busy = self.is_compressor_busy;
+        conditions.compression_room = self.compression_room;
     }
 
     /// Reserves space for a send of this size, and returns whether it fits.
@@ -60,8 +72,8 @@ impl DiskSpace {
         fits
     }
 
-    /// Reserves space for a prepare without a check, since a backup must accept what its primary
-    /// has admitted.
+    /// Reserves space for a prepare without a check, since its primary has admitted it. Only the
+    /// partition plane decides whether a backup drops one.
     pub(super) fn record_frame(&mut self, frame: &ReplicaFrame) {
         if let ReplicaFrame::Prepare(_) | ReplicaFrame::RepairPrepare(_) = frame {
             self.reserved = self.reserved.saturating_add(frame.message().size() as u64);

@@ -88,9 +88,13 @@ pub enum Input {
     LinkLoad(ReplicaId, LinkLoad),
     /// Whether the disk has too few inodes for more files.
     InodesLow(bool),
-    /// Whether the driver is compressing a backlog of plain segments. While disk space is short,
-    /// catching up then waits.
-    CompressorBusy(bool),
+    /// The state of the driver's compression of segments.
+    Compressor {
+        /// Whether it is working off a backlog. While disk space is short, catching up then waits.
+        is_busy: bool,
+        /// The free bytes beyond [`Self::DiskRoom`] that the driver keeps for it.
+        room: u64,
+    },
     /// The totals of what the disk has synced so far. The driver sends them before each tick.
     #[doc(hidden)]
     Syncs(super::disk::SyncTotals),

@@ -156,7 +156,6 @@ impl Core {
             user_updates: 0,
             is_disk_full: false,
             lacks_inodes: false,
-            is_compressor_busy: false,
             backlog,
             disk_failures: Default::default(),
             space: disk_space::DiskSpace::default(),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use biplane_wire::Operation;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::images::Image;
@@ -238,6 +239,22 @@ fn a_node_is_refilled_and_repaired_on_a_tmpfs() {
 #[test]
 #[ignore = "needs user namespaces: scripts/test-long system"]
 fn a_follower_shrinks_its_prepare_logs_when_they_fill_its_disk() {
+    follow_persisted_topic(|_, _| {});
+}
+
+/// After each freeze the prepares arrive at once, and much faster than they are compressed.
+#[test]
+#[ignore = "needs user namespaces: scripts/test-long system"]
+fn bursts_leave_a_follower_the_space_to_compress_them() {
+    follow_persisted_topic(|cluster, offset| match offset % 8 {
+        1 => cluster.signal(SMALL, Signal::STOP),
+        7 => cluster.signal(SMALL, Signal::CONT),
+        _ => {}
+    });
+}
+
+/// Sends more to a `persisted` topic than the small disk holds. `before` runs before each offset.
+fn follow_persisted_topic(before: impl Fn(&Deployment, u64)) {
     const PERSISTED: &str = "persisted";
     const PARTITIONS: u32 = 6;
     const MESSAGES: u64 = 96;
@@ -254,6 +271,7 @@ fn a_follower_shrinks_its_prepare_logs_when_they_fill_its_disk() {
     let primary = it.site.cluster.primary_among(&[0, 1]);
     let mut client = it.site.cluster.raw(primary);
     for offset in 0..MESSAGES {
+        before(&it.site.cluster, offset);
         for partition in 0..PARTITIONS {
             let payload = it.payload(partition, offset);
             let body = send_body(STREAM, PERSISTED, partition, (offset + 1).into(), &payload);

@@ -58,6 +58,6 @@ fn name_of(input: &Input) -> &'static str {
         }
         _ => names!(input, Input: Tick EndOfBatch Frame Link Disk DiskFull DiskRoom Unwritten
             Recovered Threads ShardDone JobDone Identify Recognize Evict Export CheckHealth Stop
-            Disconnected Steer LinkLoad InodesLow Syncs SinceBoot FileLost CompressorBusy),
+            Disconnected Steer LinkLoad InodesLow Syncs SinceBoot FileLost Compressor),
     }
 }

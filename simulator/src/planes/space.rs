@@ -1,12 +1,14 @@
 //! Stands for what the driver measures of its disk: free space and syncs.
 
 use biplane_journal::{DiskCompletion, DiskErrorKind};
+use biplane_server::core::Input;
 use biplane_server::core::disk::SyncTotals;
 
 use super::PlanesNode;
 
 /// Ticks for which a write without space makes the disk count as full.
 const FULL_TICKS: u64 = 100;
+const COMPRESSION_ROOM: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct SpaceWatch {
@@ -36,9 +38,14 @@ impl PlanesNode {
         if self.counts_as_full() { 0 } else { room }
     }
 
-    /// The driver's own compression works for a fifth of each second.
-    pub(super) fn is_compressor_busy(&self) -> bool {
-        self.variation.has_compression && self.core.tick() % 100 < 20
+    /// The driver's own compression works for a fifth of each second. Its room is small enough for
+    /// the backups of a full node to be throttled.
+    pub(super) fn compressor_state(&self) -> Input {
+        let has_compression = self.variation.has_compression;
+        Input::Compressor {
+            is_busy: has_compression && self.core.tick() % 100 < 20,
+            room: u64::from(has_compression) * COMPRESSION_ROOM,
+        }
     }
 
     /// The disk counts as full for as long as its reserve is released.

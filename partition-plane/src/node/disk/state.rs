@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use biplane_wire::GroupId;
 
+use super::backup_throttle::BackupThrottle;
 use super::producer_throttle::DiskGrant;
 use super::write_backlog::{DiskPace, PlaneBacklog};
 
@@ -20,10 +21,8 @@ pub(crate) struct DiskState {
     pub(crate) has_only_reserve: bool,
     /// Whether the host compresses segments now: it has the setting, and the feature is on.
     pub(crate) compresses: bool,
-    /// Whether the host is working off a backlog of plain segments, which frees space.
-    pub(crate) is_compressor_busy: bool,
-    /// On a node that compresses, the tick since which it has had no space for messages.
-    pub(crate) without_room_since: Option<u64>,
+    /// Applies only while the host compresses.
+    pub(crate) backup_throttle: BackupThrottle,
     /// Whether inodes are so scarce that a consumer's first offset, which creates a file, is
     /// refused.
     pub(crate) lacks_inodes: bool,

@@ -82,6 +82,9 @@ pub(crate) struct GroupBacklog {
     pub(crate) unwritten_bytes: u64,
     pub(crate) unsynced_bytes: u64,
     pub(crate) syncing_bytes: u64,
+    /// On a node that compresses, the disk space that the unflushed messages will take. It also
+    /// counts those that a prepare log keeps out of the backlog.
+    pub(crate) unflushed_space: u64,
 }
 
 impl GroupBacklog {
@@ -153,6 +156,7 @@ pub(crate) struct PlaneBacklog {
     unsynced: Ticks,
     /// The byte and group counts. The ages are computed on demand.
     totals: Arrears,
+    unflushed_space: u64,
 }
 
 impl PlaneBacklog {
@@ -166,6 +170,7 @@ impl PlaneBacklog {
             .replace(old.unwritten_since, new.unwritten_since);
         self.unsynced
             .replace(old.unsynced_since, new.unsynced_since);
+        self.unflushed_space = self.unflushed_space + new.unflushed_space - old.unflushed_space;
         let totals = &mut self.totals;
         totals.unwritten_bytes = totals.unwritten_bytes + new.unwritten_bytes - old.unwritten_bytes;
         totals.unsynced_bytes = totals.unsynced_bytes + new.unsynced_bytes - old.unsynced_bytes;
@@ -180,6 +185,11 @@ impl PlaneBacklog {
     /// Returns the number of groups with unsynced bytes.
     pub(crate) fn groups(&self) -> u64 {
         self.totals.groups
+    }
+
+    /// Returns the sum of [`GroupBacklog::unflushed_space`].
+    pub(crate) fn unflushed_space(&self) -> u64 {
+        self.unflushed_space
     }
 
     pub(super) fn totals(&self) -> &Arrears {

@@ -131,9 +131,10 @@ impl Compaction {
     /// That applies to a node that compresses its segments, where the logs can take more space than
     /// the messages. Its disk counts as full while the room for compression is still free, so the
     /// rewrite has space.
-    pub(super) fn can_free_space(&self, wal: &Wal, part: &Partition, cx: &Context) -> bool {
-        // The host counts the room on every tick, and may notice a full disk only a second later.
-        (cx.disk.without_room_since.is_some() || cx.disk.is_full && cx.disk.compresses)
+    fn can_free_space(&self, wal: &Wal, part: &Partition, cx: &Context) -> bool {
+        // The throttle counts the space on every tick. The host may notice a second later.
+        cx.disk.compresses
+            && (cx.disk.backup_throttle.is_active() || cx.disk.is_full)
             && wal.file_len() >= idle_bytes(cx)
             && part.replica.commit_min() > self.shrunk_at
             && is_healthy(part)

@@ -142,7 +142,8 @@ impl Node {
             self.step(Input::DiskFull(self.space.is_full()));
             self.step(Input::InodesLow(self.space.lacks_inodes()));
             self.step(Input::DiskRoom(self.space.space_for_messages()));
-            self.step(Input::CompressorBusy(self.compressor.is_busy()));
+            let (is_busy, room) = (self.compressor.is_busy(), self.space.jobs().room());
+            self.step(Input::Compressor { is_busy, room });
             self.compressor
                 .set_has_level(self.core.has_compression_level());
             if let Some(disk) = &self.disk {

@@ -30,7 +30,7 @@ const NICENESS: i32 = 10;
 /// The changes of this time share one scan.
 const SCAN_PAUSE_MIN: Duration = Duration::from_millis(100);
 /// A scan opens every compressed segment of its partitions, so it is followed by a pause this many
-/// times as long as it took.
+/// times as long as it took, unless the disk is full.
 const SCAN_PAUSE_FACTOR: u32 = 20;
 const SCAN_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The time between two checks while jobs wait for free space.
@@ -74,7 +74,8 @@ pub(super) struct Runner {
     forced: Option<Forced>,
     backlog: Backlog,
     failures: Failures,
-    next_scan: Instant,
+    /// The end of the last scan, and the pause after it.
+    last_scan: (Instant, Duration),
     /// The codes of the warnings that were logged lately, and when.
     logged: Vec<(&'static str, Instant)>,
 }
@@ -104,7 +105,7 @@ impl Runner {
                 retry_at: None,
                 pause: RETRY_PAUSE_MIN,
             },
-            next_scan: Instant::now(),
+            last_scan: (Instant::now(), Duration::ZERO),
             logged: Vec::new(),
         }
     }
@@ -145,7 +146,8 @@ impl Runner {
 
     fn sleep(&mut self, lacks_space: bool) {
         let deadlines = [
-            (!self.files.changes.is_empty()).then_some(self.next_scan),
+            (!self.files.changes.is_empty())
+                .then(|| self.next_scan().min(Instant::now() + SPACE_PERIOD)),
             lacks_space.then(|| Instant::now() + SPACE_PERIOD),
             self.failures.retry_at,
             self.forced.as_ref().map(|forced| forced.due),
@@ -209,9 +211,16 @@ impl Runner {
         }
     }
 
+    /// On a full disk, a long pause would let backups use up the room for jobs.
+    fn next_scan(&self) -> Instant {
+        let (ended, pause) = self.last_scan;
+        let is_urgent = pause > SCAN_PAUSE_MIN && free(&self.files, &self.shared).is_disk_full;
+        ended + if is_urgent { SCAN_PAUSE_MIN } else { pause }
+    }
+
     fn scan_changes(&mut self) {
         let began = Instant::now();
-        if began < self.next_scan || self.files.changes.is_empty() {
+        if self.files.changes.is_empty() || began < self.next_scan() {
             return;
         }
         let mut partitions = BTreeSet::new();
@@ -226,7 +235,7 @@ impl Runner {
             }
         }
         let pause = began.elapsed() * SCAN_PAUSE_FACTOR;
-        self.next_scan = Instant::now() + pause.clamp(SCAN_PAUSE_MIN, SCAN_PAUSE_MAX);
+        self.last_scan = (Instant::now(), pause.clamp(SCAN_PAUSE_MIN, SCAN_PAUSE_MAX));
     }
 
     fn retry(&mut self) {
