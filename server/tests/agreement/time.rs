@@ -191,6 +191,7 @@ fn a_primary_whose_clock_is_behind_stamps_by_its_only_peer() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_single_node_keeps_the_messages_that_it_stamped_before_its_clock_was_corrected() {
     let (mut site, shim) = with_shim(1, 0, &EAGER);
     shim.set_clock_ahead(-240 * HOUR);

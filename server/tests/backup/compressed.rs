@@ -56,6 +56,7 @@ fn a_compressed_backup_has_the_same_content_in_less_space() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn runs_keep_the_choice_until_one_makes_another() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

@@ -51,6 +51,7 @@ fn offsets_after_restore(data: &Path) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn unsynced_messages_are_dropped_on_request_and_their_offsets_are_skipped() {
     let site = killed_with_unsynced_messages();
     let data = site.cluster.data(0);

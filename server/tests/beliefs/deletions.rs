@@ -121,6 +121,7 @@ fn replace_topics(site: &mut Site) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn folders_that_cannot_be_renamed_are_removed_in_place() {
     let shim = Shim::new();
     for mode in ["layer", "mounted"] {

@@ -84,6 +84,7 @@ fn a_copy_keeps_messages_options_and_positions_and_continues_where_it_ended() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_source_whose_name_is_a_number_is_not_copied_into_the_topic_with_that_id() {
     let [old, new] = [(); 2].map(|()| Site::start(1));
     let create = |site: &Site| {

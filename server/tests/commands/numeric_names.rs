@@ -297,6 +297,7 @@ fn site_with_two_topics(cluster: Deployment) -> Site {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn each_flag_reaches_its_own_topic() {
     let site = site_with_two_topics(Deployment::new(Setup::new(1)));
     let refusal = r#"the id of the topic "2", and the name of the topic with id 0"#;
@@ -336,6 +337,7 @@ fn send_as(site: &Site, token: &str, words: &str) -> Output {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_user_with_narrow_rights_is_refused_only_what_is_ambiguous() {
     let site = site_with_two_topics(Deployment::new(Setup::new(1)));
     let token = site.secret("user create sender --produce s/2 --by-name --with-token");

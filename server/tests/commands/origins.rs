@@ -14,6 +14,7 @@ fn messages(site: &Site, words: &str) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_copy_keeps_origin_timestamps_however_far_apart_they_are() {
     let site = Site::start(1);
     let base = 1_700_000_000_000_000;

@@ -14,6 +14,7 @@ use crate::support::{PASSWORD, USER};
 const LEVEL_MAX: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_node_that_is_held_at_level_4_compresses_nothing_says_why_and_shows_its_backlog() {
     let mut nodes = Scene::deployment(Setup::new(1));
     nodes.set_all(COMPRESS, "true");

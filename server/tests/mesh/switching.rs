@@ -45,6 +45,7 @@ fn restart(nodes: &mut Deployment, node: usize) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn may_stop_refuses_a_restart_that_would_strand_the_node() {
     let secret = auth(SECRET);
     let nodes = &mut running(&secret);

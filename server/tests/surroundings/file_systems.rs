@@ -10,6 +10,7 @@ use crate::support::deployment::{Deployment, Setup};
 use crate::support::shim::Shim;
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_persisted_topic_on_a_tmpfs_gets_a_warning() {
     let mut site = Site::new(1);
     site.cluster = Deployment::new(Setup {

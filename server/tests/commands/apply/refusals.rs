@@ -111,6 +111,7 @@ fn a_wrong_file_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_change_that_the_cluster_cannot_make_changes_nothing() {
     let site = Site::start(1);
     printed(site.apply(SHOP, ""));
@@ -150,6 +151,7 @@ fn a_change_that_the_cluster_cannot_make_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_change_that_the_caller_may_not_make_changes_nothing() {
     let site = Site::start(1);
     printed(site.apply(format!("{SHOP}[streams.a]"), ""));

@@ -205,6 +205,7 @@ fn awkward_names_survive() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn what_only_an_sdk_can_create_is_matched_or_omitted() {
     let site = Site::start(1);
     site.run("user create all");

@@ -8,6 +8,7 @@ fn utf16(text: &str, bytes_of: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn other_spellings_give_the_same_plan() {
     let site = Site::start(1);
     let plan = site.plan(SHOP);

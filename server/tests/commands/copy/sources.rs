@@ -137,6 +137,7 @@ fn an_encrypted_backup_needs_all_its_keys_and_arrives_as_plaintext() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_server_of_protocol_0_11_is_copied_with_its_groups() {
     // Apache Iggy 0.9 has no other port that the copy could use.
     let [old, new] = [1, 1].map(Site::start);
@@ -167,6 +168,7 @@ fn a_server_of_protocol_0_11_is_copied_with_its_groups() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn batches_fit_the_requests_of_the_target() {
     let (old, new) = (
         Site::start(1),
