@@ -312,6 +312,31 @@ fn sends_commit_although_all_replicas_are_throttled() {
     }
 }
 
+/// An idle primary skips most work for such an acknowledgement, and asserts that none was due.
+#[test]
+fn a_late_acknowledgement_may_find_the_primary_without_space() {
+    for wait in [1, 10, 100] {
+        let mut world = started(small_segments(DurabilityPolicy::Persisted), 1);
+        fill(&mut world, &[0, 1, 2], 32 * BATCH);
+        for node in &mut world.nodes {
+            node.conditions.disk_room = u64::MAX;
+        }
+        let primary = world.primary().unwrap();
+        let slow = (primary + 1) % 3;
+        for _ in 0..20 {
+            world.send(&[payload()]);
+        }
+        world.hold(slow, |op| op.path().as_str().contains("prepares"));
+        world.send(&[payload()]);
+        world.tick(wait);
+        world.nodes[primary].conditions.disk_room = 0;
+        world.tick(1);
+        world.release(slow);
+        world.settle();
+        assert!(world.run_until(1_000, is_equal), "{}", world.picture());
+    }
+}
+
 #[test]
 fn a_primary_that_compresses_rolls_default_segments_at_an_eighth_on_all_replicas() {
     type Change = fn(&mut World, &mut Log);

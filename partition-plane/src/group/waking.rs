@@ -297,7 +297,8 @@ impl Group {
         // `settle` also reacts to these shortages, for which no tick is scheduled.
         let is_node_short = cx.resident_total > cx.limits.resident_bytes_max
             || cx.disk.is_full
-            || cx.disk.has_only_reserve;
+            || cx.disk.has_only_reserve
+            || cx.disk.must_shrink_logs();
         let stays_idle = self.stays_idle(vsr::Input::Frame(frame), cx);
         if !stays_idle {
             self.settle(cx);

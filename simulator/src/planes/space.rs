@@ -32,10 +32,16 @@ impl PlanesNode {
         self.core.tick() < self.space.full_until
     }
 
-    /// With a tight budget the free space is tight too.
+    /// With a tight budget the free space is tight too. A node that compresses also runs out of it
+    /// now and then, for too short a time to count as full.
     pub(super) fn disk_room(&self) -> u64 {
         let room = self.variation.budget.map_or(u64::MAX, |it| it as u64 / 2);
-        if self.counts_as_full() { 0 } else { room }
+        let has_run_out = self.variation.has_compression && self.core.tick() % 310 >= 300;
+        if self.counts_as_full() || has_run_out {
+            0
+        } else {
+            room
+        }
     }
 
     /// The driver's own compression works for a fifth of each second. Its room is small enough for

@@ -132,9 +132,7 @@ impl Compaction {
     /// the messages. Its disk counts as full while the room for compression is still free, so the
     /// rewrite has space.
     fn can_free_space(&self, wal: &Wal, part: &Partition, cx: &Context) -> bool {
-        // The throttle counts the space on every tick. The host may notice a second later.
-        cx.disk.compresses
-            && (cx.disk.backup_throttle.is_active() || cx.disk.is_full)
+        cx.disk.must_shrink_logs()
             && wal.file_len() >= idle_bytes(cx)
             && part.replica.commit_min() > self.shrunk_at
             && is_healthy(part)
