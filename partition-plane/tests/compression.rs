@@ -315,7 +315,7 @@ fn sends_commit_although_all_replicas_are_throttled() {
 /// An idle primary skips most work for such an acknowledgement, and asserts that none was due.
 #[test]
 fn a_late_acknowledgement_may_find_the_primary_without_space() {
-    for wait in [1, 10, 100] {
+    for wait in [0, 1, 100] {
         let mut world = started(small_segments(DurabilityPolicy::Persisted), 1);
         fill(&mut world, &[0, 1, 2], 32 * BATCH);
         for node in &mut world.nodes {
