@@ -120,7 +120,16 @@ fn main() {
         "median s",
         "most s"
     );
-    for scene in SCENES {
-        scene.run(measures);
+    if measures {
+        for scene in SCENES {
+            scene.run(true);
+        }
+        return;
     }
+    // A test run ignores the figures, so its scenes can share the cores.
+    std::thread::scope(|scope| {
+        for scene in SCENES {
+            scope.spawn(move || scene.run(false));
+        }
+    });
 }

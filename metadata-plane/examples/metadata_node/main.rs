@@ -30,7 +30,8 @@ use biplane_wire::{
 
 use links::{Event, Fallible, Link, Links, QUEUE_FRAMES, random};
 
-const TICK: Duration = Duration::from_millis(10);
+/// The example's test ticks faster, since it waits for several timeouts.
+const TICK: Duration = Duration::from_millis(if cfg!(test) { 3 } else { 10 });
 const ROOT: u32 = 0;
 
 struct Node {
