@@ -167,6 +167,7 @@ async fn a_hold_lets_polls_by_offset_pass_and_ends_with_its_member() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: scripts/test-thorough"]
 async fn a_member_that_never_stores_holds_its_partition_until_the_timeout() {
     let mut cluster = with_group(1, PARTITIONS, json!({}), "1s");
     let [former, owner] = after_a_leave(&mut cluster).await;

@@ -72,6 +72,7 @@ fn a_node_that_came_back_empty_erases_neither_backup_nor_standby() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn nor_those_that_name_no_history() {
     assert_kept(drop_history);
 }

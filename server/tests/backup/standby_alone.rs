@@ -51,6 +51,7 @@ fn a_standby_finishes_as_from_its_backup_when_that_is_gone() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_finish_does_not_wait_for_a_bucket_that_never_answers() {
     let mut site = Site::with_topics(1);
     let s3 = MockS3::start();
@@ -127,6 +128,7 @@ fn a_round_that_never_ends_leaves_the_last_generation_and_a_peer_has_the_next() 
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_rehearsal_leaves_the_standby_following_and_its_files_outlast_later_rounds() {
     let mut site = Site::with_topics(1);
     let backup = site.path("backup");

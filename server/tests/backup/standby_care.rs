@@ -62,6 +62,7 @@ fn backed_up() -> (Site, PathBuf, String) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn verify_finds_damage_in_a_standby_and_the_follower_repairs_it() {
     let (_site, backup, name) = backed_up();
     let standby = standby_at(&backup, &name);
@@ -114,6 +115,7 @@ fn a_damaged_standby_without_a_backup_claims_nothing_and_takes_the_copy_of_a_pee
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_standby_leaves_a_node_its_space_and_goes_on_when_there_is_more() {
     let (mut site, backup, first) = backed_up();
     let standby = standby_at(&backup, &first);

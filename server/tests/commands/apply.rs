@@ -169,6 +169,7 @@ Made 1 change.
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn changes_that_lose_something_ask_first() {
     let site = Site::start(1);
     printed(site.apply(SHOP, ""));
@@ -233,6 +234,7 @@ fn changes_that_lose_something_ask_first() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_topic_that_is_replaced_while_the_question_waits_stays_as_it_is() {
     let site = Site::start(1);
     let create = || _ = site.run("topic create shop orders");
@@ -251,6 +253,7 @@ fn a_topic_that_is_replaced_while_the_question_waits_stays_as_it_is() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_right_to_an_unused_id_does_not_pass_to_a_new_topic() {
     let site = Site::start(1);
     printed(site.apply(SHOP, ""));
@@ -281,6 +284,7 @@ fn a_right_to_an_unused_id_does_not_pass_to_a_new_topic() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_user_with_one_stream_can_export_and_apply_it() {
     let site = Site::start(1);
     printed(site.apply(format!("{SHOP}[streams.hidden.topics.t]"), ""));

@@ -98,6 +98,7 @@ fn each_change_has_one_line_and_traffic_has_none() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_backup_has_a_line_at_once_and_its_further_requests_are_summed_up() {
     let mut site = Site::start(1);
     site.run("topic create s t --partitions 3");

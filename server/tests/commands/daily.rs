@@ -161,6 +161,7 @@ fn positions_mean_what_was_typed() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn distances_count_messages_across_the_gap_of_a_crash() {
     let mut site = Site::start(1);
     site.run("topic create s t");
@@ -181,6 +182,7 @@ fn distances_count_messages_across_the_gap_of_a_crash() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn produce_reads_what_consume_wrote_and_warns_of_lone_returns() {
     let site = Site::start(1);
     for input in ["a\rb\r", "a\rb\r\n"] {

@@ -143,6 +143,7 @@ fn a_short_deactivation_ends_sessions_and_keeps_tokens() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn ending_access_takes_manage_users_and_leaves_no_token_of_a_busy_thief() {
     let mut site = Site::of(lasting_sessions(1));
     let admin = site.secret("user create admin --admin --with-token");

@@ -30,6 +30,7 @@ const COMPRESSED: [(&str, &str); 17] = [
 const BROTLI: &str = "1f2f00f81d09368ef46d5c0a2bdfcae85221462659dceea2a858402b7906";
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn compressed_input_is_refused_unless_it_is_sent_whole() {
     let site = Site::start(1);
     site.run("topic create s t");
@@ -64,6 +65,7 @@ fn compressed_input_is_refused_unless_it_is_sent_whole() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn text_that_begins_like_a_signature_is_sent() {
     let site = Site::start(1);
     let lines: [&[u8]; 11] = [

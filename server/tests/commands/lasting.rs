@@ -144,6 +144,7 @@ fn a_follower_goes_on_after_a_purge_and_says_when_its_token_ends() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn running_commands_follow_their_topic_and_not_its_id() {
     let site = Site::start(1);
     site.run("topic create s t");
@@ -187,6 +188,7 @@ fn running_commands_follow_their_topic_and_not_its_id() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_repeats_no_unstored_message_when_another_topic_takes_the_name() {
     let site = Site::start(1);
     site.produce("s t --create", "one\n");

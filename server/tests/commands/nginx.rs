@@ -177,6 +177,7 @@ fn wait_for_first_offset(site: &Site, wanted: u64) {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_deletion_of_segments_takes_the_first_offset_as_its_condition() {
     let site = Site::start(1);
     fill_segments(&site, 5);

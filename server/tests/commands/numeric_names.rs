@@ -373,6 +373,7 @@ fn a_user_with_narrow_rights_is_refused_only_what_is_ambiguous() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_command_of_the_http_api_does_not_wait_for_a_silent_tcp_port() {
     let site = Site::start(1);
     site.run("topic create s t");
@@ -398,6 +399,7 @@ fn a_command_of_the_http_api_does_not_wait_for_a_silent_tcp_port() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_node_warns_of_each_new_name_that_is_a_number() {
     let site = crowded_site();
     let bearer = site.trade(0, "/personal-access-tokens/login", site.token());

@@ -53,6 +53,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_manager_resets_a_password_but_neither_their_own_nor_that_of_root() {
     let mut site = Site::start(1);
     let admin = site.secret("user create admin --admin --with-token");

@@ -109,6 +109,7 @@ fn a_producer_sends_its_waiting_lines_at_its_timeout() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_member_stores_no_offset_of_what_its_reader_left_in_the_pipe() {
     let site = Site::start(1);
     site.produce("s t --create", numbers(0..100));
@@ -132,6 +133,7 @@ fn a_member_stores_no_offset_of_what_its_reader_left_in_the_pipe() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_follower_stores_offsets_as_its_pipe_is_read_also_of_a_partition_that_has_moved() {
     let site = Site::start(1);
     site.run("topic create s t --partitions 2");

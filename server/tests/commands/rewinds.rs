@@ -83,6 +83,7 @@ fn a_group_at_the_start_holds_all_messages_until_it_has_read_them() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn the_hold_of_a_group_at_the_start_is_shown_and_can_be_released() {
     let site = start(Deployment::new(Setup::new(1)));
     site.run("group seek s t g --to 1h --yes");

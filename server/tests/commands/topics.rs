@@ -70,6 +70,7 @@ fn a_topic_is_created_altered_and_deleted_with_values_as_typed() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_limit_below_the_segment_size_is_accepted_and_kept() {
     let sections = "[data_maintenance.messages]\ninterval = \"1s\"\n";
     let mut site = Site::of(Deployment::new(Setup {

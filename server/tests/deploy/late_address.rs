@@ -53,6 +53,7 @@ fn only_starts_that_wait_for_an_address_stay_below_the_limit_of_the_unit() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_start_waits_for_its_address_and_then_names_the_key_for_a_public_one() {
     let node = &mut without_its_address("1s");
     let began = Instant::now();

@@ -87,6 +87,7 @@ fn a_cluster_exports_its_logs_and_traces() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_failing_collector_costs_one_warning_and_grpc_names_what_works() {
     let mock = Mock::start();
     mock.set("/logs", Response::Plain(503, String::new()));

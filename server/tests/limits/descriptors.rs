@@ -95,6 +95,7 @@ fn clients_that_have_logged_in_keep_their_places_and_health_checks_theirs() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn storage_borrows_the_descriptors_of_clients_and_gives_them_back() {
     const PARTITIONS: u32 = 50;
     const OWN_FILES: usize = 64;

@@ -158,6 +158,7 @@ fn a_folder_of_a_rehearsal_does_not_join_the_restore_of_the_same_backup() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn new_topics_serve_no_messages_of_another_history() {
     // The folders are there before the start, or appear under a running node.
     for restarts in [true, false] {

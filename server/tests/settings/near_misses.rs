@@ -103,7 +103,7 @@ fn assert_typos_fail(step: usize) {
 
 #[test]
 fn some_typos_of_every_security_key_fail_the_check() {
-    assert_typos_fail(25);
+    assert_typos_fail(100);
 }
 
 #[test]

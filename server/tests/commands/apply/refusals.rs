@@ -192,6 +192,7 @@ fn a_change_that_the_caller_may_not_make_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_option_beyond_the_feature_level_changes_nothing() {
     let mut cluster = Deployment::new(Setup::new(1));
     cluster.set_all("IGGY_NODE_FEATURE_LEVEL_MAX", "2");

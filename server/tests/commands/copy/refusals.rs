@@ -136,6 +136,7 @@ fn a_second_writer_and_a_replaced_source_are_noticed_by_the_next_run() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn a_target_that_cannot_take_a_copy_is_refused() {
     let (old, mut new) = (Site::start(1), site_with("[node]\nfeature_level_max = 1"));
     old.produce("s t --create", "one\n");
