@@ -70,7 +70,9 @@
 //!
 //! # Updating and deleting a log
 //!
-//! Give every node the same change, and name its revision in the ticks that follow.
+//! Give every node the same change, and name its revision in the ticks that follow. A log's
+//! durability is fixed: `update` refuses a change, and so does a start on the files of a replica
+//! with peers.
 //!
 //! ```rust
 //! # use biplane_journal::{Disk, MemoryDisk};
@@ -115,7 +117,7 @@
 //! };
 //!
 //! // Revision 1 creates the log. A send and its retry store one message.
-//! let mut log = Log::new(group, 1, TopicOptions::default());
+//! let mut log = Log::new(group, 1, TopicOptions::persisted());
 //! plane.create(log.clone(), out);
 //! run(plane, 1, out);
 //! for token in [1, 2] {
@@ -127,7 +129,7 @@
 //! // Revision 2 sets an expiry of one hour and purges the log. `created_revision` stays 1.
 //! log.options.message_expiry = 3_600_000_000;
 //! log.purge_generation += 1;
-//! plane.update(log, out);
+//! plane.update(log, out).expect("the durability is unchanged");
 //! run(plane, 2, out);
 //! assert_eq!(plane.stats(group).unwrap().messages_count, 0);
 //!
@@ -289,7 +291,7 @@ mod plane;
 
 pub use config::history::{History, Kinship};
 pub use config::limits::{DurabilityPolicy, Limits, TopicOptions};
-pub use config::log::Log;
+pub use config::log::{DurabilityChange, Log};
 pub use config::options::{ForceLead, Loss, LossCause, RecoveryOptions, ScrubTotals};
 pub use config::spec::{Config, GroupSpec};
 pub use format::checkpoint::CHECKPOINTS_FILE;

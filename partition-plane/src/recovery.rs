@@ -32,8 +32,8 @@ mod verify;
 use std::cell::OnceCell;
 
 use biplane_journal::{
-    DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError, SuperblockRecord,
-    decode_superblock, load_superblock,
+    DirEntry, DiskPath, DiskView, LoadedSuperblock, OpenError, QueueId, SuperblockError,
+    SuperblockRecord, decode_superblock, load_superblock,
 };
 use biplane_wire::{Checksum, Op, PartitionKey, View};
 
@@ -52,6 +52,7 @@ use crate::config::options::RecoveryOptions;
 use crate::config::spec::GroupSpec;
 pub use crate::config::spec::NodeIdentity;
 use crate::format::batch::BatchHeader;
+use crate::format::checkpoint::CHECKPOINTS_FILE;
 use crate::format::marker::Marker;
 use crate::format::owner::OwnerRecord;
 use crate::format::paths::{self, INSTALL_BEGUN_FILE, Paths, sync_dir};
@@ -183,6 +184,9 @@ impl Folder<'_> {
         let is_marked = orphan_folders::has_removal_marker(&self.paths, self.disk);
         if let Some(stale) = self.stale_if_foreign(&found, is_marked) {
             return stale;
+        }
+        if self.has_other_durability(&entries) {
+            return self.refused("its files were written with another durability".to_owned());
         }
         if is_marked {
             // The marker must not condemn a folder that is put here later.
@@ -332,6 +336,16 @@ impl Folder<'_> {
     /// Whether the partition has a prepare log on disk.
     fn has_prepare_log(&self) -> bool {
         self.node.replica_count > 1 && self.spec.options.needs_prepare_log()
+    }
+
+    /// Whether the folder's `entries` are those of a replica that keeps its log elsewhere than the
+    /// options say. Opening it would ignore the ops that it has acknowledged.
+    fn has_other_durability(&self, entries: &[DirEntry]) -> bool {
+        let has = |name: &str| entries.iter().any(|entry| entry.name == name);
+        let is_logged = has(&prepare_log::directory(self.spec));
+        self.node.replica_count > 1
+            && is_logged != has(CHECKPOINTS_FILE)
+            && is_logged != self.has_prepare_log()
     }
 
     /// Reads the prepare log. If it is damaged beyond use, or missing although it must exist, the

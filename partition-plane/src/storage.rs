@@ -460,14 +460,17 @@ impl Storage {
     ///
     /// The reserve goes to the partitions that have acknowledged an op which no log has. They must
     /// flush, because a checkpoint can record a consumer offset only after all earlier messages.
+    /// For the same reason a prepare log that keeps growing can shrink only after a flush.
     fn must_spare_reserve(&self, part: &Partition, cx: &Context) -> bool {
         if !cx.disk.has_only_reserve || self.syncer.is_forced() || !self.deferred.has_messages(part)
         {
             return false;
         }
+        if part.state.has_prepare_log() {
+            return !self.log.has_grown_on_full_disk();
+        }
         let has_synced_records = self.deferred.is_replayed() || self.tail_records.is_synced(cx);
-        part.state.has_prepare_log()
-            || has_synced_records && !self.deferred.precedes_client_op(part)
+        has_synced_records && !self.deferred.precedes_client_op(part)
     }
 
     /// Starts a flush, unless it has to wait. Its checkpoint entry is submitted first, so that a

@@ -379,7 +379,7 @@ fn a_primary_that_compresses_rolls_default_segments_at_an_eighth_on_all_replicas
         for at in 0..3 {
             world.nodes[at].disk = MemoryDisk::new();
             world.boot(at);
-            world.call(at, |plane, out| plane.update(log.clone(), out));
+            world.call(at, |plane, out| plane.update(log.clone(), out).unwrap());
         }
         world.tick(110);
         send(&mut world, 2 * 8 + 1);

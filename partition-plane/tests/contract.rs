@@ -266,11 +266,11 @@ fn a_primary_that_has_yet_to_learn_of_a_longer_expiry_deletes_nothing() {
         TopicOptions::default(),
     );
     for node in 1..3 {
-        world.call(node, |plane, out| plane.update(kept.clone(), out));
+        world.call(node, |plane, out| plane.update(kept.clone(), out).unwrap());
         world.set_revision(node, kept.created_revision + 1);
     }
     world.tick(20 * SECOND_TICKS);
-    world.call(0, |plane, out| plane.update(kept.clone(), out));
+    world.call(0, |plane, out| plane.update(kept.clone(), out).unwrap());
     world.set_revision(0, kept.created_revision + 1);
     assert_all_hold(&mut world, &sent);
 }
@@ -306,6 +306,7 @@ fn a_majority_without_a_trace_of_a_log_waits_unless_its_hosts_vouch_for_their_di
             world.crash(2, false);
             world.nodes[2].options.force_lead = ForceLead::All;
             world.boot(2);
+            world.expect_jump_before(0);
         }
         let sent = send(&mut world, 1);
         assert_all_hold(&mut world, &sent);

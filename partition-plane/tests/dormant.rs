@@ -23,7 +23,15 @@ fn has_folder(disk: &MemoryDisk) -> bool {
 }
 
 fn world(seed: u64) -> World {
-    World::new(3, Limits::tiny(), spec(TopicOptions::default()), seed)
+    world_of(TopicOptions::default(), seed)
+}
+
+fn world_of(options: TopicOptions, seed: u64) -> World {
+    World::new(3, Limits::tiny(), spec(options), seed)
+}
+
+fn policies() -> [TopicOptions; 2] {
+    [TopicOptions::persisted(), TopicOptions::default()]
 }
 
 fn view(world: &World, at: usize) -> View {
@@ -41,7 +49,11 @@ fn leads(world: &World) -> bool {
 
 #[test]
 fn a_partition_that_nobody_writes_to_leaves_a_line() {
-    let mut world = world(1);
+    policies().into_iter().for_each(leaves_a_line);
+}
+
+fn leaves_a_line(options: TopicOptions) {
+    let mut world = world_of(options, 1);
     world.tick(300);
     assert_eq!(world.primary(), Some(0));
     for at in 0..3 {
@@ -72,7 +84,7 @@ fn a_partition_that_nobody_writes_to_leaves_a_line() {
 #[ignore = "slow: scripts/test-thorough"]
 fn what_was_promised_without_files_is_known_after_any_crash() {
     for seed in 1..=40 {
-        let mut world = world(seed);
+        let mut world = world_of(policies()[seed as usize / 4 % 2].clone(), seed);
         world.loss = seed % 4 * 10;
         let mut spoken = [View(0); 3];
         for round in 0..6 {
@@ -138,7 +150,7 @@ fn a_sleeper_takes_nothing_from_those_who_were_awake() {
 #[test]
 fn the_first_message_after_a_restart_of_all_is_taken_at_once() {
     for seed in 1..=20 {
-        let mut world = world(seed);
+        let mut world = world_of(policies()[seed as usize % 2].clone(), seed);
         world.tick(20);
         (0..3).for_each(|at| world.crash(at, true));
         (0..3).for_each(|at| world.boot(at));
@@ -193,10 +205,14 @@ fn what_one_node_has_is_found_by_those_who_look_later() {
 /// the disk in turn.
 #[test]
 fn files_come_to_be_whole_wherever_the_first_write_is_cut_short() {
+    policies().into_iter().for_each(cut_first_write);
+}
+
+fn cut_first_write(options: TopicOptions) {
     let mut cuts = 0;
     for cut in 0.. {
         let mut single = Single::new(Limits::tiny());
-        single.open(spec(TopicOptions::default()));
+        single.open(spec(options.clone()));
         single.step(Input::Submit {
             token: 1,
             group: group(),
@@ -226,20 +242,52 @@ fn files_come_to_be_whole_wherever_the_first_write_is_cut_short() {
         let mut again = Single::with_disk(Limits::tiny(), disk);
         again.open(GroupSpec {
             is_new: false,
-            ..spec(TopicOptions::default())
+            ..spec(options.clone())
         });
         assert!(again.fenced.is_empty(), "cut {cut}: {:?}", again.fenced);
         let found = messages(&again.poll(poll_query(Strategy::First, 10))).len() as u64;
         // A policy that keeps messages in memory promises nothing about a loss of power.
-        assert!(
-            found <= 1 && (found == 1 || !answered || cut > 0),
-            "cut {cut}"
-        );
+        let is_promised = answered && options.durability == DurabilityPolicy::Persisted;
+        assert!((u64::from(is_promised)..=1).contains(&found), "cut {cut}");
         let next = again.send(0x78, 1, &[b"second".to_vec()]);
         assert_eq!(next.base_offset(), Some(found), "cut {cut}");
         assert!(has_folder(&again.disk));
     }
     assert!(cuts > 8, "the files are several steps: {cuts}");
+}
+
+/// All three replicas create their files and prepare logs, one disk request at a time.
+#[test]
+fn a_power_cut_at_any_step_of_the_first_persisted_send_loses_no_acknowledged_message() {
+    let first = (0, b"first".to_vec());
+    for steps in 0.. {
+        let mut world = world_of(TopicOptions::persisted(), 1);
+        world.tick(20);
+        (0..3).for_each(|at| world.hold(at, |_| true));
+        let token = world.submit(0, send_request(0x77, 1, &[first.1.clone()]));
+        for step in 0..steps {
+            world.release_first(step % 3);
+            world.settle();
+        }
+        let answer = world.answers.get(&token).map(Answer::status);
+        for at in 0..3 {
+            world.crash(at, true);
+            world.forget_held(at);
+        }
+        (0..3).for_each(|at| world.boot(at));
+        let next = world.send(&[b"second".to_vec()]);
+        world.converge(300);
+        assert_eq!(world.fenced, [], "step {steps}");
+        for at in 0..3 {
+            let found = world.all_messages(at);
+            assert_eq!(found.len() as u64, next + 1, "step {steps}");
+            assert!(answer.is_none() || found[0] == first, "step {steps}");
+        }
+        if let Some(status) = answer {
+            assert!(status == 0 && steps > 20, "{status} after {steps} steps");
+            break;
+        }
+    }
 }
 
 #[test]
@@ -335,7 +383,7 @@ fn a_line_of_an_earlier_partition_says_nothing_about_the_next() {
 }
 
 #[test]
-fn a_policy_that_needs_files_takes_over_what_was_promised() {
+fn a_setting_that_needs_files_takes_over_what_was_promised() {
     let mut world = world(5);
     (0..3).for_each(|at| world.crash(at, true));
     (0..3).for_each(|at| world.boot(at));
@@ -343,7 +391,7 @@ fn a_policy_that_needs_files_takes_over_what_was_promised() {
     world.tick(50);
     let promised: Vec<View> = (0..3).map(|at| view(&world, at)).collect();
     (0..3).for_each(|at| world.crash(at, true));
-    world.spec.options.durability = DurabilityPolicy::Persisted;
+    world.is_preallocating = true;
     (0..3).for_each(|at| world.boot(at));
     assert!(world.run_until(400, leads), "{}", world.picture());
     for (at, promised) in promised.iter().enumerate() {
@@ -356,12 +404,17 @@ fn a_policy_that_needs_files_takes_over_what_was_promised() {
 /// A node's plane with many groups: how many requests the disk gets.
 #[test]
 fn a_thousand_partitions_share_their_writes() {
+    policies().into_iter().for_each(share_writes);
+}
+
+fn share_writes(options: TopicOptions) {
     const GROUPS: u32 = 1000;
     let specs = |is_new| {
+        let first = spec(options.clone());
         (0..GROUPS).map(move |partition| GroupSpec {
             group: GroupId::partition(1, 2, partition).unwrap(),
             is_new,
-            ..spec(TopicOptions::default())
+            ..first.clone()
         })
     };
     let mut disk = MemoryDisk::new();
@@ -416,11 +469,7 @@ fn a_thousand_partitions_share_their_writes() {
 /// is missed there is never closed.
 #[test]
 fn a_group_that_is_being_opened_can_be_found_and_closed() {
-    let persisted = TopicOptions {
-        durability: DurabilityPolicy::Persisted,
-        ..TopicOptions::default()
-    };
-    for options in [TopicOptions::default(), persisted] {
+    for options in policies() {
         let (mut disk, mut out) = (MemoryDisk::new(), Vec::new());
         let mut plane = PartitionPlane::start(config(0, 3, Limits::tiny(), 1), WALL);
         host::open(&mut plane, spec(options), &disk, &mut out);

@@ -64,6 +64,27 @@ fn held_messages_take_the_reserve_only_for_an_offset_that_no_log_has() {
     }
 }
 
+/// The deferred messages are written once the log has grown, because it cannot shrink before.
+#[test]
+fn stored_offsets_do_not_let_a_prepare_log_use_up_the_reserve() {
+    let mut world = start(DurabilityPolicy::Persisted, 1 << 20);
+    fill(&mut world, 1..5);
+    set_full(&mut world, true);
+    let log = file("prepares-7/prepares.wal");
+    for number in 10..1_000 {
+        let request = store_request(0x77, number, KEY, number % 5);
+        let token = world.submit(world.primary().unwrap(), request);
+        world.tick(1);
+        assert_eq!(world.answers[&token].status(), 0);
+        for node in &world.nodes {
+            let len = node.disk.len(&log).unwrap().unwrap();
+            assert!(len < 48 << 10, "{len} bytes after store {number}");
+        }
+    }
+    restart_all(&mut world, true);
+    assert_serves(&mut world, 5);
+}
+
 #[test]
 fn held_messages_that_spared_the_reserve_are_written_with_space_or_at_a_stop() {
     let mut world = start(DurabilityPolicy::Replicated, 1 << 20);

@@ -202,7 +202,7 @@ fn a_segment_that_closes_early_or_before_a_gap_gives_its_reservation_back() {
     let preallocate = |world: &mut World| {
         let mut log = Log::from(world.spec.clone());
         log.is_preallocating = true;
-        world.call(0, |plane, out| plane.update(log, out));
+        world.call(0, |plane, out| plane.update(log, out).unwrap());
         world.tick(600);
     };
     fill(&mut world, 1);

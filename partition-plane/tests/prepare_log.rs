@@ -2,7 +2,7 @@
 //! ops that are in synced files, and a replica whose log was full continues once it has capacity.
 
 use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, Fault, MemoryDisk};
-use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions};
+use biplane_partition_plane::{ConsumerKey, DurabilityPolicy, Limits, TopicOptions, status};
 
 use crate::support::world::World;
 use crate::support::*;
@@ -131,6 +131,7 @@ fn a_log_too_small_for_a_repair_beside_the_load_stops_nobody() {
     for seed in 1..=40 {
         let limits = Limits {
             wal_bytes_max: 36 << 10,
+            message_bytes_max: 11 << 10,
             ring_entries: 2,
             ring_bytes: 4 << 10,
             ring_stretch: 1,
@@ -330,4 +331,55 @@ fn replaced_record_does_not_name_the_op_of_an_install() {
             }
         });
     }
+}
+
+/// Sends a batch of so many bytes, and returns the status of its reply.
+fn send_bytes(world: &mut World, number: u64, bytes: usize) -> u32 {
+    let mut request = send_request(0x77, number, &[vec![7; bytes]]);
+    assert!(request.size() <= world.limits.message_bytes_max);
+    // The primary replies that it has no space until the log's checkpoint is done.
+    for _ in 0..100 {
+        let token = world.submit(world.primary().unwrap(), request);
+        assert!(world.run_until(200, |world| world.answers.contains_key(&token)));
+        match world.answers[&token].status() {
+            status::NOT_ACCEPTED => world.tick(5),
+            status => return status,
+        }
+        request = send_request(0x77, number, &[vec![7; bytes]]);
+    }
+    panic!("the log stays full: {}", world.picture());
+}
+
+#[test]
+fn the_largest_batches_fit_the_log_whatever_its_configured_size_is() {
+    let mut world = world(Limits {
+        message_bytes_max: 100 << 10,
+        unflushed_bytes_max: 1 << 20,
+        ..Limits::tiny()
+    });
+    world.send(&[vec![1; 20]]);
+    let sizes = [99, 99, 40, 99, 1, 70, 99, 99, 30, 30, 99];
+    for (number, kib) in (1..).zip(sizes) {
+        assert_eq!(send_bytes(&mut world, number, kib << 10), 0, "{number}");
+    }
+    (0..3).for_each(|at| world.crash(at, true));
+    (0..3).for_each(|at| world.boot(at));
+    assert_eq!(world.send(&[vec![1; 20]]), 1 + sizes.len() as u64);
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_batch_above_64_mib_waits_until_all_peers_can_log_it() {
+    let mut world = world(Limits {
+        message_bytes_max: 80 << 20,
+        ..Limits::default()
+    });
+    for (has_feature, expected) in [(false, status::INVALID_MESSAGES_SIZE), (true, 0)] {
+        for node in &mut world.nodes {
+            node.conditions.features.large_prepares = has_feature;
+        }
+        world.tick(20);
+        assert_eq!(send_bytes(&mut world, 1, 65 << 20), expected);
+    }
+    world.converge(200);
 }

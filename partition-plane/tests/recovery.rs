@@ -12,9 +12,10 @@ use crate::support::world::World;
 use crate::support::*;
 
 const DIRECTORY: &str = "streams/1/topics/2/partitions/3";
-const POLICIES: [DurabilityPolicy; 2] = [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];
+pub(crate) const POLICIES: [DurabilityPolicy; 2] =
+    [DurabilityPolicy::Replicated, DurabilityPolicy::Persisted];
 
-fn text(n: u64) -> Vec<u8> {
+pub(crate) fn text(n: u64) -> Vec<u8> {
     format!("message {n}").into_bytes()
 }
 
@@ -23,7 +24,7 @@ fn path(text: &str) -> DiskPath {
 }
 
 /// A partition with `messages` messages on every replica.
-fn filled(count: usize, durability: DurabilityPolicy, messages: u64) -> World {
+pub(crate) fn filled(count: usize, durability: DurabilityPolicy, messages: u64) -> World {
     let options = TopicOptions {
         durability,
         ..TopicOptions::default()
@@ -34,28 +35,28 @@ fn filled(count: usize, durability: DurabilityPolicy, messages: u64) -> World {
     world
 }
 
-fn send(world: &mut World, offsets: std::ops::Range<u64>) {
+pub(crate) fn send(world: &mut World, offsets: std::ops::Range<u64>) {
     for n in offsets {
         assert_eq!(world.send(&[text(n)]), world.offset_of(n));
     }
 }
 
-fn expect(world: &mut World, at: usize, count: u64) {
+pub(crate) fn expect(world: &mut World, at: usize, count: u64) {
     let wanted: Vec<_> = (0..count).map(|n| (world.offset_of(n), text(n))).collect();
     assert_eq!(world.all_messages(at), wanted, "node {at}");
 }
 
-fn unready(world: &World, at: usize) -> Option<Unready> {
+pub(crate) fn unready(world: &World, at: usize) -> Option<Unready> {
     let plane = world.nodes[at].plane.as_ref()?;
     plane.unready().next().map(|(_, reason)| reason)
 }
 
-fn await_ready(world: &mut World) {
+pub(crate) fn await_ready(world: &mut World) {
     let is_ready = |world: &World| (0..world.nodes.len()).all(|at| unready(world, at).is_none());
     assert!(world.run_until(6_000, is_ready), "{}", world.picture());
 }
 
-fn losses(world: &mut World) -> Vec<LossCause> {
+pub(crate) fn losses(world: &mut World) -> Vec<LossCause> {
     let planes = world.nodes.iter_mut().filter_map(|it| it.plane.as_mut());
     let losses = planes.flat_map(|plane| plane.take_losses());
     losses.map(|loss| loss.cause).collect()
@@ -77,7 +78,7 @@ fn lose_directory(world: &mut World, at: usize) {
 }
 
 /// Takes a node down, and its disk away.
-fn lose_disk(world: &mut World, at: usize) {
+pub(crate) fn lose_disk(world: &mut World, at: usize) {
     world.crash(at, false);
     world.nodes[at].disk = MemoryDisk::new();
     world.nodes[at].refilled_revision = world.spec.created_revision;
@@ -280,28 +281,6 @@ fn empty_replica_and_stale_replica_elect_nobody() {
         world.boot(holder);
         await_ready(&mut world);
         (0..3).for_each(|at| expect(&mut world, at, 20));
-    }
-}
-
-#[test]
-fn survivor_of_two_lost_disks_leads_when_it_is_told_to() {
-    for policy in POLICIES {
-        let mut world = filled(3, policy, 30);
-        let survivor = (world.primary().unwrap() + 1) % 3;
-        let lost = [(survivor + 1) % 3, (survivor + 2) % 3];
-        lost.iter().for_each(|at| lose_disk(&mut world, *at));
-        lost.iter().for_each(|at| world.boot(*at));
-        world.tick(2_000);
-        assert_eq!(unready(&world, lost[0]), Some(Unready::QuorumLost));
-        world.crash(survivor, false);
-        world.nodes[survivor].options.force_lead = ForceLead::All;
-        world.boot(survivor);
-        await_ready(&mut world);
-        (0..3).for_each(|at| expect(&mut world, at, 30));
-        if policy == DurabilityPolicy::Replicated {
-            world.expect_jump_before(30);
-        }
-        send(&mut world, 30..31);
     }
 }
 

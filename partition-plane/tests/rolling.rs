@@ -103,7 +103,7 @@ fn no_send_waits_while_preallocated_segments_close_early_and_expire() {
     log.is_preallocating = true;
     log.has_prompt_retention = true;
     for node in 0..3 {
-        world.call(node, |plane, out| plane.update(log.clone(), out));
+        world.call(node, |plane, out| plane.update(log.clone(), out).unwrap());
     }
     assert_no_send_waits(world, SEGMENT_TICKS);
 }

@@ -56,7 +56,7 @@ use crate::log::Log;
 use crate::parts::acknowledged::Acknowledged;
 use crate::parts::adoption::Adoption;
 use crate::parts::commit::CommitPoint;
-use crate::parts::in_memory::InMemory;
+use crate::parts::in_memory::{ElectedByPosition, InMemory};
 use crate::parts::peers::Peers;
 use crate::parts::superblock::{Superblock, SuperblockRecord};
 use crate::parts::views::Views;
@@ -101,6 +101,8 @@ struct Controls {
     /// Whether a forced lead was refused here, and the group has had no primary since. The replica
     /// then accepts a new view that lacks committed ops, if it cannot supply those ops itself.
     accepts_loss: bool,
+    /// How this replica became primary without a merge of votes, until the caller takes it.
+    election_result: Option<ElectedByPosition>,
     /// The planned transfer of the primary's role to a peer. It continues during the view change.
     handover: Option<handover::Handover>,
 }

@@ -6,6 +6,9 @@
 use biplane_journal::retry::Pause;
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
 
+/// An upper bound on the bytes that a record of a prepare log needs in addition to its frame.
+pub(crate) const RECORD_OVERHEAD: u64 = 64;
+
 /// The limits of one node's partition plane. All durations are ticks of 10 ms.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
@@ -33,11 +36,10 @@ pub struct Limits {
     /// Consumer offsets that a partition stores of each kind: those of single consumers, those of
     /// consumer groups, and external offsets.
     pub consumer_offsets_max: usize,
-    /// Bytes of one group's prepare log, the write-ahead log (WAL) of a `persisted` topic.
+    /// Bytes of one group's prepare log, the write-ahead log (WAL) of a `persisted` topic. A log
+    /// may always grow to three times `message_bytes_max`.
     pub wal_bytes_max: u64,
-    /// Largest prepare of a group with a prepare log.
-    pub wal_prepare_bytes_max: usize,
-    /// Largest frame that a replica accepts from a peer.
+    /// Largest frame that a replica accepts from a peer, and so the largest prepare.
     pub message_bytes_max: usize,
     /// Largest artifact of a state transfer.
     pub transfer_artifact_bytes_max: u64,
@@ -122,7 +124,6 @@ impl Default for Limits {
             dedup_clients_max: 4096,
             consumer_offsets_max: 4096,
             wal_bytes_max: 256 << 20,
-            wal_prepare_bytes_max: 64 << 20,
             message_bytes_max: 64 << 20,
             transfer_artifact_bytes_max: 1088 << 20,
             transfers_served_max: 2,
@@ -165,6 +166,14 @@ impl Limits {
         Pause::DoublingTo(self.disk_retry_ticks_max)
     }
 
+    /// Returns the size at which a prepare log is full. After a checkpoint, a log still has that
+    /// op's record, and dead records of up to a quarter of this size. The largest prepare must fit
+    /// beside them.
+    pub(crate) fn prepare_log_bytes_max(&self) -> u64 {
+        let largest_record = self.message_bytes_max as u64 + RECORD_OVERHEAD;
+        self.wal_bytes_max.max(3 * largest_record)
+    }
+
     /// Returns limits so small that tests and simulations reach every one of them.
     pub fn tiny() -> Self {
         Self {
@@ -178,8 +187,7 @@ impl Limits {
             dedup_clients_max: 8,
             consumer_offsets_max: 4,
             wal_bytes_max: 64 << 10,
-            wal_prepare_bytes_max: 16 << 10,
-            message_bytes_max: 64 << 10,
+            message_bytes_max: 16 << 10,
             transfer_artifact_bytes_max: 1 << 20,
             transfer_hash_bytes: 16 << 10,
             transfer_chunk_bytes: 512,
@@ -219,7 +227,11 @@ pub enum DurabilityPolicy {
     Persisted,
 }
 
-/// The options of a topic that apply to its partitions.
+/// The options of a topic that apply to its partitions. A partition keeps its two durability
+/// policies for ever.
+///
+/// Begin a new log from [`Self::persisted`]. [`Self::default`] has the protocol's values for
+/// options that were never set, and so acknowledges from memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
     /// The durability of messages.
@@ -257,6 +269,20 @@ impl Default for TopicOptions {
 }
 
 impl TopicOptions {
+    /// Returns the options with which no crash loses an acknowledged message or consumer offset.
+    /// The server gives them to a new topic.
+    pub fn persisted() -> Self {
+        Self {
+            durability: DurabilityPolicy::Persisted,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn has_durability_of(&self, other: &Self) -> bool {
+        self.durability == other.durability
+            && self.consumer_offset_durability == other.consumer_offset_durability
+    }
+
     /// Whether either policy is `Persisted`, so that ops need the prepare log (chapter 06 section
     /// 3.3).
     pub fn needs_prepare_log(&self) -> bool {

@@ -51,6 +51,16 @@ pub struct Log {
     pub has_same_disk: bool,
 }
 
+/// The refusal to change a durability policy of an existing log. The policies decide which files
+/// its replicas keep, and how they elect a primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the durability of {group} is fixed: create another log, and copy the messages")]
+#[non_exhaustive]
+pub struct DurabilityChange {
+    /// The log.
+    pub group: GroupId,
+}
+
 impl Log {
     /// Returns a log with `has_prompt_retention` set and the other flags unset.
     pub fn new(group: GroupId, created_revision: u64, options: TopicOptions) -> Self {

@@ -192,7 +192,7 @@ pub struct Loss {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossCause {
-    /// This replica was elected although no quorum still had its log in memory.
+    /// This replica was elected although no quorum still had its log, or was forced to lead.
     QuorumRestarted,
     /// Never reported; an alias of [`LossCause::QuorumRestarted`] that stays in the public API.
     Standstill,

@@ -39,12 +39,14 @@ impl Group {
         let state = &mut self.part.state;
         let is_slow = cx.disk.withholds_send_acks() && !cx.disk.is_full;
         let must_withhold = is_slow && state.has_memory_log() && !self.part.replica.leads();
-        let lacks_files = state.has_memory_log() && !self.storage.superblock.has_files();
+        let lacks_files = cx.has_peers() && !self.storage.superblock.has_files();
         state
             .withheld_acks
             .withhold_if(WithholdReason::Disk, must_withhold || lacks_files);
         // A clean stop of a release without checkpoints has lost nothing, so it needs no jump.
-        let is_upgrade = self.storage.checkpoints.is_absent() && cx.options.stopped_cleanly;
+        let is_upgrade = state.has_memory_log()
+            && self.storage.checkpoints.is_absent()
+            && cx.options.stopped_cleanly;
         state
             .lease
             .allow_jumps(cx.peers.all_support_jumps && !is_upgrade);
@@ -140,7 +142,10 @@ impl Group {
                 .pending_replies
                 .on_flushed(part.segments.next_offset(), cx);
         }
-        storage.superblock.on_file(done, part, cx);
+        // The log follows the superblock, because a start ignores the folder until that exists.
+        if storage.superblock.on_file(done, part, cx) && part.state.has_prepare_log() {
+            storage.log.create(part, cx);
+        }
         self.purge.on_file(done, part, cx);
         if self
             .transfer

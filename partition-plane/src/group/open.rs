@@ -61,15 +61,16 @@ impl Group {
         let mut recovered = opening.recovered;
         let mut wal = None;
         let mut wal_out = Vec::new();
-        if cx.has_peers() && spec.options.needs_prepare_log() {
+        let log_storage = match cx.has_peers() {
+            true if spec.options.needs_prepare_log() => LogStorage::PrepareLog,
+            true => LogStorage::Memory,
+            false => LogStorage::SingleNode,
+        };
+        // A dormant group opens its prepare log when it creates its other files.
+        if log_storage == LogStorage::PrepareLog && opening.row.is_none() {
             let config = prepare_log::config(cx.identity, &cx.limits, &spec, queues.prepare_log())?;
             wal = Some(recovered.log.open(config, &cx.options, &mut wal_out)?);
         }
-        let log_storage = match wal {
-            Some(_) => LogStorage::PrepareLog,
-            None if cx.has_peers() => LogStorage::Memory,
-            None => LogStorage::SingleNode,
-        };
         let in_memory = log_storage == LogStorage::Memory;
         let mut boot = boot_state(&spec, &recovered, opening.start_kind, cx);
         let superblock =

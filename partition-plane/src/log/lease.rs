@@ -6,6 +6,9 @@
 //! majority has synced, and so at most one lease beyond the log of the replica that wins the next
 //! election. If that new primary may have lost messages, it skips one lease of offsets (an offset
 //! jump).
+//!
+//! A replica with a prepare log acknowledges only synced ops, so it needs no bound. It jumps only
+//! after a forced lead.
 
 use std::ops::Range;
 

@@ -69,7 +69,8 @@ pub enum Input {
         group: GroupId,
     },
     /// Gives a running partition new options, a new purge generation, or a new offset up to which
-    /// segments are deleted.
+    /// segments are deleted. The plane ignores it if it changes a durability policy, and logs an
+    /// error.
     UpdateGroup(GroupSpec),
     /// A client's write: `SendMessages`, `StoreConsumerOffset` or `DeleteConsumerOffset`
     /// (operations 160 to 162).

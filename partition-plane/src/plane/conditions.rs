@@ -192,6 +192,10 @@ pub struct Features {
     /// Builds up to 0.6.0 do not read compressed segments, so this is off while the node may be
     /// downgraded to one.
     pub compression: bool,
+    /// A `persisted` log accepts batches up to
+    /// [`message_bytes_max`](crate::Limits::message_bytes_max). Otherwise it refuses those above
+    /// 64 MiB, which a backup of 0.7.0 or Apache Iggy could not log.
+    pub large_prepares: bool,
 }
 
 impl Features {
@@ -205,6 +209,7 @@ impl Features {
         file_records: true,
         shared_commits: true,
         compression: true,
+        large_prepares: true,
     };
 }
 

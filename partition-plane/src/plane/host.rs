@@ -8,7 +8,7 @@ use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 use super::PartitionPlane;
 use super::conditions::{Conditions, Coordination};
 use super::coordinator::Coordinator;
-use crate::config::log::Log;
+use crate::config::log::{DurabilityChange, Log};
 use crate::config::options::RecoveryOptions;
 use crate::config::spec::Config;
 use crate::group::Group;
@@ -77,11 +77,18 @@ impl PartitionPlane {
 
     /// Updates an existing log: its options, its purge generation, or `deleted_up_to`, the offset
     /// up to which sealed segments are to be deleted.
-    pub fn update(&mut self, log: Log, out: &mut Outputs) {
+    ///
+    /// # Errors
+    ///
+    /// The options have another durability policy than the log. Nothing is updated then.
+    pub fn update(&mut self, log: Log, out: &mut Outputs) -> Result<(), DurabilityChange> {
         if self.slots.contains_key(&log.group) {
+            let spec = log.clone().into_spec(false);
+            self.check_durability(&spec)?;
             self.record_settings(&log);
-            self.with_outputs(out, |plane| plane.update_spec(log.into_spec(false)));
+            self.with_outputs(out, |plane| plane.update_spec(spec));
         }
+        Ok(())
     }
 
     /// Handles one input, and appends the resulting outputs to `out`.
@@ -184,6 +191,7 @@ impl PartitionPlane {
         self.change_jumps(features.jumps && self.cx.has_peers());
         self.cx.fingerprints.are_in_prepares = features.fingerprints;
         self.cx.peers.all_support_sums = features.segment_sums;
+        self.cx.peers.all_log_large_prepares = features.large_prepares;
         self.cx.has_tail_log = features.tail_log && self.cx.options.hold_ticks > 0;
         self.cx.lists_required_files = features.file_records;
         self.cx.shares_commits = features.shared_commits

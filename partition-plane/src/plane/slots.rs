@@ -17,6 +17,7 @@ use biplane_wire::{GroupId, ReplicaFrame};
 use super::PartitionPlane;
 use super::calls::NextCall;
 use super::shared_files::FolderCheck;
+use crate::config::log::DurabilityChange;
 use crate::config::options::LossCause;
 use crate::config::spec::GroupSpec;
 use crate::format::paths::{self, Paths};
@@ -370,8 +371,22 @@ impl PartitionPlane {
         }
     }
 
-    /// Applies new metadata to a group in any phase.
+    /// Checks that `spec` keeps the durability policies of the incarnation that it updates.
+    pub(super) fn check_durability(&self, spec: &GroupSpec) -> Result<(), DurabilityChange> {
+        let known = self.slots.get(&spec.group).and_then(Slot::spec);
+        match known.filter(|known| known.created_revision == spec.created_revision) {
+            Some(known) if !known.options.has_durability_of(&spec.options) => {
+                Err(DurabilityChange { group: spec.group })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies new metadata to a group in any phase, unless it changes a durability policy.
     pub(super) fn update_spec(&mut self, spec: GroupSpec) {
+        if let Err(error) = self.check_durability(&spec) {
+            return tracing::error!(%error, "an update is refused");
+        }
         match self.slots.get_mut(&spec.group) {
             Some(Slot::Running(_)) => {
                 self.call_group(spec.group, |group, cx| group.update(spec, cx));

@@ -116,11 +116,11 @@ pub(crate) fn config(
         cluster: node.cluster,
         group: spec.group,
     };
-    let frame_max = u32::try_from(limits.wal_prepare_bytes_max).unwrap_or(u32::MAX);
+    let frame_max = u32::try_from(limits.message_bytes_max).unwrap_or(u32::MAX);
     let paths = Paths::new(spec.group.unpack().expect("only partitions have one"));
     let dir = paths.dir();
     let revision = spec.created_revision;
-    let bytes_max = limits.wal_bytes_max;
+    let bytes_max = limits.prepare_log_bytes_max();
     let config = WalConfig::partition(dir, revision, queue, scope, bytes_max, frame_max)?;
     Ok(config)
 }

@@ -70,10 +70,9 @@ impl Opening {
             ),
             RecoveryOutcome::Quarantine { .. } => (false, false),
         };
-        // A group needs files at once if it has a prepare log, replaces a lost folder, cannot rely
-        // on `dormant.superblocks`, or reserves the space of its segments in advance.
+        // A group needs files at once if it replaces a lost folder, cannot rely on
+        // `dormant.superblocks`, or reserves the space of its segments in advance.
         let is_dormant = is_untouched
-            && !spec.options.needs_prepare_log()
             && folder_replacements(&spec, cx) == 0
             && cx.files.dormant.damage().is_none()
             && !cx.disk.preallocates(spec.group);
@@ -206,8 +205,7 @@ fn fixup_steps(
     if recovered.folder_replacements != folder_replacements {
         steps.extend(replacement_steps(paths, folder_replacements));
     }
-    // A dormant group now has a policy that needs files, so its views move from its row into a
-    // superblock.
+    // A dormant group now needs files, so its views move from its row into a superblock.
     if let (Some(record), None) = (dormant_record, loaded.record) {
         steps.push(paths::superblock_write(paths.dir(), &record, 1));
         loaded.record = Some(record);

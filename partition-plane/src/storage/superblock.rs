@@ -310,15 +310,21 @@ impl Superblock {
     }
 
     /// Handles a completion of the disk queue for the partition's files. Once the files exist,
-    /// requests the removal of the row.
-    pub(crate) fn on_file(&mut self, done: &DiskCompletion, part: &Partition, cx: &mut Context) {
+    /// requests the removal of the row, and returns `true`.
+    pub(crate) fn on_file(
+        &mut self,
+        done: &DiskCompletion,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> bool {
         let Location::Creating(creating) = &mut self.location else {
-            return;
+            return false;
         };
         if creating.0.awaits(done) {
             self.creation_failing_since.on_completion(done, cx.now);
         }
-        if creating.0.complete(done, "creating a partition", cx) == Progress::Done {
+        let is_done = creating.0.complete(done, "creating a partition", cx) == Progress::Done;
+        if is_done {
             let record = Some(creating.1);
             let sequence = 1;
             let loaded = LoadedSuperblock { record, sequence };
@@ -329,6 +335,7 @@ impl Superblock {
                 .dormant
                 .remove(part.id(), part.spec.created_revision);
         }
+        is_done
     }
 
     /// Handles the durable removal of the row. Returns whether the group has now moved to its own

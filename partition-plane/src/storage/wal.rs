@@ -18,18 +18,22 @@ use self::compaction::{CheckpointTarget, Compaction, CompactionReason};
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
 use super::sync::Syncer;
+use crate::config::limits::RECORD_OVERHEAD;
 use crate::log::acks::WithholdReason;
 use crate::log::admission::LogSpace;
 use crate::log::partition::Partition;
 use crate::node::context::{Context, while_busy};
 use crate::node::io::Output;
 use crate::node::problems::reasons::Halt;
+use crate::recovery::prepare_log::{self, RecoveredLog};
 
-/// An upper bound on the bytes that a record of the log needs in addition to its frame.
-const RECORD_OVERHEAD: u64 = 64;
+/// The largest prepare that the log of release 0.7.0 or of Apache Iggy accepts, whatever its node's
+/// limit on frames is.
+const COMPATIBLE_PREPARE_BYTES_MAX: usize = 64 << 20;
 
 /// The prepare log of a group, if it has one, and the progress of its checkpoints.
 pub(crate) struct PrepareLog {
+    /// `None` also while the group is dormant.
     wal: Option<Box<Wal>>,
     /// The op through which the log was last drained.
     drained: Op,
@@ -58,6 +62,22 @@ impl PrepareLog {
             drained: Op::ZERO,
             compaction: compaction.unwrap_or_default(),
             early: None,
+        }
+    }
+
+    /// Creates the log of a group that was dormant, and appends the ops that have waited for it.
+    pub(crate) fn create(&mut self, part: &mut Partition, cx: &mut Context) {
+        let mut opening = Vec::new();
+        let queue = part.queues.prepare_log();
+        let wal = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue)
+            .and_then(|config| RecoveredLog::default().open(config, &cx.options, &mut opening))
+            .expect(
+                "a partition's path leaves space for the log's, and an empty log reads no file",
+            );
+        *self = Self::new(Some(wal), part);
+        self.call(part, cx, |_, outputs| outputs.append(&mut opening));
+        for prepare in Vec::from_iter(part.replica.log().iter().cloned()) {
+            self.append(prepare, part, cx);
         }
     }
 
@@ -94,8 +114,13 @@ impl PrepareLog {
 
     /// Returns the limits of the log that the admission of a request must check.
     pub(crate) fn space(&self, cx: &Context) -> Option<LogSpace> {
+        let accepted_by_peers = if cx.peers.all_log_large_prepares {
+            usize::MAX
+        } else {
+            COMPATIBLE_PREPARE_BYTES_MAX
+        };
         self.wal.as_ref().map(|wal| LogSpace {
-            frame_bytes_max: cx.limits.wal_prepare_bytes_max,
+            frame_bytes_max: cx.limits.message_bytes_max.min(accepted_by_peers),
             free_bytes: wal.free_bytes().saturating_sub(RECORD_OVERHEAD),
         })
     }
@@ -153,12 +178,14 @@ impl PrepareLog {
         let header = prepare.header::<PrepareHeader>();
         let op = header.op();
         let checksum = header.frame.checksum();
-        let result = self.call(part, cx, |wal, out| wal.append(prepare, out));
-        match result.expect("only groups with a prepare log ask for durable operations") {
-            Ok(_) => {}
+        match self.call(part, cx, |wal, out| wal.append(prepare, out)) {
+            // The op of a dormant group waits in the replica's log for `create`.
+            Some(Ok(())) | None => {}
             // A checkpoint covers the op, so its effect is already in synced files.
-            Err(AppendRefusal::Drained) => part.step(vsr::Input::Appended { op, checksum }, cx),
-            Err(_) => part.step(vsr::Input::AppendFailed { op, checksum }, cx),
+            Some(Err(AppendRefusal::Drained)) => {
+                part.step(vsr::Input::Appended { op, checksum }, cx)
+            }
+            Some(Err(_)) => part.step(vsr::Input::AppendFailed { op, checksum }, cx),
         }
     }
 
@@ -172,10 +199,16 @@ impl PrepareLog {
         self.early.is_some() || self.is_half_full(cx)
     }
 
+    /// Whether the log needs a checkpoint to stop taking the reserve of a full disk.
+    pub(super) fn has_grown_on_full_disk(&self) -> bool {
+        let wal = self.wal.as_deref();
+        wal.is_some_and(|wal| self.compaction.has_grown_on_full_disk(wal))
+    }
+
     fn is_half_full(&self, cx: &Context) -> bool {
         self.wal
             .as_ref()
-            .is_some_and(|wal| wal.free_bytes() < cx.limits.wal_bytes_max / 2)
+            .is_some_and(|wal| wal.free_bytes() < cx.limits.prepare_log_bytes_max() / 2)
     }
 
     /// Drains the log up to `checkpoint`, which must be durable in the superblock.
@@ -186,7 +219,7 @@ impl PrepareLog {
         {
             self.drained = checkpoint;
             // The file is rewritten only if it has at least `drained_bytes_min` of drained records.
-            let usual = cx.limits.wal_bytes_max / 4;
+            let usual = cx.limits.prepare_log_bytes_max() / 4;
             let mut drained_bytes_min = early.map_or(usual, |early| {
                 self.compaction
                     .finish(early.reason, early.target, wal, part)
@@ -330,18 +363,14 @@ mod tests {
     use super::*;
     use crate::log::state::LogStorage;
     use crate::log::testing::{batch_request, complete, partition};
-    use crate::recovery::prepare_log::{self, RecoveredLog};
 
     /// Returns a primary's new log, whose files are still being created.
     fn opened(has_group_commit: bool) -> (PrepareLog, Partition, Context) {
-        let ((mut part, mut cx), mut out) = (partition(3), Vec::new());
+        let (mut part, mut cx) = partition(3);
         part.state.log_storage = LogStorage::PrepareLog;
         cx.options.has_group_commit = has_group_commit;
-        let queue = part.queues.prepare_log();
-        let config = prepare_log::config(cx.identity, &cx.limits, &part.spec, queue).unwrap();
-        let wal = RecoveredLog::default().open(config, &cx.options, &mut out);
-        let mut log = PrepareLog::new(Some(wal.unwrap()), &part);
-        log.call(&mut part, &mut cx, |_, outputs| outputs.append(&mut out));
+        let mut log = PrepareLog::new(None, &part);
+        log.create(&mut part, &mut cx);
         (log, part, cx)
     }
 

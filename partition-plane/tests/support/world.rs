@@ -23,6 +23,8 @@ pub struct World {
     /// Further partitions of every node.
     pub siblings: Vec<GroupSpec>,
     pub limits: Limits,
+    /// Whether the first partition reserves the space of its segments from the next boot on.
+    pub is_preallocating: bool,
     timers: Timers,
     pub random: Random,
     pub answers: BTreeMap<u64, Answer>,
@@ -103,6 +105,7 @@ impl World {
             spec,
             siblings: Vec::new(),
             limits,
+            is_preallocating: false,
             timers,
             random: Random::new(seed),
             answers: BTreeMap::new(),
@@ -148,6 +151,11 @@ impl World {
         let mut out = Vec::new();
         for spec in std::iter::once(&self.spec).chain(&self.siblings) {
             host::give(plane, spec.clone(), node.refilled_revision, &mut out);
+        }
+        if self.is_preallocating {
+            let mut log = Log::from(self.spec.clone());
+            log.is_preallocating = true;
+            plane.update(log, &mut out).unwrap();
         }
         plane.recover(&Metered(&node.disk, &node.cost), &mut out);
         self.take(at, out);
@@ -377,7 +385,7 @@ impl World {
 
     pub fn update(&mut self, at: usize, spec: GroupSpec) {
         if self.nodes[at].plane.is_some() {
-            self.call(at, |plane, out| plane.update(spec.into(), out));
+            self.call(at, |plane, out| plane.update(spec.into(), out).unwrap());
         }
     }
 

@@ -26,7 +26,7 @@ impl Level {
     /// The level from which segments may be compressed.
     pub(super) const COMPRESSION: Self = Self(5);
     /// The highest level that this build knows.
-    pub(super) const HIGHEST_KNOWN: Self = Self(5);
+    pub(super) const HIGHEST_KNOWN: Self = Self(6);
 }
 
 impl std::fmt::Display for Level {

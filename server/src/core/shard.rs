@@ -317,7 +317,11 @@ impl Shard {
                 self.want_recovery();
             }
             Input::OpenExisting(log) => self.open_existing(*log),
-            Input::Update(log) => self.plane.update(*log, &mut self.plane_out),
+            Input::Update(log) => {
+                if let Err(error) = self.plane.update(*log, &mut self.plane_out) {
+                    tracing::error!(%error, "a partition refuses its topic's options");
+                }
+            }
             Input::Close(group) => self.step_plane(plane::Input::CloseGroup { group }),
             Input::Replace(logs) => self.replace(logs),
             Input::History(history) => self.plane.set_history(history),

@@ -73,7 +73,7 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     flip(&cluster.data(1).join("roster.level"), 20);
     cluster.set_all(HOLD, "1");
     cluster.start_each(&[0, 1]);
-    wait_told(&mut cluster, &["level 5 of 5", "feature_level_not_held"]);
+    wait_told(&mut cluster, &["level 6 of 6", "feature_level_not_held"]);
     cluster.start(2);
     wait_level(&mut cluster, BUILD_LEVEL);
 }

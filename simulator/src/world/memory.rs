@@ -202,6 +202,7 @@ impl World {
                 None if self.explains_file(node, &loss) => Ok(()),
                 None if self.explains_lone(node, &loss) => Ok(()),
                 None if self.explains_offset(node, &loss) => Ok(()),
+                None if self.explains_forced_lead(&loss) => Ok(()),
                 Some(key) if !has_diverged => self.losses.reported(node, key),
                 Some(key) if self.losses.all_lost(key).next().is_some() => {
                     self.counters.add("replicas that gave up lost ops", 1);
@@ -214,6 +215,11 @@ impl World {
             };
             self.judge(judged);
         }
+    }
+
+    /// Whether a partition with a prepare log may have been forced to lead. No crash loses its ops.
+    fn explains_forced_lead(&self, loss: &Loss) -> bool {
+        loss.cause == LossCause::QuorumRestarted && self.counters.get("operator: force-lead") > 0
     }
 
     /// Whether the run has damaged the file that a node reports. A crash alone must not look like

@@ -142,7 +142,6 @@ impl World {
 
     /// All nodes but one lose their disks, and that one is told to lead.
     pub(super) fn force_lead(&mut self, survivor: u8) {
-        self.counters.add("operator: force-lead", 1);
         for node in (0..self.options.replicas).filter(|it| *it != survivor) {
             self.wipe(node);
             self.start_later(node);
@@ -159,6 +158,9 @@ impl World {
     /// `biplane recover` on a node that is down.
     pub(crate) fn order(&mut self, node: u8, kind: OrderKind) {
         self.log(|| format!("the operator orders {kind:?} of n{node}"));
+        if kind == OrderKind::ForceLead {
+            self.counters.add("operator: force-lead", 1);
+        }
         Order::give(&mut self.disk_for_command(node), kind, &[]).expect("a disk with room");
     }
 

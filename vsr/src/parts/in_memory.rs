@@ -23,8 +23,8 @@ use crate::log::{Log, has_parent};
 use crate::peer_query::Position;
 use crate::quorum::ReplicaSet;
 
-/// The result of an election by position, in which a replica became primary without merging
-/// `DoViewChange` messages.
+/// The result of an election by position or of a forced lead, in which a replica became primary
+/// without merging `DoViewChange` messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ElectedByPosition {
@@ -80,9 +80,6 @@ pub(crate) struct InMemory {
     may_pass_at: u64,
     /// The peers that the caller knows to track positions too.
     pub(crate) peers_with_positions: ReplicaSet,
-    /// The result of the last election by position, until the caller collects it with
-    /// [`crate::Replica::take_election`].
-    pub(crate) election_result: Option<ElectedByPosition>,
 }
 
 impl InMemory {

@@ -85,10 +85,10 @@ const PROBING_TIMEOUTS: u64 = 2;
 const ASSIGNED_OP_MIN: Op = Op(2);
 
 impl Replica {
-    /// Returns the result of the election by position that made this replica primary. Later calls
-    /// return `None`.
+    /// Returns the result of the election by position, or of the forced lead, that made this
+    /// replica primary. Later calls return `None`.
     pub fn take_election(&mut self) -> Option<ElectedByPosition> {
-        self.in_memory.as_mut()?.election_result.take()
+        self.controls.election_result.take()
     }
 
     pub(super) fn census(&self) -> Option<&Census> {
@@ -395,15 +395,13 @@ impl Replica {
         let beyond_queue = head.0.saturating_sub(slots.into());
         self.lower_commit_max(commit.max(proven).max(Op(beyond_queue)));
         self.elect_with_own_log(head, cx);
-        if let Some(in_memory) = &mut self.in_memory {
-            in_memory.election_result = Some(outcome);
-        }
+        self.controls.election_result = Some(outcome);
     }
 
     /// Prepares the plane's [`Plane::after_loss`] request, an offset jump, if this view may have
     /// lost ops. It runs before the `StartView` is sent, so that the message includes the op.
     pub(super) fn prepare_loss_marker<P: Plane>(&mut self, cx: &mut Context<'_, P>) {
-        let elected = self.in_memory.as_ref().and_then(|log| log.election_result);
+        let elected = self.controls.election_result;
         if elected.is_some_and(|outcome| outcome.may_have_lost)
             && let Some(request) = cx.plane.after_loss(self.config.group)
         {

@@ -3,7 +3,8 @@
 //!
 //! If too many replicas have lost their data, no election can succeed. The chosen replica first
 //! gives the group time to recover by itself. Then it queries its peers. Unless one of them knows
-//! of a later commit, it starts a view above theirs with the intact part of its log.
+//! of a later commit, it starts a view above theirs with the intact part of its log, followed by
+//! the plane's [`Plane::after_loss`] request.
 //!
 //! If a peer does know of a later commit, the replica refuses, and the operator repeats the command
 //! on that peer. But every replica may know of a commit that none of them can read any more. So a
@@ -186,17 +187,23 @@ impl Replica {
         // The operator has accepted the loss, so the replica no longer counts as amnesic.
         self.role.take_amnesia();
         self.enter_view_change(view, cx);
+        // The outcome is that of an election by position in which not all replicas answered.
+        let outcome = ElectedByPosition {
+            may_have_lost: true,
+            was_complete: false,
+            has_new_base: false,
+        };
         if self.in_memory.is_some() {
-            // The outcome is that of an election by position in which not all replicas answered.
-            let outcome = ElectedByPosition {
-                may_have_lost: true,
-                was_complete: false,
-                has_new_base: false,
-            };
             return self.lead_with_own_log(head, outcome, cx);
         }
         // The commit point must not be above the log that remains.
         self.commit.cap(head);
+        if cx.plane.after_loss(self.config.group).is_some() {
+            // That request needs a slot of the pipeline, so the oldest op of a full one commits.
+            let slots = self.config.limits.prepare_queue - 1;
+            self.commit.raise(Op(head.0.saturating_sub(slots.into())));
+        }
         self.elect_with_own_log(head, cx);
+        self.controls.election_result = Some(outcome);
     }
 }

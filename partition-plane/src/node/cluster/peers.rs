@@ -27,6 +27,8 @@ pub(crate) struct Peers {
     /// Whether all replicas compare segments by sums of batch checksums, so that none needs a hash
     /// of the files.
     pub(crate) all_support_sums: bool,
+    /// Whether the prepare logs of all replicas accept every prepare that fits a frame.
+    pub(crate) all_log_large_prepares: bool,
     disconnected: ReplicaSet,
     current_release: ReplicaSet,
     older: ReplicaSet,
@@ -42,6 +44,7 @@ impl Peers {
             pipeline_depth_max: u16::MAX,
             all_support_jumps: false,
             all_support_sums: false,
+            all_log_large_prepares: false,
             disconnected: ReplicaSet::EMPTY,
             current_release: ReplicaSet::EMPTY,
             older: ReplicaSet::EMPTY,

@@ -46,11 +46,11 @@ impl DiskState {
         self.pace != DiskPace::KeepsUp && !self.is_full
     }
 
-    /// Whether the node compresses and has no space for messages, so that its prepare logs should
-    /// shrink at once. The throttle notices that at the next tick, and the host up to a second
-    /// later.
+    /// Whether the node has no space for messages, so that its prepare logs should shrink at once.
+    /// The throttle of a node that compresses notices that at the next tick, and the host up to a
+    /// second later.
     pub(crate) fn must_shrink_logs(&self) -> bool {
-        self.compresses && (self.backup_throttle.is_active() || self.is_full)
+        self.is_full || self.compresses && self.backup_throttle.is_active()
     }
 
     pub(crate) fn renew_grant(&mut self, grant: DiskGrant) {

@@ -25,6 +25,11 @@ const BUSY_BYTES: u64 = 16 << 20;
 /// The file size from which any log is rewritten while a peer is disconnected. It is larger,
 /// because a restarted replica can serve repair only from its log.
 const PEER_ABSENT_BYTES: u64 = 24 << 20;
+/// The growth on a full disk from which a log is rewritten. Consumers go on storing offsets there,
+/// and their records must not use up the node's reserve.
+const FULL_DISK_GROWTH_BYTES: u64 = 16 << 10;
+/// The most bytes that such a rewrite copies. Appends would wait behind one that does not fit.
+const FULL_DISK_LIVE_BYTES_MAX: u64 = 64 << 10;
 /// The memory that each record needs apart from its prepare: its location, and its witness row.
 const RECORD_MEMORY: u64 = 256;
 
@@ -70,6 +75,8 @@ pub(super) enum CompactionReason {
     Memory,
     /// The file has grown large enough to be worth a rewrite.
     Size,
+    /// The disk is full, so the rewrite has only the node's reserve.
+    FullDisk,
     /// Retention, a purge or an install has removed messages that the file may have.
     Removal,
 }
@@ -85,6 +92,8 @@ pub(super) struct Compaction {
     check: Option<(u64, Op)>,
     /// Whether the plane has asked this log to free memory.
     is_memory_wanted: bool,
+    /// While the disk is full: the least length of the file since the last compaction began.
+    len_on_full_disk: Option<u64>,
 }
 
 impl Compaction {
@@ -116,27 +125,37 @@ impl Compaction {
         cx: &mut Context,
     ) -> Option<CompactionReason> {
         let is_wanted = std::mem::take(&mut self.is_memory_wanted) && is_possible(part, cx);
-        if self.can_free_space(wal, part, cx)
-            && CheckpointTarget::newest(part).is_some_and(|it| it.op > self.shrunk_at)
-            && cx.budgets.try_begin_compaction(cx.now)
+        let len = wal.file_len();
+        let least = self.len_on_full_disk.map_or(len, |least| least.min(len));
+        self.len_on_full_disk = cx.disk.must_shrink_logs().then_some(least);
+        // A growing log does not wait for its turn, because its appends already limit the rate.
+        if self.can_free_space(part, cx)
+            && (self.has_grown_on_full_disk(wal)
+                || len >= idle_bytes(cx) && cx.budgets.try_begin_compaction(cx.now))
         {
-            return Some(CompactionReason::Size);
+            self.len_on_full_disk = Some(len);
+            // The disk of a node that compresses counts as full while there is space for a rewrite.
+            return Some(if cx.disk.compresses {
+                CompactionReason::Size
+            } else {
+                CompactionReason::FullDisk
+            });
         }
         self.check(wal, part, cx)
             .or(is_wanted.then_some(CompactionReason::Memory))
     }
 
-    /// Whether the disk is full, and the log should shrink without waiting for its next check.
-    ///
-    /// That applies to a node that compresses its segments, where the logs can take more space than
-    /// the messages. Its disk counts as full while the room for compression is still free, so the
-    /// rewrite has space.
-    fn can_free_space(&self, wal: &Wal, part: &Partition, cx: &Context) -> bool {
+    /// Whether the disk is full, and a checkpoint would let the log shrink.
+    fn can_free_space(&self, part: &Partition, cx: &Context) -> bool {
         cx.disk.must_shrink_logs()
-            && wal.file_len() >= idle_bytes(cx)
-            && part.replica.commit_min() > self.shrunk_at
+            && CheckpointTarget::newest(part).is_some_and(|it| it.op > self.shrunk_at)
             && is_healthy(part)
             && has_no_removal_pending(part)
+    }
+
+    pub(super) fn has_grown_on_full_disk(&self, wal: &Wal) -> bool {
+        self.len_on_full_disk
+            .is_some_and(|least| wal.file_len() >= least + FULL_DISK_GROWTH_BYTES)
     }
 
     fn check(&mut self, wal: &Wal, part: &Partition, cx: &mut Context) -> Option<CompactionReason> {
@@ -203,6 +222,10 @@ impl Compaction {
                 };
                 wal.file_len() - wal.file_len() / live_share
             }
+            CompactionReason::FullDisk => {
+                self.shrunk_at = target.op;
+                wal.file_len().saturating_sub(FULL_DISK_LIVE_BYTES_MAX) + 1
+            }
             // A drain frees only the prepares. The memory of the records needs a rewrite.
             CompactionReason::Memory if record_memory(wal, target.op) > memory(wal, part) / 2 => {
                 wal.file_len() / 2
@@ -231,7 +254,7 @@ fn record_memory(wal: &Wal, below: Op) -> u64 {
 }
 
 fn idle_bytes(cx: &Context) -> u64 {
-    IDLE_BYTES.min(cx.limits.wal_bytes_max / 4)
+    IDLE_BYTES.min(cx.limits.prepare_log_bytes_max() / 4)
 }
 
 fn is_healthy(part: &Partition) -> bool {

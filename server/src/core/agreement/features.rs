@@ -210,6 +210,7 @@ impl Features {
         conditions.rounds_confirm_purges = conditions.features.file_records;
         conditions.features.shared_commits = self.has(Feature::SharedCommits);
         conditions.features.compression = self.has(Feature::Compression);
+        conditions.features.large_prepares = self.has(Feature::LargePrepares);
         conditions.features.jumps = own.logs_jumps;
         conditions.pipeline_depth = if self.has(Feature::DeepPipelines) {
             peers.least_pipeline_depth()

@@ -19,6 +19,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
+use std::ops::RangeInclusive;
 
 use biplane_partition_plane::{self as plane, Kept, MemoryUse, PartitionPlane};
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
@@ -43,6 +44,9 @@ const PIPELINE_MAX: u64 = 128;
 /// The interval between measurements while a part of the cache is, or may become, too large.
 const RELEASE_TICKS: u64 = ticks_from_millis(200);
 
+/// The least floor of a prepare log. A checkpoint always leaves a few records.
+const LOGGED_FLOOR_MIN: usize = 2 << 10;
+
 /// A part of the cache that eviction does not free.
 struct CachePart {
     /// The kind of memory.
@@ -50,8 +54,9 @@ struct CachePart {
     bytes: fn(&MemoryUse) -> usize,
     /// The part's limit, in eighths of the cache's share.
     eighths: usize,
-    /// Up to this many bytes of a group are not worth releasing, and are outside the budget.
-    floor: usize,
+    /// The *floor*: up to this many bytes of a group are not worth releasing, and are outside the
+    /// budget. With many groups it falls to the start of the range.
+    floor: RangeInclusive<usize>,
 }
 
 const CACHE_PARTS: [CachePart; 3] = [
@@ -59,25 +64,26 @@ const CACHE_PARTS: [CachePart; 3] = [
         kept: Kept::Logged,
         bytes: |memory_use| memory_use.logged,
         eighths: 3,
-        floor: 64 << 10,
+        floor: LOGGED_FLOOR_MIN..=64 << 10,
     },
     CachePart {
         kept: Kept::Last,
         bytes: |memory_use| memory_use.last,
         eighths: 2,
-        floor: 16 << 10,
+        floor: 16 << 10..=16 << 10,
     },
     CachePart {
         kept: Kept::ForPolls,
         bytes: |memory_use| memory_use.for_polls,
         eighths: 2,
-        floor: 1 << 10,
+        floor: 1 << 10..=1 << 10,
     },
 ];
 
 impl CachePart {
-    fn counted(&self, memory_use: &MemoryUse) -> usize {
-        let above_floor = Some((self.bytes)(memory_use)).filter(|bytes| *bytes > self.floor);
+    fn counted(&self, memory_use: &MemoryUse, allowance: usize) -> usize {
+        let floor = allowance.clamp(*self.floor.start(), *self.floor.end());
+        let above_floor = Some((self.bytes)(memory_use)).filter(|bytes| *bytes > floor);
         // Thousands of groups may each defer a small flush, so no floor applies to deferred ops.
         let deferred = if self.kept == Kept::Logged {
             memory_use.held
@@ -383,10 +389,16 @@ impl PrepareBudget {
         self.total().cached > most && self.cached > most / self.shards
     }
 
+    /// Returns the floor at which all groups together keep an eighth of the budget outside it.
+    fn allowance(&self) -> usize {
+        self.shares.total / 8 / (self.tracked_groups.len() * self.shards).max(1)
+    }
+
     /// For each part that exceeds its limit, chooses the largest groups to release, until half of
     /// the limit is left.
     fn find_surplus(&mut self, plane: &PartitionPlane) {
         self.surplus.clear();
+        let allowance = self.allowance();
         for (at, part) in CACHE_PARTS.iter().enumerate() {
             let limit = part.limit(&self.shares);
             if self.total().kept[at] <= limit {
@@ -399,7 +411,10 @@ impl PrepareBudget {
             } else {
                 limit / 2 / self.shards
             };
-            let size = |group: &GroupId| Some((part.counted(&plane.memory_use(*group)?), *group));
+            let size = |group: &GroupId| {
+                let memory_use = plane.memory_use(*group)?;
+                Some((part.counted(&memory_use, allowance), *group))
+            };
             let mut largest: BinaryHeap<_> = self.tracked_groups.iter().filter_map(size).collect();
             let mut left = self.kept[at];
             while left > most
@@ -434,6 +449,7 @@ impl PrepareBudget {
         let mut oldest = Vec::new();
         self.has_evicted = false;
         self.kept = [0; CACHE_PARTS.len()];
+        let allowance = self.allowance();
         self.tracked_groups.retain(|group| {
             let Some(memory_use) = plane.memory_use(*group) else {
                 return false;
@@ -442,7 +458,7 @@ impl PrepareBudget {
             self.unflushed += memory_use.unflushed;
             self.cached += memory_use.cached;
             for (kept, part) in self.kept.iter_mut().zip(&CACHE_PARTS) {
-                *kept += part.counted(&memory_use);
+                *kept += part.counted(&memory_use, allowance);
             }
             oldest.extend(
                 memory_use
@@ -482,7 +498,7 @@ impl PrepareBudget {
             report.cached += memory_use.cached
                 + CACHE_PARTS
                     .iter()
-                    .map(|part| part.counted(&memory_use))
+                    .map(|part| part.counted(&memory_use, self.allowance()))
                     .sum::<usize>();
             report.last_batches += memory_use.last;
         }

@@ -39,6 +39,8 @@ pub(in crate::core) enum Feature {
     SharedCommits,
     /// A node may store segments as zstd files, which an older build would take for missing ones.
     Compression,
+    /// A `persisted` topic accepts batches above 64 MiB, which an older backup could not log.
+    LargePrepares,
     /// A partition can have more than 32 prepares in flight.
     DeepPipelines,
     /// A *route* is the reply that tells a client a partition's primary and view. Clients ignore a
@@ -75,7 +77,7 @@ pub(super) enum Requirement {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 20] = [
+    pub(super) const ALL: [Self; 21] = [
         Self::RetentionMarkers,
         Self::Jumps,
         Self::Fingerprints,
@@ -90,6 +92,7 @@ impl Feature {
         Self::StrictRetention,
         Self::SharedCommits,
         Self::Compression,
+        Self::LargePrepares,
         Self::DeepPipelines,
         Self::TimedRoutes,
         Self::ClientProtocol12,
@@ -127,6 +130,7 @@ impl Feature {
             Self::StrictRetention  => ("strict retention",     Requirement::Level(Level(5))),
             Self::SharedCommits    => ("shared commits",       Requirement::Level(Level(5))),
             Self::Compression      => ("compression", Requirement::Level(Level::COMPRESSION)),
+            Self::LargePrepares    => ("large prepares",       Requirement::Level(Level(6))),
             Self::DeepPipelines    => ("deep pipelines",       Roster(sends_reports)),
             Self::TimedRoutes      => ("timed routes",         Majority(knows_level_1)),
             Self::ClientProtocol12 => ("client protocol 0.12", Connected(serves_v12)),
