@@ -37,7 +37,7 @@ pub(crate) use self::witnessed::WitnessUpdate;
 pub use self::witnessed::recover_witnessed;
 
 /// The most bytes that count as a torn tail. One write is never longer, so a longer invalid tail is
-/// damage.
+/// damage. In a partition's log, a write may be longer by a batch of the largest frame size.
 pub const TORN_TAIL_BYTES_MAX: u64 = 64 << 20;
 
 /// Why a log cannot be opened at all.

@@ -105,6 +105,10 @@ pub(crate) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
+    pub(crate) fn form(&self) -> RecordForm {
+        self.form
+    }
+
     pub(crate) fn new(
         view: &'a dyn DiskView,
         path: &'a DiskPath,

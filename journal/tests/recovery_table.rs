@@ -490,6 +490,17 @@ fn a_tail_too_long_for_one_write_is_damage() {
 }
 
 #[test]
+fn an_interrupted_write_of_a_batch_above_64_mib_is_torn() {
+    let [_, config] = configs();
+    let first = prepare_of(config.scope.group, 1, Checksum::ZERO, 0);
+    let large = prepare_with_body(config.scope.group, 2, checksum(&first), &vec![7; 66 << 20]);
+    let mut file = file_of(&config, &[first, large]);
+    file.truncate(65 << 20);
+    let recovered = recover_bytes(&config, &file, 0).unwrap();
+    assert_eq!(summary(&recovered), [1]);
+}
+
+#[test]
 fn records_larger_than_one_read_come_back_whole() {
     for config in configs() {
         let big: Vec<u8> = (0..3_000_000_u32).map(|at| (at % 253) as u8).collect();

@@ -381,5 +381,11 @@ fn a_batch_above_64_mib_waits_until_all_peers_can_log_it() {
         world.tick(20);
         assert_eq!(send_bytes(&mut world, 1, 65 << 20), expected);
     }
+    // The log drops its first op, so an empty replica needs a transfer that ends with such a batch.
+    assert_eq!(send_bytes(&mut world, 2, 66 << 20), 0);
     world.converge(200);
+    crate::recovery::lose_disk(&mut world, 2);
+    world.boot(2);
+    crate::recovery::await_ready(&mut world);
+    assert_eq!(world.status(2).unwrap().committed_next, 2);
 }

@@ -25,7 +25,7 @@ pub const METADATA_TOTAL_BYTES_MAX: u64 = 4 << 30;
 pub const SEGMENT_BYTES_MAX_DEFAULT: u64 = 1088 << 20;
 
 /// Largest CONSUMER_OFFSETS artifact.
-pub const OFFSETS_BYTES_MAX: u64 = (96 << 20) + 4;
+pub const OFFSETS_BYTES_MAX: u64 = (32 << 20) + CHECKPOINT_PREPARE_BYTES_MAX as u64 + 4;
 
 /// Largest sum of the artifacts of a partition, in an offer by digests.
 pub const PARTITION_TOTAL_BYTES_MAX: u64 = 1 << 40;
@@ -33,8 +33,8 @@ pub const PARTITION_TOTAL_BYTES_MAX: u64 = 1 << 40;
 /// Entries of each table of a CONSUMER_OFFSETS artifact.
 pub const OFFSETS_ENTRIES_MAX: u32 = 1 << 20;
 
-/// Largest checkpoint prepare inside a CONSUMER_OFFSETS artifact.
-pub const CHECKPOINT_PREPARE_BYTES_MAX: u32 = 64 << 20;
+/// Largest checkpoint prepare inside a CONSUMER_OFFSETS artifact. Apache Iggy accepts only 64 MiB.
+pub const CHECKPOINT_PREPARE_BYTES_MAX: u32 = biplane_wire::FRAME_SIZE_MAX_LIMIT;
 
 /// Stalls without progress after which an attempt is given up.
 pub(crate) const STALLS_MAX_DEFAULT: u32 = 5;

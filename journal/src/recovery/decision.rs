@@ -1,9 +1,9 @@
 //! The decision table of recovery: whether an invalid range of the log is a torn write or damage,
 //! and which ops it may have destroyed.
 //!
-//! A finding is *at the tail* if only torn findings follow it, and it begins within
-//! [`TORN_TAIL_BYTES_MAX`] of the end. *Evidence* of a torn write is a sector in the range that was
-//! never written (`scan/evidence.rs`). The first row that matches applies, and an empty cell
+//! A finding is *at the tail* if only torn findings follow it, and it begins within one write
+//! of the end ([`TORN_TAIL_BYTES_MAX`]). *Evidence* of a torn write is a sector in the range that
+//! was never written (`scan/evidence.rs`). The first row that matches applies, and an empty cell
 //! matches anything.
 //!
 //! | Finding | At the tail | Evidence | Decision |
@@ -20,9 +20,10 @@
 //! If the log has a witness file, recovery knows which records were durable, and may choose another
 //! [`TailRule`].
 
-use biplane_wire::HEADER_SIZE;
+use biplane_wire::{FRAME_SIZE_MAX_LIMIT, HEADER_SIZE};
 
 use super::TORN_TAIL_BYTES_MAX;
+use crate::record::RecordForm;
 use crate::scan::{Finding, ScanError, ScannedRange, Scanner};
 
 /// How to treat the ranges after the last position that is known to have been synced.
@@ -69,7 +70,11 @@ fn is_torn(
     index: usize,
     file_len: u64,
 ) -> Result<bool, ScanError> {
-    let is_at_tail = file_len - found[index].offset <= TORN_TAIL_BYTES_MAX;
+    let write_bytes_max = match scanner.form() {
+        RecordForm::Bare => TORN_TAIL_BYTES_MAX,
+        RecordForm::Sealed => TORN_TAIL_BYTES_MAX + u64::from(FRAME_SIZE_MAX_LIMIT),
+    };
+    let is_at_tail = file_len - found[index].offset <= write_bytes_max;
     Ok(match found[index].finding {
         Finding::Intact(_) | Finding::Misdirected { .. } => false,
         Finding::CutOff => is_at_tail,

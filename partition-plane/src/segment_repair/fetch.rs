@@ -13,6 +13,7 @@
 //! The size of a hole is only an estimate if the end of its segment is lost and was not recorded.
 //! The replica then first asks the peer whether an offset jump has skipped those offsets.
 
+use biplane_state_transfer::OFFSETS_BYTES_MAX;
 use biplane_state_transfer::{ConsumerOffsets, artifact_kind};
 use biplane_wire::{
     Command, Manifest, ManifestEntry, Message, Op, ReplicaFrame, ReplicaId,
@@ -28,9 +29,6 @@ use crate::format::range_request::{
 use crate::format::walk::Hole;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
-
-/// The maximum size of the consumer offsets artifact. An older peer includes a prepare in it.
-const OFFSETS_BYTES_MAX: u64 = 256 << 20;
 
 /// One exchange with a peer about one segment, or about the consumer offsets.
 pub(super) struct Fetch {

@@ -27,10 +27,6 @@ use crate::node::io::Output;
 use crate::node::problems::reasons::Halt;
 use crate::recovery::prepare_log::{self, RecoveredLog};
 
-/// The largest prepare that the log of release 0.7.0 or of Apache Iggy accepts, whatever its node's
-/// limit on frames is.
-const COMPATIBLE_PREPARE_BYTES_MAX: usize = 64 << 20;
-
 /// The prepare log of a group, if it has one, and the progress of its checkpoints.
 pub(crate) struct PrepareLog {
     /// `None` also while the group is dormant.
@@ -114,13 +110,11 @@ impl PrepareLog {
 
     /// Returns the limits of the log that the admission of a request must check.
     pub(crate) fn space(&self, cx: &Context) -> Option<LogSpace> {
-        let accepted_by_peers = if cx.peers.all_log_large_prepares {
-            usize::MAX
-        } else {
-            COMPATIBLE_PREPARE_BYTES_MAX
-        };
         self.wal.as_ref().map(|wal| LogSpace {
-            frame_bytes_max: cx.limits.message_bytes_max.min(accepted_by_peers),
+            frame_bytes_max: cx
+                .limits
+                .message_bytes_max
+                .min(cx.peers.prepare_bytes_max()),
             free_bytes: wal.free_bytes().saturating_sub(RECORD_OVERHEAD),
         })
     }

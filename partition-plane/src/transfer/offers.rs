@@ -453,6 +453,9 @@ fn offer(
         .get(commit_op)
         .cloned()
         .or_else(|| Marker::restore_roll(part.replica.applied_header()?));
+    if prepare.as_ref().map_or(0, |it| it.size()) > cx.peers.prepare_bytes_max() {
+        return None;
+    }
     let checkpoint = match part.replica.applied_identity() {
         None if commit_op > Op::ZERO => Checkpoint::Unknown,
         identity => Checkpoint::Known {

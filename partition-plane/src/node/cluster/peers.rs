@@ -27,8 +27,9 @@ pub(crate) struct Peers {
     /// Whether all replicas compare segments by sums of batch checksums, so that none needs a hash
     /// of the files.
     pub(crate) all_support_sums: bool,
-    /// Whether the prepare logs of all replicas accept every prepare that fits a frame.
-    pub(crate) all_log_large_prepares: bool,
+    /// Whether all replicas accept any prepare that fits a frame, in their prepare logs and in a
+    /// state transfer.
+    pub(crate) all_support_large_prepares: bool,
     disconnected: ReplicaSet,
     current_release: ReplicaSet,
     older: ReplicaSet,
@@ -44,10 +45,20 @@ impl Peers {
             pipeline_depth_max: u16::MAX,
             all_support_jumps: false,
             all_support_sums: false,
-            all_log_large_prepares: false,
+            all_support_large_prepares: false,
             disconnected: ReplicaSet::EMPTY,
             current_release: ReplicaSet::EMPTY,
             older: ReplicaSet::EMPTY,
+        }
+    }
+
+    /// Returns the largest prepare that every peer logs, and installs in a state transfer. Release
+    /// 0.7.0 and Apache Iggy have a limit of their own, whatever the limit on frames is.
+    pub(crate) fn prepare_bytes_max(&self) -> usize {
+        if self.all_support_large_prepares {
+            usize::MAX
+        } else {
+            64 << 20
         }
     }
 
