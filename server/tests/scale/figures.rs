@@ -8,7 +8,7 @@ use biplane_journal::{ReadBuffer, open_snapshot};
 use biplane_metadata_plane::snapshot::{decode_snapshot, encode_snapshot};
 
 use super::process::{cpu_seconds, descriptors, entries};
-use super::topology::{CONNECTIONS, PARTITIONS, TOPICS, create, poll_all, send};
+use super::topology::{CONNECTIONS, PARTITIONS, TOPICS, create, fill, poll_all, send};
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::wait_until;
 
@@ -19,10 +19,8 @@ const READY_LIMIT: Duration = Duration::from_secs(600);
 /// Streams for which every partition is polled at every node and gets a message.
 const SAMPLE: u32 = 20;
 
-fn streams() -> u32 {
-    std::env::var("BIPLANE_SCALE_STREAMS").map_or(STREAMS, |text| {
-        text.parse().expect("BIPLANE_SCALE_STREAMS is a number")
-    })
+fn number_in(variable: &str, default: u32) -> u32 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
 }
 
 /// Waits until every node has said once more than `before` that it is ready.
@@ -97,12 +95,18 @@ fn write_and_read(cluster: &mut Cluster, streams: u32, expected: u64) {
     let sent = u64::from(streams * TOPICS * PARTITIONS);
     let seconds = start.elapsed().as_secs_f64();
     println!("{sent} partitions written to in {seconds:.2} s");
+    wait_for_messages(cluster, streams, expected);
+}
+
+/// Waits until every node has `expected` messages in each partition of the first streams.
+fn wait_for_messages(cluster: &Cluster, streams: u32, expected: u64) {
+    let partitions = u64::from(streams * TOPICS * PARTITIONS);
     for node in 0..NODES {
         wait_until(
             "the messages at every node",
             Duration::from_secs(30),
             || match poll_all(cluster.address(node), streams) {
-                found if found == sent * expected => Ok(()),
+                found if found == partitions * expected => Ok(()),
                 found => Err(format!("{found} messages at node {node}")),
             },
         );
@@ -112,7 +116,8 @@ fn write_and_read(cluster: &mut Cluster, streams: u32, expected: u64) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn thousands_of_partitions_cost_little() {
-    let streams = streams();
+    let streams = number_in("BIPLANE_SCALE_STREAMS", STREAMS);
+    let messages = number_in("BIPLANE_SCALE_MESSAGES", 0);
     let groups = streams * TOPICS * PARTITIONS;
     let rest = if streams > STREAMS { 20 } else { 2 };
     let sample = SAMPLE.min(streams - 1);
@@ -133,10 +138,15 @@ fn thousands_of_partitions_cost_little() {
         created.slowest
     );
     println!("with {:.2?} seconds of a core so far", used(&cluster));
-    let start = Instant::now();
-    for node in 0..NODES {
-        assert_eq!(poll_all(cluster.address(node), streams), 0);
+    if messages > 0 {
+        let clients = (0..CONNECTIONS).map(|_| cluster.raw(primary)).collect();
+        let start = Instant::now();
+        fill(clients, streams, messages);
+        let seconds = start.elapsed().as_secs_f64();
+        println!("{messages} messages to each partition in {seconds:.1} s");
     }
+    let start = Instant::now();
+    wait_for_messages(&cluster, streams, messages.into());
     let polled = start.elapsed().as_secs_f64();
     println!("every partition polled at every node in {polled:.1} s");
     for (node, before) in before.iter().enumerate() {
@@ -167,7 +177,7 @@ fn thousands_of_partitions_cost_little() {
         used(&cluster)
     );
     let primary = cluster.primary();
-    write_and_read(&mut cluster, sample, 1);
+    write_and_read(&mut cluster, sample, u64::from(messages) + 1);
     thread::sleep(Duration::from_secs(rest / 2));
     println!("idle: {:.1?} percent of a core", idle(&cluster, rest));
 
@@ -190,7 +200,7 @@ fn thousands_of_partitions_cost_little() {
     cluster.start(primary);
     wait_ready(&mut cluster, &said);
     println!("back in {:.1} s", start.elapsed().as_secs_f64());
-    write_and_read(&mut cluster, sample, 2);
+    write_and_read(&mut cluster, sample, u64::from(messages) + 2);
 }
 
 /// Sends a message to a partition while one node is down.

@@ -115,6 +115,29 @@ pub(crate) fn create(clients: Vec<RawClient>, streams: u32) -> Created {
     }
 }
 
+/// Sends `messages` messages to every partition, over connections to the primary.
+pub(crate) fn fill(clients: Vec<RawClient>, streams: u32, messages: u32) {
+    let next = &AtomicU32::new(0);
+    let partitions = streams * TOPICS * PARTITIONS;
+    thread::scope(|scope| {
+        for client in clients {
+            scope.spawn(move || {
+                let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+                let mut primary = [client];
+                for number in numbers.take_while(|number| *number < partitions * messages) {
+                    let topic = number % partitions / PARTITIONS;
+                    send(
+                        &mut primary,
+                        topic / TOPICS,
+                        topic % TOPICS,
+                        number % PARTITIONS,
+                    );
+                }
+            });
+        }
+    });
+}
+
 /// Polls every partition of every stream at one node; the messages found.
 pub(crate) fn poll_all(node: SocketAddr, streams: u32) -> u64 {
     let mut client = RawClient::login(node).expect("a login");

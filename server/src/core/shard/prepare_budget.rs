@@ -530,3 +530,24 @@ fn continues_log(replica: &Replica, op: Op) -> bool {
     between.end.saturating_sub(between.start) < PIPELINE_MAX
         && between.all(|op| replica.log().checksum(Op(op)).is_some())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prepare_logs_outside_the_budget_do_not_grow_with_the_partitions() {
+        let shares = Shares::of(256 << 20);
+        let mut memory_use = MemoryUse::default();
+        for partitions in [1, 500, 10_000] {
+            let mut budget = PrepareBudget::new(shares, 1);
+            budget.tracked_groups = (0..partitions).map(GroupId).collect();
+            let is_outside = |kib: &usize| {
+                memory_use.logged = kib << 10;
+                CACHE_PARTS[0].counted(&memory_use, budget.allowance()) == 0
+            };
+            let kib = (1..100).take_while(is_outside).count();
+            assert!(kib >= 2 && (kib << 10) * partitions as usize <= shares.total / 8);
+        }
+    }
+}
