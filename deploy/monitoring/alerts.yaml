@@ -71,7 +71,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} may have lost messages"
-          description: "The log names the partitions. Send their last messages again, or use persisted topics."
+          description: "The log names the partitions. Send their last messages again, and check that their topics are persisted."
       - alert: BiplaneDiskFull
         expr: biplane_unready{reason="disk_full"} > 0
         labels: { severity: critical }
