@@ -8,12 +8,15 @@
 //!
 //! In the descriptions for clients, "journal" means the committed batches that are not flushed yet.
 
+mod durability;
 mod setting;
 mod stored;
 mod text;
 
 use std::collections::BTreeMap;
 
+pub use durability::ACCEPT_LOSS_ON_CRASH;
+pub(crate) use durability::resolve_durability;
 pub use setting::{Compression, Durability, Setting};
 pub(crate) use stored::{
     ACCESS_GENERATION_KEY, PROMPT_RETENTION_KEY, TopicFieldOptions, check_value_widths,
@@ -22,6 +25,7 @@ pub use stored::{KEEP_UNREAD, OptionsMap, RETENTION_MODE, STRICT, StoredOption, 
 
 use biplane_wire::{ErrorCode, Options, TlvBuilder, TlvField, TlvKind};
 
+use durability::accepts_loss;
 use setting::DEFAULTS;
 use stored::{FIXED, GATHERED, PRIMARIES_KEY, RESIZE_POLICY_KEY, SPREAD};
 
@@ -63,9 +67,12 @@ pub(crate) fn check_create(
 ) -> Result<BTreeMap<&'static str, Setting>, ErrorCode> {
     let mut settings = BTreeMap::new();
     for (key, value) in options.iter() {
-        // Three keys outside the catalogue are also accepted.
+        // Four keys outside the catalogue are also accepted.
         match (key, value.as_str()) {
             (RETENTION_MODE, _) => check_retention_mode(&value)?,
+            (ACCEPT_LOSS_ON_CRASH, _) => {
+                accepts_loss(options).ok_or(ErrorCode::InvalidOptionValue)?;
+            }
             (PRIMARIES_KEY, Some(GATHERED | SPREAD)) | (RESIZE_POLICY_KEY, Some(FIXED)) => {}
             (PRIMARIES_KEY, _) => return Err(ErrorCode::InvalidOptionValue),
             _ => {
@@ -170,6 +177,9 @@ pub(crate) fn canonical_blocks(
             explicit.option(key, value.kind, value.data);
         }
     }
+    if let Some(accepts) = accepts_loss(sent) {
+        explicit.option(ACCEPT_LOSS_ON_CRASH, TlvKind::BOOL, &[u8::from(accepts)]);
+    }
     (explicit.into_bytes(), derived.into_bytes())
 }
 
@@ -188,19 +198,32 @@ pub struct OptionDescription {
 
 /// The catalogue of topic options, in the order in which it is described to clients.
 pub fn describe_topic_options() -> Vec<OptionDescription> {
-    DESCRIPTIONS
-        .iter()
-        .filter_map(|(key, description)| {
-            let default = DEFAULTS.iter().find(|default| default.key() == *key)?;
-            let (kind, value) = default.canonical();
-            Some(OptionDescription {
-                key,
-                kind,
-                default: value,
-                description,
-            })
+    describe_topic_options_with(Durability::Persisted)
+}
+
+/// Like [`describe_topic_options`], for a host whose new topics have `default_durability`.
+pub fn describe_topic_options_with(default_durability: Durability) -> Vec<OptionDescription> {
+    let described = DESCRIPTIONS.iter().filter_map(|(key, description)| {
+        let default = match DEFAULTS.iter().find(|default| default.key() == *key)? {
+            Setting::Durability(_) => Setting::Durability(default_durability),
+            default => *default,
+        };
+        let (kind, value) = default.canonical();
+        Some(OptionDescription {
+            key,
+            kind,
+            default: value,
+            description,
         })
-        .collect()
+    });
+    let opt_out = OptionDescription {
+        key: ACCEPT_LOSS_ON_CRASH,
+        kind: TlvKind::BOOL,
+        default: vec![0],
+        description: "Whether the topic may be replicated, which can lose acknowledged messages \
+                      in a crash: true or false.",
+    };
+    described.chain([opt_out]).collect()
 }
 
 /// Keys in the order of the description, with their texts.
@@ -223,11 +246,12 @@ const DESCRIPTIONS: [(&str, &str); 9] = [
     ),
     (
         "durability",
-        "When a write counts as done: replicated, or persisted by a quorum.",
+        "When a write counts as done: replicated, or persisted by a quorum. Where the default is \
+         persisted, replicated also needs accept_loss_on_crash.",
     ),
     (
         "consumer_offset_durability",
-        "As durability, for stored consumer offsets.",
+        "When a stored consumer offset counts as done: replicated, or persisted by a quorum.",
     ),
     (
         "messages_required_to_save",

@@ -62,6 +62,7 @@ pub use status::Status;
 
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Input, Output};
+use crate::options::Durability;
 use crate::state::access::LoginTag;
 use crate::state::topology::TopologyChange;
 use confirmation::RecentStateNotifier;
@@ -80,6 +81,8 @@ use waiters::Waiters;
 /// The metadata plane of one node. The crate's documentation explains how to drive it.
 pub struct MetadataPlane {
     config: Config,
+    /// See [`BootOptions::default_durability`].
+    default_durability: Durability,
     /// The consensus core (Viewstamped Replication).
     replica: Replica,
     /// The replicated state machine: the metadata and the client table.

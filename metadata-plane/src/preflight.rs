@@ -22,7 +22,7 @@ use biplane_wire::request::{
 use biplane_wire::{ClientId, Codec, ErrorCode, EvictionReason, Operation};
 
 pub use created_view::CreatedViews;
-pub use prepare::{GroupNumbers, prepare_body};
+pub use prepare::{GroupNumbers, prepare_body, prepare_body_with};
 pub(crate) use rewrite::encode_list;
 
 use crate::options::{

@@ -4,6 +4,7 @@
 //! one key; where a reply contains options, everything else is compared. Counters of messages
 //! belong to the answering node and are taken from the reply.
 
+use biplane_metadata_plane::options::Durability;
 use biplane_metadata_plane::preflight::{self, Caller, GroupNumbers, Needs, Supplied};
 use biplane_metadata_plane::state::reads::{Counters, NoStatistics, Statistics};
 use biplane_metadata_plane::state::{MetadataState, Prepared};
@@ -73,8 +74,15 @@ fn run(
     };
     let submitted = preflight::rewrite(state, &caller, operation, body, supplied)
         .unwrap_or_else(|refusal| panic!("{operation}: {refusal:?}"));
-    let (operation, prepared) =
-        preflight::prepare_body(operation, &submitted, View(0), numbers).expect("prepared");
+    // The captured server is Apache Iggy, whose topics are `replicated` by default.
+    let (operation, prepared) = preflight::prepare_body_with(
+        Durability::Replicated,
+        operation,
+        &submitted,
+        View(0),
+        numbers,
+    )
+    .expect("prepared");
     let timestamp = exchange.reply.timestamp();
     let applied = state
         .apply(&Prepared {

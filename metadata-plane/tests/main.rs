@@ -20,4 +20,5 @@ mod recovery;
 mod retries;
 mod snapshot;
 mod support;
+mod topic_durability;
 mod vectors;

@@ -246,8 +246,10 @@ fn catalogue_of_topic_options_is_described() {
         "messages_required_to_save",
         "size_of_messages_required_to_save",
         "preallocate_segments",
+        "accept_loss_on_crash",
     ];
     assert_eq!(keys, expected);
+    assert_eq!(specs.0[4].default.0, b"persisted");
     assert_eq!(
         (specs.0[6].kind, specs.0[6].default.0),
         (11, &1_024_u32.to_le_bytes()[..])

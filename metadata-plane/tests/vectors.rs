@@ -1,5 +1,6 @@
 //! The computed test vectors of the protocol specification, chapter 05, section 15.
 
+use biplane_metadata_plane::options::Durability;
 use biplane_metadata_plane::preflight::{self, Caller, GroupNumbers, Supplied};
 use biplane_metadata_plane::revocation::RevocationKey;
 use biplane_wire::request::{
@@ -158,9 +159,15 @@ fn create_topic_is_prepared_with_options_and_assignments() {
 fn derived_block_without_any_options_matches() {
     let request = hex("010400000000 00000000 027431");
     let mut numbers = GroupNumbers::default();
-    let (operation, body) =
-        preflight::prepare_body(Operation::CreateTopic, &request, View(0), &mut numbers)
-            .expect("prepared");
+    // The vector is from Apache Iggy, whose topics are `replicated` by default.
+    let (operation, body) = preflight::prepare_body_with(
+        Durability::Replicated,
+        Operation::CreateTopic,
+        &request,
+        View(0),
+        &mut numbers,
+    )
+    .expect("prepared");
     let Ok(MetadataBody::CreateTopicWithAssignments(topic)) =
         MetadataBody::decode(operation, &body)
     else {

@@ -69,7 +69,8 @@ impl Durability {
         }
     }
 
-    fn from_name(name: &str) -> Option<Self> {
+    /// Parses the name that options use, in any case.
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Replicated, Self::Persisted]
             .into_iter()
             .find(|durability| durability.as_str().eq_ignore_ascii_case(name))
@@ -101,6 +102,8 @@ pub enum Setting {
 }
 
 /// The default of every key, ascending by key, which is the order in which they are replicated.
+/// Apply depends on these values, so they never change. `resolve_durability` decides the durability
+/// of a new topic.
 pub(super) const DEFAULTS: [Setting; 9] = [
     Setting::Compression(Compression::None),
     Setting::ConsumerOffsetDurability(Durability::Replicated),
@@ -206,7 +209,7 @@ fn messages_to_save(value: &TlvField<'_>) -> Option<u32> {
         .filter(|count| (1..=MESSAGES_TO_SAVE_MAX).contains(count))
 }
 
-fn boolean(value: &TlvField<'_>) -> Option<bool> {
+pub(super) fn boolean(value: &TlvField<'_>) -> Option<bool> {
     value.as_bool().or_else(|| match value.as_str()? {
         "true" => Some(true),
         "false" => Some(false),

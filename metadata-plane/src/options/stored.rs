@@ -168,7 +168,7 @@ impl OptionsMap {
     /// fields of the topic.
     ///
     /// Explicit entries override derived ones. Every valid value of a key of the catalogue is
-    /// stored in canonical form. Only the client can set a durability: a derived one is replaced by
+    /// stored in canonical form. Only an explicit durability counts: a derived one is replaced by
     /// `replicated` (chapter 05, section 4.3.1).
     pub(crate) fn for_new_topic(
         explicit: &Options<'_>,

@@ -19,7 +19,8 @@ use super::request_queue::Submission;
 use super::reused_request_numbers;
 use super::waiters::{ReplyTo, Waiter};
 use crate::io::{Outcome, Output};
-use crate::preflight::{prepare_body, retention};
+use crate::options::Durability;
+use crate::preflight::{prepare_body_with, retention};
 use crate::reply;
 use crate::state::access::LoginTag;
 
@@ -148,6 +149,12 @@ impl MetadataPlane {
         true
     }
 
+    /// The durability of a topic that this replica creates as primary, unless the request chooses
+    /// one.
+    pub fn default_durability(&self) -> Durability {
+        self.default_durability
+    }
+
     /// Rewrites a new request into its replicated form, and passes it to the consensus core.
     pub(super) fn prepare(
         &mut self,
@@ -158,7 +165,13 @@ impl MetadataPlane {
     ) {
         let view = self.replica.view();
         let numbers = &mut self.state_machine.partition_numbers;
-        let prepared = prepare_body(header.operation(), request.body(), view, numbers);
+        let prepared = prepare_body_with(
+            self.default_durability,
+            header.operation(),
+            request.body(),
+            view,
+            numbers,
+        );
         let (operation, body) = match prepared {
             Ok(prepared) => prepared,
             Err(reason) => return out.push(Output::Evicted { token, reason }),

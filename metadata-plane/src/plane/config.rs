@@ -12,6 +12,7 @@ use biplane_vsr::sessions::{SLOTS_MAX, SLOTS_MIN};
 use biplane_wire::{ClusterId, FRAME_SIZE_MAX_DEFAULT, ReplicaId};
 use thiserror::Error;
 
+use crate::options::Durability;
 use crate::snapshot::SnapshotError;
 
 /// The lower bound of the *checkpoint margin*: the number of free slots in the prepare log at which
@@ -167,7 +168,8 @@ pub struct Config {
     pub seed: u64,
 }
 
-/// How a node starts: the rule for a first boot, and what the host knows about lost data.
+/// How a node starts: the rule for a first boot, what the host knows about lost data, and the
+/// durability of new topics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BootOptions {
@@ -181,6 +183,20 @@ pub struct BootOptions {
     /// Whether other files show that this node has run before. Missing metadata then means data
     /// loss, and not a first boot.
     pub has_run: bool,
+    /// Whether a topic that this replica creates as primary is `replicated` unless it asks for
+    /// `persisted`. A crash of a majority may then lose acknowledged messages.
+    pub replicated_by_default: bool,
+}
+
+impl BootOptions {
+    /// The durability of a new topic that does not choose one.
+    pub fn default_durability(&self) -> Durability {
+        if self.replicated_by_default {
+            Durability::Replicated
+        } else {
+            Durability::Persisted
+        }
+    }
 }
 
 /// Why the plane cannot be opened; the node must not start.

@@ -29,6 +29,7 @@ use super::storage::{QUEUE_LOG, SnapshotOpRecord, Storage};
 use super::waiters::Waiters;
 use crate::forwarding::Forwarding;
 use crate::io::{HaltReason, Output};
+use crate::options::Durability;
 use crate::preflight::{CreatedViews, GroupNumbers};
 use crate::sessions;
 use crate::state::MetadataState;
@@ -149,6 +150,7 @@ impl MetadataPlane {
             .unwrap_or(snapshot_op);
         let mut plane = Self::compose(
             config,
+            options.default_durability(),
             state_machine,
             storage,
             replica,
@@ -175,6 +177,7 @@ impl MetadataPlane {
     /// Creates the remaining parts, and assembles the plane.
     fn compose(
         config: Config,
+        default_durability: Durability,
         state_machine: StateMachine,
         storage: Storage,
         replica: Replica,
@@ -230,6 +233,7 @@ impl MetadataPlane {
             committed_at_boot: replica.commit_max(),
             conflict: None,
             config,
+            default_durability,
             replica,
             state_machine,
             storage,

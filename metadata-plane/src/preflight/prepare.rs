@@ -14,7 +14,8 @@ use biplane_wire::{Codec, EvictionReason, Operation, Options, View};
 use super::check_partition_count;
 use super::created_view::CreatedViews;
 use crate::options::{
-    ACCESS_GENERATION_KEY, SEGMENT_BYTES_MIN, canonical_blocks, check_create, check_update,
+    ACCESS_GENERATION_KEY, Durability, SEGMENT_BYTES_MIN, canonical_blocks, check_create,
+    check_update, resolve_durability,
 };
 use crate::state::decode_prepared;
 use crate::state::streams::Streams;
@@ -87,7 +88,8 @@ impl GroupNumbers {
     }
 }
 
-/// Turns a submitted request into operation and body of the prepare, on the primary.
+/// Turns a submitted request into operation and body of the prepare, on the primary. A new topic
+/// becomes `persisted` unless it has the option `accept_loss_on_crash`.
 ///
 /// # Errors
 ///
@@ -99,12 +101,30 @@ pub fn prepare_body<'a>(
     view: View,
     numbers: &mut GroupNumbers,
 ) -> Result<(Operation, Cow<'a, [u8]>), EvictionReason> {
+    prepare_body_with(Durability::Persisted, operation, body, view, numbers)
+}
+
+/// Like [`prepare_body`], for a host whose new topics have `default_durability`. With `Replicated`,
+/// a topic has the durability in its request, as in Apache Iggy.
+///
+/// # Errors
+///
+/// As [`prepare_body`].
+pub fn prepare_body_with<'a>(
+    default_durability: Durability,
+    operation: Operation,
+    body: &'a [u8],
+    view: View,
+    numbers: &mut GroupNumbers,
+) -> Result<(Operation, Cow<'a, [u8]>), EvictionReason> {
     let invalid = EvictionReason::InvalidRequestBody;
     match operation {
         Operation::CreateTopic => {
             let request = CreateTopic::decode(body).map_err(|_| invalid)?;
-            let settings = check_create(&request.options, request.partitions, SEGMENT_BYTES_MIN)
-                .map_err(|_| invalid)?;
+            let mut settings =
+                check_create(&request.options, request.partitions, SEGMENT_BYTES_MIN)
+                    .map_err(|_| invalid)?;
+            resolve_durability(&mut settings, &request.options, default_durability);
             let (explicit, derived) = canonical_blocks(&settings, &request.options);
             let entries = numbers.assign(request.partitions);
             let body = CreateTopicWithAssignments {

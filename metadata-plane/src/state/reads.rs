@@ -16,7 +16,7 @@ use biplane_wire::{
 use super::permissions::{Action, Rules};
 use super::streams::{Stream, Topic};
 use super::{MetadataState, replies};
-use crate::options::describe_topic_options;
+use crate::options::{Durability, describe_topic_options_with};
 
 pub use super::replies::Counters;
 
@@ -297,9 +297,22 @@ impl MetadataState {
     ///
     /// `InvalidCommand` for another scope or an empty body.
     pub fn describe_options(&self, body: &[u8]) -> Result<Vec<u8>, ErrorCode> {
+        self.describe_options_with(Durability::Persisted, body)
+    }
+
+    /// Like [`Self::describe_options`], for a host whose new topics have `default_durability`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::describe_options`].
+    pub fn describe_options_with(
+        &self,
+        default_durability: Durability,
+        body: &[u8],
+    ) -> Result<Vec<u8>, ErrorCode> {
         let request = DescribeOptions::decode(body).map_err(|_| ErrorCode::InvalidCommand)?;
         let descriptions = match request.scope {
-            OptionScope::Topic => describe_topic_options(),
+            OptionScope::Topic => describe_topic_options_with(default_durability),
             OptionScope::Stream | OptionScope::User => Vec::new(),
         };
         let specs = descriptions.iter().map(|entry| OptionSpec {
