@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use biplane_metadata_plane::options::Durability;
 use serde::Deserialize;
 
 use super::problem::Problems;
@@ -64,6 +65,7 @@ pub(crate) struct Node {
 
 #[derive(Deserialize)]
 pub(crate) struct Partition {
+    pub(crate) default_durability: String,
     pub(crate) flush_delay: ConfigDuration,
     pub(crate) sync_delay: ConfigDuration,
     pub(crate) min_free_space: Option<ConfigSize>,
@@ -123,6 +125,12 @@ pub(crate) struct Signal {
 }
 
 impl Config {
+    /// `partition.default_durability`. A value that was not validated counts as `persisted`.
+    pub(crate) fn default_durability(&self) -> Durability {
+        Durability::from_name(&self.added().partition.default_durability)
+            .unwrap_or(Durability::Persisted)
+    }
+
     /// Deserializes the whole table, so call it at startup and not for each request.
     pub(crate) fn added(&self) -> Added {
         self.effective.clone().try_into().unwrap_or_else(|_| {

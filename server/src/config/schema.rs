@@ -7,7 +7,10 @@
 
 mod front;
 mod operation;
+mod removed;
 mod transports;
+
+pub(super) use removed::REMOVED;
 
 /// What a value must look like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -427,6 +430,13 @@ const CORE: &[Key] = &[
         "verify batches read from disk",
     ),
     key(
+        "partition.default_durability",
+        Text,
+        "\"persisted\"",
+        "of new topics: persisted, or replicated, which may lose acknowledged messages in a crash; \
+         equal on all nodes",
+    ),
+    key(
         "partition.flush_delay",
         Duration,
         "\"200ms\"",
@@ -548,52 +558,4 @@ pub(super) const CLOSED: [&str; 10] = [
     "cluster.front.ports",
     "cluster.nodes[]",
     "cluster.nodes[].advertised_addresses[]",
-];
-
-/// Keys that were moved or removed, and what a file should say instead (chapter 09 section 1.1).
-pub(super) const REMOVED: [(&str, &str); 13] = [
-    (
-        "system",
-        "the keys of [system] are at the root of the file now: path, [runtime], [logging], \
-         [sharding] and so on",
-    ),
-    (
-        "partition.enforce_fsync",
-        "is the topic option durability = replicated or persisted now",
-    ),
-    (
-        "partition.consumer_offset_enforce_fsync",
-        "is the topic option consumer_offset_durability now",
-    ),
-    (
-        "partition.messages_required_to_save",
-        "is the topic option messages_required_to_save now",
-    ),
-    (
-        "partition.size_of_messages_required_to_save",
-        "is the topic option size_of_messages_required_to_save now",
-    ),
-    (
-        "partition.path",
-        "the folders of partitions have fixed names; delete it",
-    ),
-    (
-        "topic",
-        "topic keys are topic options now: max_topic_size, message_expiry; delete the table",
-    ),
-    (
-        "stream",
-        "the folders of streams have fixed names; delete the table",
-    ),
-    ("extra", "was removed; delete it"),
-    (
-        "message_saver",
-        "was removed; topics have messages_required_to_save; delete the table",
-    ),
-    ("segment.size", "is the topic option segment_size now"),
-    (
-        "segment.preallocate",
-        "is the topic option preallocate_segments now",
-    ),
-    ("tcp.socket", "was removed; delete the table"),
 ];

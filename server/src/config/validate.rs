@@ -7,6 +7,7 @@ mod transports;
 use std::path::{Component, Path};
 use std::time::Duration;
 
+use biplane_metadata_plane::options::Durability;
 use serde::de::DeserializeOwned;
 use toml::Table;
 
@@ -304,6 +305,9 @@ fn metadata(config: &Config, rules: &mut Rules<'_>) {
 
 fn partition(config: &Config, rules: &mut Rules<'_>) {
     let partition = &config.partition;
+    let key = "partition.default_durability";
+    let is_known = Durability::from_name(&rules.value::<String>(key)).is_some();
+    rules.check(is_known, key, "must be \"persisted\" or \"replicated\"");
     rules.range("partition.prepare_queue_depth", 1, 127);
     rules.range("partition.dedup_clients_max", 1, 65_536);
     rules.range("partition.consumer_offsets_max", 1, 262_144);

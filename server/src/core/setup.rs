@@ -3,6 +3,7 @@
 
 use biplane_journal::GroupCommitConfig;
 use biplane_metadata_plane as metadata;
+use biplane_metadata_plane::options::Durability;
 use biplane_partition_plane as partition;
 use biplane_state_transfer::{CHUNK_BYTES_MAX, CHUNK_PIECES_MAX};
 use biplane_vsr::constants::{ticks_from_millis, ticks_from_secs};
@@ -185,6 +186,8 @@ impl Setup {
         let incarnation = u128::from(high) << 64 | u128::from(low) | 1;
         let mut metadata_options = metadata::BootOptions::default();
         metadata_options.first_boot_waits_for_all = config.safety().first_boot_waits_for_all_nodes;
+        metadata_options.replicated_by_default =
+            config.default_durability() == Durability::Replicated;
         let mut partition_options = partition::RecoveryOptions::default();
         partition_options.sync_delay_ticks = config.safety().sync_delay.ticks().into();
         partition_options.has_group_commit = true;
@@ -247,6 +250,7 @@ fn reported_keys(config: &Config) -> Settings {
             .into(),
         level_max: added.node.feature_level_max.map(Level),
         compresses: added.partition.compress,
+        persists: Some(config.default_durability() == Durability::Persisted),
         ..Settings::default()
     }
 }

@@ -49,6 +49,8 @@ mod writes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use biplane_metadata_plane::options::Durability;
+
 use crate::config::{Http, Identity, WebSettings};
 use crate::core::ConnectionId;
 use crate::driver::connection::ClientEvent;
@@ -79,6 +81,7 @@ pub(crate) struct Web {
     events: Post<ClientEvent>,
     limits: Arc<crate::driver::limits::Limits>,
     message_size_max: u32,
+    default_durability: Durability,
     client_port: ClientPort,
     sessions: sessions::Sessions,
     peers: peer::Peers,
@@ -129,6 +132,8 @@ pub(crate) struct WebSetup {
     pub(crate) limits: Arc<crate::driver::limits::Limits>,
     /// Largest frame.
     pub(crate) message_size_max: u32,
+    /// `partition.default_durability`.
+    pub(crate) default_durability: Durability,
     /// The TCP listener.
     pub(crate) client_port: ClientPort,
     /// Sessions in the client table of the cluster.
@@ -154,6 +159,7 @@ impl Web {
             events: setup.events,
             limits: setup.limits,
             message_size_max: setup.message_size_max,
+            default_durability: setup.default_durability,
             client_port: setup.client_port,
             peers: Peers::new(setup.tls.as_ref()),
             roster: setup.roster,

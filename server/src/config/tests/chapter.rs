@@ -8,7 +8,7 @@ use crate::config::*;
 use rules::{ACCEPTED, CLUSTER, REFUSED};
 
 /// Keys that the original server does not have.
-const OWN_KEYS: [&str; 22] = [
+const OWN_KEYS: [&str; 23] = [
     "cluster.front.host",
     "cluster.front.ports.tcp",
     "cluster.front.ports.websocket",
@@ -25,6 +25,7 @@ const OWN_KEYS: [&str; 22] = [
     "encryption.previous_keys",
     "encryption.retired_keys",
     "cluster.first_boot_waits_for_all_nodes",
+    "partition.default_durability",
     "partition.flush_delay",
     "partition.sync_delay",
     "partition.min_free_space",

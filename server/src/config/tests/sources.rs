@@ -191,6 +191,9 @@ fn unknown_keys() {
             (key, "there is no such key")
         );
     }
+    let problem = only_problem("", &[("IGGY_PARTITION_DEFAULT_DURABILITY", "persistent")]);
+    assert_eq!(problem.key, "partition.default_durability");
+    assert_eq!(problem.rule, "must be \"persisted\" or \"replicated\"");
     for (text, key, instead) in [
         ("[system]\npath = \"x\"", "system", "root of the file"),
         (

@@ -63,6 +63,9 @@ pub(in crate::core) struct Settings {
     /// The setting `partition.compress`.
     #[serde(skip_serializing_if = "Not::not")]
     pub(in crate::core) compresses: bool,
+    /// Whether `partition.default_durability` is `persisted`; `None` from a build without that key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::core) persists: Option<bool>,
 }
 
 impl Settings {

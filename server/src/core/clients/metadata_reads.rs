@@ -123,7 +123,9 @@ fn read_body(
         ClientCode::GetMe => Ok(system::client_details(step, request.info.connection)),
         ClientCode::GetClient => system::read_client(step, body, user),
         ClientCode::GetClients => system::read_clients(step, user),
-        ClientCode::DescribeOptions => state.describe_options(body),
+        ClientCode::DescribeOptions => {
+            state.describe_options_with(step.metadata.default_durability(), body)
+        }
         ClientCode::GetUser => {
             let target = UserRequest::decode(body).map_err(malformed)?;
             state.read_user(user, &target.user)

@@ -7,8 +7,10 @@
 
 use std::collections::BTreeSet;
 
+use biplane_metadata_plane::options::{
+    Durability, OptionDescription, Setting, describe_topic_options, describe_topic_options_with,
+};
 pub(crate) use biplane_metadata_plane::options::{KEEP_UNREAD, RETENTION_MODE, STRICT};
-use biplane_metadata_plane::options::{OptionDescription, Setting, describe_topic_options};
 use biplane_metadata_plane::state::MetadataState;
 use biplane_metadata_plane::state::users::UserStatus;
 use biplane_wire::request::{
@@ -25,6 +27,7 @@ pub(crate) const UPDATABLE: u8 = 1;
 pub(crate) const RESETTABLE: u8 = 2;
 pub(crate) const READ_ONLY: u8 = 8;
 
+pub(crate) const DURABILITY: &str = "durability";
 pub(crate) const FACTOR: &str = "replication_factor";
 pub(crate) const RESIZE: &str = "partition_resize_policy";
 pub(crate) const COMPRESSION: &str = "compression_algorithm";
@@ -36,8 +39,18 @@ pub(super) const KEY_SOURCE: &str = "encryption_key_source";
 const MALFORMED: u32 = ErrorCode::InvalidCommand.as_u32();
 const BAD_VALUE: u32 = ErrorCode::InvalidOptionValue.as_u32();
 
-/// Returns the options that exist for a scope, in a cluster of `nodes` nodes.
-pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
+/// Returns the options that exist for a scope. The defaults that depend on the cluster are
+/// placeholders; [`describe`] has the real ones.
+pub(crate) fn catalog(scope: OptionScope) -> Vec<OptionDescription> {
+    describe(scope, 0, Durability::Persisted)
+}
+
+/// Returns the options of a scope, with their defaults in a cluster of `nodes` nodes.
+pub(crate) fn describe(
+    scope: OptionScope,
+    nodes: u8,
+    default_durability: Durability,
+) -> Vec<OptionDescription> {
     let text = |key, default: &str, description| OptionDescription {
         key,
         kind: TlvKind::STRING,
@@ -73,7 +86,7 @@ pub(crate) fn catalog(scope: OptionScope, nodes: u8) -> Vec<OptionDescription> {
                     )
                 },
             ];
-            [describe_topic_options(), added].concat()
+            [describe_topic_options_with(default_durability), added].concat()
         }
         OptionScope::Stream => vec![
             text("name", "", "The name of the stream."),
@@ -109,7 +122,7 @@ fn require(condition: bool, status: u32) -> Result<(), u32> {
 }
 
 fn check_keys(scope: OptionScope, keys: &[&str]) -> Result<(), u32> {
-    let known = catalog(scope, 0);
+    let known = catalog(scope);
     let is_known = |key: &&str| known.iter().any(|it| it.key == *key);
     require(
         keys.iter().all(is_known),

@@ -7,6 +7,7 @@
 
 use biplane_metadata_plane::MetadataPlane;
 use biplane_metadata_plane::options::Compression;
+use biplane_metadata_plane::options::Durability;
 use biplane_metadata_plane::state::streams::Partition;
 use biplane_wire::request::DescribeOptions;
 use biplane_wire::response::{
@@ -80,7 +81,13 @@ pub(super) fn convert_records(
                 assignment.generation = xxh3(&payload);
                 assignment.write(out);
             }
-            ClientCode::DescribeOptions => return describe(request, identity.replica_count()),
+            ClientCode::DescribeOptions => {
+                return describe(
+                    request,
+                    identity.replica_count(),
+                    metadata.default_durability(),
+                );
+            }
             _ => return Ok(payload),
         }
     }
@@ -167,8 +174,13 @@ fn in_effect(topic: &TopicRecord<'_>, Options32(block): Options32<'_>) -> TlvBui
 
 /// Builds the reply that lists the available options, with their defaults and descriptions, for the
 /// kind of resource in the request's `scope`.
-fn describe(request: &[u8], nodes: u8) -> Result<Vec<u8>, DecodeError> {
-    let catalog = options::catalog(DescribeOptions::decode(request)?.scope, nodes);
+fn describe(
+    request: &[u8],
+    nodes: u8,
+    default_durability: Durability,
+) -> Result<Vec<u8>, DecodeError> {
+    let scope = DescribeOptions::decode(request)?.scope;
+    let catalog = options::describe(scope, nodes, default_durability);
     let mut out = (catalog.len() as u32).encode();
     for it in catalog {
         Name::new(it.key)?.write(&mut out);

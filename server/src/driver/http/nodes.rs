@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use biplane_metadata_plane::Freshness;
+use biplane_metadata_plane::options::Durability;
 use futures::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use serde::{Deserialize, Serialize};
 use trillium_http::Method;
@@ -79,6 +80,9 @@ pub(crate) struct NodeList {
     /// This node serves sends, and writes of external offsets, that expect a partition's end.
     #[serde(default)]
     pub(crate) conditional_sends: bool,
+    /// This node has `partition.default_durability = "replicated"`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replicated_by_default: bool,
     /// This node refuses applications because of `biplane freeze`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) frozen: bool,
@@ -175,6 +179,7 @@ impl Web {
             ends_token_sessions: true,
             ends_user_access: true,
             conditional_sends: true,
+            replicated_by_default: self.default_durability == Durability::Replicated,
             frozen: self.status.is_frozen(),
             nodes: self.identity.roster.iter().map(entry).collect(),
         })

@@ -326,6 +326,7 @@ impl Node {
             events: self.listener.events.clone(),
             limits: Arc::clone(&self.listener.limits),
             message_size_max: message_size_max(config),
+            default_durability: config.default_durability(),
             client_port: crate::driver::http::ClientPort::of(config),
             client_table_max: config.metadata.clients_table_max,
             tls: web.tls,

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use biplane_metadata_plane::options::ACCEPT_LOSS_ON_CRASH;
 use biplane_wire::request::{
     CreatePersonalAccessToken, CreateStream, CreateTopic, DeletePersonalAccessToken, LoginToken,
     PollMessages, StreamRequest,
@@ -10,8 +11,8 @@ use biplane_wire::request::{
 use biplane_wire::response::{NodeRecord, NodeRole, PolledMessages};
 use biplane_wire::v12::{Context, Fetch, FetchTarget, Fetched, GetRoute, ReadLimits, Route, code};
 use biplane_wire::{
-    BatchBuilder, ClientCode, Codec as _, Consumer, ConsumerKind, Cursor, DecodeError, Identifier,
-    Message, Name, Operation, OptionalPartition, Options, Partitioning, PollingKind,
+    BatchBuilder, ClientCode, Codec as _, Consumer, ConsumerKind, Cursor, DecodeError, ErrorCode,
+    Identifier, Message, Name, Operation, OptionalPartition, Options, Partitioning, PollingKind,
     PollingStrategy, RequestNumber, SendMetadata, Text8, Text32, TlvBuilder, TlvKind,
 };
 
@@ -100,16 +101,32 @@ pub(super) fn create(
 ) -> Result<(), BenchError> {
     create_stream(connection, stream)?;
     let mut options = TlvBuilder::new();
-    if load.args.durability == DurabilityOption::Persisted {
-        options.option("durability", TlvKind::STRING, b"persisted");
-    }
     if let Some(megabytes) = load.args.topic_max {
         let bytes = u64::from(megabytes) * 1_000_000;
         options.option("max_topic_size", TlvKind::U64, &bytes.to_le_bytes());
         // Retention deletes only whole segments.
         options.option("segment_size", TlvKind::U64, &SEGMENT_SIZE.to_le_bytes());
     }
-    create_topic(connection, stream, TOPIC, load.partitions(), &options)
+    let mut create = |options| create_topic(connection, stream, TOPIC, load.partitions(), options);
+    let mut with_durability = options.clone();
+    match load.args.durability {
+        DurabilityOption::Persisted => {
+            with_durability.option("durability", TlvKind::STRING, b"persisted")
+        }
+        DurabilityOption::Replicated => {
+            with_durability.option(ACCEPT_LOSS_ON_CRASH, TlvKind::BOOL, &[1])
+        }
+    };
+    match create(&with_durability) {
+        // A server that does not know the opt-out creates `replicated` topics by default.
+        Err(BenchError::Status(status))
+            if status == ErrorCode::UnsupportedOptionKey.as_u32()
+                && load.args.durability == DurabilityOption::Replicated =>
+        {
+            create(&options)
+        }
+        created => created,
+    }
 }
 
 /// Creates a stream.

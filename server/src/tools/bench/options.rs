@@ -171,7 +171,7 @@ pub struct LoadArgs {
     #[arg(long, value_parser = clap::value_parser!(u32).range(64..=1_000_000))]
     pub topic_max: Option<u32>,
     /// Acknowledgement policy of the topics
-    #[arg(long, value_enum, default_value_t = DurabilityOption::Replicated)]
+    #[arg(long, value_enum, default_value_t = DurabilityOption::Persisted)]
     pub durability: DurabilityOption,
     /// Send the same batch again and again instead of building one for each request; takes the
     /// client's own hashing and copying out of the figures

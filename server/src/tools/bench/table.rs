@@ -37,10 +37,17 @@ fn target_result(target: &str, value: f64) -> &'static str {
 /// A workload and its arguments.
 type Load = (Workload, &'static str);
 
-const ONE: Load = (Workload::Produce, "--producers 1");
-const FOUR: Load = (Workload::Produce, "--producers 4");
-const SMALL: Load = (Workload::Produce, "--producers 8 --batch 1 --size 100");
-const SINGLE: Load = (Workload::Produce, "--producers 1 --batch 10 --size 100");
+// The targets of these four loads are ratios to the network, so their sends wait for no disk.
+const ONE: Load = (Workload::Produce, "--producers 1 --durability replicated");
+const FOUR: Load = (Workload::Produce, "--producers 4 --durability replicated");
+const SMALL: Load = (
+    Workload::Produce,
+    "--producers 8 --batch 1 --size 100 --durability replicated",
+);
+const SINGLE: Load = (
+    Workload::Produce,
+    "--producers 1 --batch 10 --size 100 --durability replicated",
+);
 const CONSUMERS: Load = (Workload::Consume, "--consumers 4 --fill 100");
 const LATENCY: Load = (Workload::Latency, "--batch 10 --size 100 --rate 1");
 const PERSISTED: Load = (

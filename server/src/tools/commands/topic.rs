@@ -3,6 +3,7 @@
 mod copy;
 pub(super) mod declared;
 mod description;
+mod durability;
 mod losses;
 
 use std::process::ExitCode;
@@ -18,7 +19,9 @@ use self::losses::Losses;
 use super::list::{self, ListArgs};
 use super::topic_address::{TopicAddress, TopicArgs};
 use super::{Common, members, values};
-use crate::core::options::{COMPRESSION, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE, STRICT};
+use crate::core::options::{
+    COMPRESSION, DURABILITY, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE, STRICT,
+};
 use crate::driver::os::runtime::block_on;
 use crate::tools::connect::{Cluster, Error, Outcome};
 use crate::tools::names::{Intent, Target};
@@ -72,7 +75,9 @@ pub(super) struct Shape {
     partitions: Option<u32>,
     #[command(flatten)]
     limits: Limits,
-    /// When a send is acknowledged: once a majority has it in memory, or on disk
+    /// When a send is acknowledged: once a majority has it on disk (persisted), or in memory
+    /// (replicated), which a crash can lose [default: persisted, or the node setting
+    /// partition.default_durability]
     #[arg(long, value_parser = ["replicated", "persisted"])]
     durability: Option<String>,
     /// Size of the files that retention deletes whole, 1MiB to 1GiB [default: 1GiB, or a quarter
@@ -145,7 +150,7 @@ fn segment_size(text: &str) -> Result<u64, String> {
 /// The cluster would say only that some option is wrong.
 fn option(text: &str) -> Result<(String, String), String> {
     let (key, value) = values::pair(text)?;
-    let mut catalog = crate::core::options::catalog(OptionScope::Topic, 0);
+    let mut catalog = crate::core::options::catalog(OptionScope::Topic);
     catalog.retain(|it| it.key != "name");
     let Some(known) = catalog.iter().find(|it| it.key == key) else {
         let keys: Vec<&str> = catalog.iter().map(|it| it.key).collect();
@@ -208,7 +213,7 @@ impl Shape {
         options.extend(
             self.durability
                 .as_ref()
-                .map(|it| ("durability".into(), json!(it))),
+                .map(|it| (DURABILITY.into(), json!(it))),
         );
         let share = self.limits.max_size.map(|size| size / SEGMENTS_MIN);
         let share =
@@ -262,11 +267,7 @@ pub(super) fn ensure(
     if matches!(topic_address.topic, Target::Found { .. }) {
         return Ok(None);
     }
-    let body = json!({
-        "name": values::new_name(&topic_address.topic.word())?,
-        "partitions_count": shape.partitions.unwrap_or(1),
-        "options": shape.options(),
-    });
+    let name = values::new_name(&topic_address.topic.word())?;
     let topics = topic_address.topics_path();
     // After a lost answer, a topic counts as created only if it was missing before.
     let is_missing = |error: &Error| error.has_status(404) || error.has_status(403);
@@ -277,7 +278,15 @@ pub(super) fn ensure(
         Err(error) if is_missing(&error) => Ok(None),
         found => found.map(|topic| was_missing.then_some(topic)),
     };
-    let create = || cluster.settle(|| cluster.ask("POST", &topics, &body), |_| false, check);
+    let request = |options: &Map<String, Value>| {
+        let body = json!({
+            "name": name,
+            "partitions_count": shape.partitions.unwrap_or(1),
+            "options": options,
+        });
+        cluster.settle(|| cluster.ask("POST", &topics, &body), |_| false, check)
+    };
+    let create = || durability::create_with(cluster, shape.options(), request);
     let mut created = create();
     let lacks_stream = |code| {
         matches!(

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting};
+use biplane_metadata_plane::options::{
+    ACCEPT_LOSS_ON_CRASH, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, Setting,
+};
 use biplane_wire::request::OptionScope;
 use biplane_wire::v12::status::{OPTION_NOT_RESETTABLE, OPTION_NOT_UPDATABLE, READ_ONLY_OPTION};
 use biplane_wire::{Codec as _, ErrorCode, Name, TlvBuilder, TlvField, TlvKind};
@@ -52,7 +54,7 @@ pub(super) enum OptionValue {
 impl OptionValue {
     fn encode(&self, key: &str) -> (TlvKind, Vec<u8>) {
         let is_u64 = || {
-            let known = catalog(OptionScope::Topic, 0);
+            let known = catalog(OptionScope::Topic);
             let mut known = known.iter();
             known.any(|option| option.key == key && option.kind == TlvKind::U64)
         };
@@ -78,6 +80,9 @@ impl OptionValue {
                 matches!(field.as_str(), Some("mutable" | "fixed"))
             }
             (None, RETENTION_MODE) => matches!(field.as_str(), Some(KEEP_UNREAD | STRICT)),
+            (None, ACCEPT_LOSS_ON_CRASH) => {
+                field.as_bool().is_some() || matches!(field.as_str(), Some("true" | "false"))
+            }
             (None, "replication_factor") => field.as_str().is_some_and(is_number),
             (None, _) => true,
         }
@@ -96,6 +101,7 @@ pub(super) fn values_of(key: &str) -> &'static str {
         SIZE_LIMIT => "bytes, a size like `10GB`, or `unlimited`",
         "segment_size" => "a multiple of 512 bytes from 1 MiB to 1 GiB, like `128MiB`",
         "durability" | "consumer_offset_durability" => "`replicated` or `persisted`",
+        ACCEPT_LOSS_ON_CRASH => "true or false",
         "messages_required_to_save" => "a whole number from 1 to 16777216",
         "size_of_messages_required_to_save" => "bytes, or a size like `1MiB`, up to 1 GiB",
         "preallocate_segments" => "true or false, and false if it would reserve more than 64 GiB",
@@ -113,7 +119,7 @@ fn bad_value(answer: Answer, key: &str) -> Answer {
 
 /// The keys of a scope that have a property, in words.
 fn keys_that(scope: OptionScope, is_wanted: impl Fn(&str) -> bool) -> String {
-    let keys = catalog(scope, 0).into_iter().map(|option| option.key);
+    let keys = catalog(scope).into_iter().map(|option| option.key);
     let keys: Vec<_> = keys.filter(|key| is_wanted(key)).collect();
     if keys.is_empty() {
         "none".to_owned()
@@ -225,7 +231,7 @@ impl OptionValues {
             Purpose::Patch(_) => flags(key) & UPDATABLE != 0,
         };
         let may_reset = |key: &str| flags(key) & RESETTABLE != 0;
-        let known = catalog(scope, 0);
+        let known = catalog(scope);
         let is_known = |key: &str| known.iter().any(|option| option.key == key);
         let (key, fault) = match number {
             UNKNOWN_KEY => match keys.clone().find(|key| !is_known(key)) {
@@ -264,7 +270,7 @@ impl<'de> Visitor<'de> for Misplaced {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Result<Self, A::Error> {
-        let known = catalog(OptionScope::Topic, 0);
+        let known = catalog(OptionScope::Topic);
         while let Some(key) = members.next_key::<String>()? {
             let is_option = known.iter().any(|option| option.key == key);
             if !is_option || TOPIC_MEMBERS.contains(&key.as_str()) {

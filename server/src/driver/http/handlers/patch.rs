@@ -84,7 +84,7 @@ impl<'de> Visitor<'de> for Patch {
 pub(super) fn old_update<T: DeserializeOwned>(call: &Call) -> Result<Option<T>, Answer> {
     let mut members: BTreeMap<String, IgnoredAny> = call.json()?;
     members.retain(|key, _| !OLD_MEMBERS.contains(&key.as_str()));
-    let catalog = crate::core::options::catalog(OptionScope::Topic, 0);
+    let catalog = crate::core::options::catalog(OptionScope::Topic);
     let keys = catalog.iter().map(|it| it.key).filter(|key| *key != "name");
     let is_patch = keys
         .chain(["reset", ENCRYPTION_KEY])

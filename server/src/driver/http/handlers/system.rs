@@ -229,7 +229,8 @@ impl Web {
             "user" => OptionScope::User,
             _ => return Err(Answer::error(ErrorCode::InvalidCommand)),
         };
-        let catalog = crate::core::options::catalog(scope, self.identity.replica_count());
+        let nodes = self.identity.replica_count();
+        let catalog = crate::core::options::describe(scope, nodes, self.default_durability);
         let options: Vec<_> = catalog.iter().map(OptionSpecJson::from).collect();
         Ok(Answer::json(&options))
     }

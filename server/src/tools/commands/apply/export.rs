@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::change::Subject;
 use super::inventory::{Inventory, is_root};
 use super::settings;
-use crate::core::options::FACTOR;
+use crate::core::options::{DURABILITY, FACTOR};
 use crate::tools::commands::Common;
 use crate::tools::commands::checkpoint_group::is_checkpoint_group;
 use crate::tools::commands::rights::named::NamedRights;
@@ -90,11 +90,14 @@ fn topics(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
     Ok(tables)
 }
 
-/// The number of partitions, and the options that a new topic would not get by default.
+/// The number of partitions, the options that a new topic would not get by default, and the
+/// durability, whose default depends on the cluster.
 fn options(topic: &Value) -> Vec<(&'static str, Value)> {
     let is_set = |key: &str| settings::present(topic, key) != settings::default(key);
     // A new topic with a size limit would derive its segment size from that limit.
-    let is_needed = |key: &&str| is_set(key) || *key == SEGMENT_SIZE && is_set(SIZE_LIMIT);
+    let is_needed = |key: &&str| {
+        is_set(key) || *key == DURABILITY || *key == SEGMENT_SIZE && is_set(SIZE_LIMIT)
+    };
     let mut entries = vec![("partitions", topic["partitions_count"].clone())];
     for key in settings::keys()
         .filter(|key| *key != FACTOR)

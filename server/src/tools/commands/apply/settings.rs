@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use biplane_metadata_plane::options::{OptionDescription, Setting};
+use biplane_metadata_plane::options::{ACCEPT_LOSS_ON_CRASH, OptionDescription, Setting};
 use biplane_wire::TlvField;
 use biplane_wire::request::OptionScope;
 use serde_json::Value;
@@ -17,8 +17,9 @@ use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::status::table::number;
 
 static CATALOG: LazyLock<Vec<OptionDescription>> = LazyLock::new(|| {
-    let mut catalog = options::catalog(OptionScope::Topic, 0);
-    catalog.retain(|option| option.key != "name");
+    let mut catalog = options::catalog(OptionScope::Topic);
+    // In a file, `durability = "replicated"` is always a choice, and implies the opt-out.
+    catalog.retain(|option| !["name", ACCEPT_LOSS_ON_CRASH].contains(&option.key));
     catalog
 });
 

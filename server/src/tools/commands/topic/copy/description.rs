@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use biplane_metadata_plane::options::Compression;
+use biplane_metadata_plane::options::{Compression, Durability};
 use biplane_wire::{TlvField, xxh3};
 use serde_json::Value;
 
 use super::source::Partition;
+use crate::core::options::DURABILITY;
 use crate::tools::commands::topic::{Shape, option};
 use crate::tools::status::table::{items, number};
 use crate::tools::words;
@@ -116,6 +117,8 @@ impl Description {
                 "segment_size" => shape.segment_size = limit,
                 // Every node of the target stores every partition.
                 "replication_factor" => {}
+                // SDKs send this value unasked. A deliberate choice has `accept_loss_on_crash`.
+                DURABILITY if Durability::from_name(value) == Some(Durability::Replicated) => {}
                 _ => match option(&format!("{key}={value}")) {
                     Ok(option) => shape.option.push(option),
                     Err(_) => words::complain(format_args!(

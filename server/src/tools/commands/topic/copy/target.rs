@@ -1,6 +1,6 @@
 //! The topic that a copy writes to: what is refused about it, and the changes to its metadata.
 
-use biplane_metadata_plane::options::REQUEST_PARTITIONS_MAX;
+use biplane_metadata_plane::options::{ACCEPT_LOSS_ON_CRASH, REQUEST_PARTITIONS_MAX};
 use biplane_wire::ErrorCode;
 use serde_json::{Value, json};
 
@@ -80,7 +80,10 @@ impl<'a> Target<'a> {
 
     /// Warns of each of the source's options that the topic does not have.
     pub(super) fn warn_of_differences(&self, source: &Description) {
-        for difference in source.shape().differences(&self.topic.record) {
+        let mut shape = source.shape();
+        // The option only permits a weaker durability, so a target without it lacks nothing.
+        shape.option.retain(|(key, _)| key != ACCEPT_LOSS_ON_CRASH);
+        for difference in shape.differences(&self.topic.record) {
             words::complain(format_args!(
                 "the target differs from the source: {difference}"
             ));
