@@ -7,6 +7,7 @@ mod balancer;
 mod bench;
 mod copy;
 mod daily;
+mod durability;
 mod ended_access;
 mod failover;
 mod groups;

@@ -60,6 +60,7 @@ impl Scene {
             let body = format!(
                 r#"{{"name":"{topic}","partitions_count":1,"compression_algorithm":"none",
                 "message_expiry":0,"max_topic_size":0,"options":{{"durability":"{topic}",
+                "accept_loss_on_crash":true,
                 "segment_size":"1048576","preallocate_segments":"true"}}}}"#
             );
             ask("POST", "/streams/shop/topics", &body);

@@ -167,8 +167,9 @@ fn a_stop_that_makes_progress_outlasts_its_timeout_and_saves_everything() {
     let topic = json!({
         "name": "many", "partitions_count": 1, "compression_algorithm": "none",
         "message_expiry": 0, "max_topic_size": 0,
+        "options": { "durability": "replicated" },
     });
-    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.post_topic(&topic);
     // Its files are too few for a sync of the file system, so they take their turns.
     let offsets = format!("/streams/{STREAM}/topics/many/consumer-offsets");
     site.send(("many", 0), 1, 10);

@@ -52,7 +52,7 @@ fn start(site: &mut Site, durability: &str) -> OlderPeer {
         "name": PLACE.0, "partitions_count": 1, "compression_algorithm": "none",
         "message_expiry": 0, "max_topic_size": 0, "options": { "durability": durability },
     });
-    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.post_topic(&topic);
     site.send(PLACE, 1, 10);
     wait_until("the first op at the older peer", LIMIT, || {
         let applied = peer

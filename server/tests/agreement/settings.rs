@@ -114,6 +114,24 @@ fn members_that_differ_go_on_and_say_how_to_mend_it() {
 
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
+fn nodes_warn_of_different_default_durabilities_and_the_primary_decides() {
+    let mut site = Site::new(3);
+    site.cluster
+        .set(2, "IGGY_PARTITION_DEFAULT_DURABILITY", "replicated");
+    site.start();
+    let warning = wait_warning(&mut site, 0, "settings_differ");
+    assert_says(&warning, "partition.default_durability");
+    site.call("POST", "/streams", json!({ "name": "s" }));
+    for (primary, expected) in [(2, "replicated"), (1, "persisted")] {
+        assert!(command(&site, 0, &["lead", &primary.to_string()]).0);
+        let topic = json!({ "name": expected, "partitions_count": 1 });
+        let created = site.call("POST", "/streams/s/topics", topic).json();
+        assert_eq!(created["options"]["durability"]["value"], expected);
+    }
+}
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
 fn an_empty_node_with_an_old_roster_of_three_stays_out_of_five() {
     let mut site = Site::with_topics(5);
     site.send_to_all(1, 10);

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::deployment::{Deployment, Setup};
 use crate::support::dev_cluster::text;
+use crate::support::durability;
 use crate::support::raw_client::{RawClient, RawError, send_body};
 use crate::support::web::{self, WebAnswer, WebRequest};
 use crate::support::{PASSWORD, Random, USER, server};
@@ -92,7 +93,17 @@ impl Site {
             "message_expiry": 86_400_000_000_u64, "max_topic_size": 0,
             "options": { "durability": durability, "segment_size": "1 MiB" },
         });
-        self.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+        self.post_topic(&topic);
+    }
+
+    /// Creates a topic in [`STREAM`], which opts out if its options ask for `replicated`.
+    pub(crate) fn post_topic(&mut self, topic: &Value) {
+        let (node, target) = (
+            self.cluster.running()[0],
+            format!("/streams/{STREAM}/topics"),
+        );
+        let answer = durability::post_topic(topic, |body| self.ask(node, "POST", &target, body));
+        assert!(answer.status < 300, "{topic}: {}", answer.text());
     }
 
     /// A user with the password `secret` and these global permissions.

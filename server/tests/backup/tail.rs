@@ -13,12 +13,14 @@ const TOPIC: &str = "many";
 const PARTITIONS: u32 = 20;
 pub(super) const PAYLOAD: &[u8] = b"a quiet event";
 
+/// Creates a `replicated` topic, since only those use the tail log.
 pub(crate) fn create_topic(site: &mut Site, name: &str, partitions: u32, expiry_micros: u64) {
     let topic = json!({
         "name": name, "partitions_count": partitions, "compression_algorithm": "none",
         "message_expiry": expiry_micros, "max_topic_size": 0,
+        "options": { "durability": "replicated" },
     });
-    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.post_topic(&topic);
 }
 
 pub(crate) fn log_files(site: &Site, node: usize) -> Vec<PathBuf> {

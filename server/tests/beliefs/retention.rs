@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{served, topic_path, with_links};
-use crate::backup::site::{STREAM, Site, TOPICS};
+use crate::backup::site::{Site, TOPICS};
 use crate::support::deployment::LIMIT;
 use crate::support::outages::JUMP;
 use crate::support::server::{old_program, program_under_test};
@@ -25,7 +25,7 @@ fn limited(expiry: Duration, bytes: u64) -> Site {
             "message_expiry": expiry.as_micros() as u64, "max_topic_size": bytes,
             "options": { "durability": durability, "segment_size": "4 MiB" },
         });
-        site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+        site.post_topic(&topic);
     }
     site
 }

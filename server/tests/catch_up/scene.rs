@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use iggy::prelude::{
     Client, Consumer, ConsumerOffsetClient, Durability, IggyClient, IggyMessage, MessageClient,
-    Partitioning, StreamClient, TopicClient, TopicCreateOptions,
+    Partitioning, StreamClient, TopicCreateOptions,
 };
 
 use crate::support::cluster::{Cluster, NODES};
 use crate::support::content::{self, Content};
+use crate::support::durability;
 use crate::support::raw_client::RawClient;
 use crate::support::sdk::{Application, connect, named};
 use crate::support::{Random, wait_until};
@@ -79,7 +80,7 @@ impl Scene {
             durability,
             ..TopicCreateOptions::default()
         };
-        let created = client.create_topic(&named(STREAM), name, &options).await;
+        let created = durability::create_topic(&client, &named(STREAM), name, &options).await;
         created.expect("the topic is created");
         client.shutdown().await.expect("the client closes");
         for partition in 0..partitions {

@@ -40,13 +40,13 @@ impl Site {
         self.command(format!("apply {} {flags}", path.display()).trim())
     }
 
-    fn apply(&self, file: impl AsRef<[u8]>, flags: &str) -> Output {
+    pub(super) fn apply(&self, file: impl AsRef<[u8]>, flags: &str) -> Output {
         self.apply_command(file, flags).output().unwrap()
     }
 
     /// The result of a dry run, whose exit code must agree with it.
     #[track_caller]
-    fn plan(&self, file: impl AsRef<[u8]>) -> Value {
+    pub(super) fn plan(&self, file: impl AsRef<[u8]>) -> Value {
         let output = self.apply(file, "--dry-run --json");
         let plan: Value =
             serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output)));
@@ -57,7 +57,7 @@ impl Site {
 
     /// One request of root, as an SDK would make it.
     #[track_caller]
-    fn rest(&self, line: &str, body: Value) -> Value {
+    pub(super) fn rest(&self, line: &str, body: Value) -> Value {
         let answer = self.call(0, self.token(), line, &body);
         assert!(answer.status < 300, "{line}: {}", answer.json());
         match answer.status {
@@ -79,7 +79,10 @@ impl Site {
                 let name = format!("{}/{}", stream["name"], topic["name"]);
                 for (key, option) in members(&topic["options"]) {
                     // These defaults are reported only if a client has set them.
-                    if option["value"] != "gathered" && option["value"] != "keep-unread" {
+                    let is_default =
+                        option["value"] == "gathered" || option["value"] == "keep-unread";
+                    // A file has only the durability that results from the opt-out.
+                    if !is_default && key != "accept_loss_on_crash" {
                         state.insert(format!("{key} of {name}"), option["value"].clone());
                     }
                 }

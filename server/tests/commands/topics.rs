@@ -103,16 +103,16 @@ fn an_existing_topic_is_compared_with_the_given_values() {
         assert!(printed(output).contains("exists"));
         told
     };
-    for flags in [same, "--option message_expiry=168h --durability replicated"] {
+    for flags in [same, "--option message_expiry=168h --durability persisted"] {
         assert_eq!(warnings(flags), "");
     }
     let told =
-        warnings("--partitions 3 --retention forever --max-size 8MiB --durability persisted");
+        warnings("--partitions 3 --retention forever --max-size 8MiB --durability replicated");
     for part in [
         "it has 2 partitions, not 3",
         "retention is 7d, not forever",
         "max size is 9.3 GiB, not 8.0 MiB",
-        "durability is replicated, not persisted",
+        "durability is persisted, not replicated",
     ] {
         assert!(told.contains(part), "{told}");
     }

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use iggy::prelude::{Client, Durability, TopicClient, TopicCreateOptions};
+use iggy::prelude::{Client, Durability, TopicCreateOptions};
 use tokio::time::sleep;
 
 use crate::support::cluster::{Cluster, NODES};
+use crate::support::durability;
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
@@ -38,8 +39,7 @@ pub(crate) async fn topic(
         durability,
         ..TopicCreateOptions::default()
     };
-    client
-        .create_topic(&named(STREAM), name, &options)
+    durability::create_topic(&client, &named(STREAM), name, &options)
         .await
         .expect("the topic is created");
     client.shutdown().await.expect("the client closes");

@@ -106,7 +106,7 @@ fn standby_gauges(site: &Site) -> String {
 fn page_with_all_series() -> String {
     let mut cluster = Deployment::new(Setup::new(3));
     cluster.open_shop();
-    cluster.create_topic("orders", "replicated");
+    cluster.create_topic("orders", "persisted");
     let primary = cluster.primary();
     let mut raw = cluster.raw(primary);
     cluster.send(&mut raw, "orders", 0, &[9]);

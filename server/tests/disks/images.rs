@@ -229,8 +229,9 @@ fn what_a_shared_sync_has_saved_survives_a_power_cut() {
         let topic = json!({
             "name": "many", "partitions_count": PARTITIONS, "compression_algorithm": "none",
             "message_expiry": 0, "max_topic_size": 0,
+            "options": { "durability": "replicated" },
         });
-        site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+        site.post_topic(&topic);
         (0..PARTITIONS).for_each(|partition| site.send(("many", partition), 1, 100));
         let content = site.content(0);
         site.cluster.stop_all();
@@ -280,8 +281,9 @@ fn a_single_node_refuses_the_send_that_its_btrfs_volume_cannot_hold() {
     let topic = json!({
         "name": "large", "partitions_count": 1, "compression_algorithm": "none",
         "message_expiry": 0, "max_topic_size": 0,
+        "options": { "durability": "replicated" },
     });
-    site.call("POST", &format!("/streams/{STREAM}/topics"), topic);
+    site.post_topic(&topic);
     site.send(("large", 0), 1, 10);
     let mut client = site.cluster.raw(0);
     client.set_patience(LIMIT / 4);

@@ -130,6 +130,9 @@ impl Client {
         for key in ["durability", "consumer_offset_durability"] {
             options.option(key, TlvKind::STRING, topic.as_bytes());
         }
+        if topic == "replicated" {
+            options.option("accept_loss_on_crash", TlvKind::BOOL, &[1]);
+        }
         options.option("segment_size", TlvKind::U64, &segment_size.to_le_bytes());
         let places = self.record.places();
         let request = CreateTopic {

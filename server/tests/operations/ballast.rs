@@ -8,6 +8,7 @@ use iggy::prelude::{
 
 use super::workload::{RUNTIME, STREAM, call};
 use crate::support::deployment::{Deployment, success};
+use crate::support::durability;
 use crate::support::sdk::named;
 
 const TOPICS: [(&str, Durability); 2] = [
@@ -38,7 +39,7 @@ impl Ballast {
             call(cluster, &mut application, "a topic", async |client| {
                 let stream = named(STREAM);
                 if client.get_topic(&stream, &named(name)).await?.is_none() {
-                    client.create_topic(&stream, name, &options).await?;
+                    durability::create_topic(client, &stream, name, &options).await?;
                 }
                 Ok(())
             });

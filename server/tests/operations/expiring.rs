@@ -7,6 +7,7 @@ use iggy::prelude::{
 
 use super::workload::{RUNTIME, STREAM, call};
 use crate::support::deployment::Deployment;
+use crate::support::durability;
 use crate::support::sdk::named;
 
 /// Set it before the nodes start.
@@ -40,7 +41,7 @@ impl Expiring {
             call(cluster, &mut application, "a topic", async |client| {
                 let stream = named(STREAM);
                 if client.get_topic(&stream, &named(name)).await?.is_none() {
-                    client.create_topic(&stream, name, &options).await?;
+                    durability::create_topic(client, &stream, name, &options).await?;
                 }
                 Ok(())
             });

@@ -18,6 +18,7 @@ use tokio::runtime::Runtime;
 
 use crate::support::Credential;
 use crate::support::deployment::{Deployment, LIMIT};
+use crate::support::durability;
 use crate::support::ledger::Ledger;
 use crate::support::messages::Plan;
 use crate::support::producers::{Pace, Producers};
@@ -73,7 +74,7 @@ pub(crate) fn create_topic(
         };
         let topic = match client.get_topic(&named(STREAM), &named(name)).await? {
             Some(topic) => topic,
-            None => client.create_topic(&named(STREAM), name, &options).await?,
+            None => durability::create_topic(client, &named(STREAM), name, &options).await?,
         };
         Ok((stream.id, topic.id))
     });

@@ -11,6 +11,7 @@ pub(crate) mod cluster;
 pub(crate) mod content;
 pub(crate) mod deployment;
 pub(crate) mod dev_cluster;
+pub(crate) mod durability;
 pub(crate) mod ledger;
 pub(crate) mod machine;
 pub(crate) mod messages;

@@ -161,7 +161,11 @@ impl PlanesWorkload {
                 b"replicated"
             }
         };
-        options.option("durability", TlvKind::STRING, policy(prng));
+        let durability = policy(prng);
+        options.option("durability", TlvKind::STRING, durability);
+        if durability == b"replicated" {
+            options.option("accept_loss_on_crash", TlvKind::BOOL, &[1]);
+        }
         options.option("consumer_offset_durability", TlvKind::STRING, policy(prng));
         if prng.chance(500_000) {
             let count = prng.between(1, 8) as u32;

@@ -163,6 +163,7 @@ impl Client {
         let mut options = TlvBuilder::default();
         for (key, value) in [
             ("durability", durability),
+            ("accept_loss_on_crash", "true"),
             ("consumer_offset_durability", durability),
             // The tiny limits make six messages of that.
             ("segment_size", "1MiB"),

@@ -52,6 +52,7 @@ impl Archive {
     pub(super) fn new(topic: Topic, settings: &[&str]) -> Self {
         let mut options = TlvBuilder::default();
         options.option("durability", TlvKind::STRING, topic.durability.as_bytes());
+        options.option("accept_loss_on_crash", TlvKind::BOOL, &[1]);
         options.option(
             "segment_size",
             TlvKind::U64,

@@ -26,7 +26,7 @@ pub(super) fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
 
 /// A topic with messages, all led by node 0.
 pub(super) fn with_messages(stage: &mut Stage) {
-    stage.create_topic("replicated");
+    stage.create_topic("persisted");
     stage.write(3);
     stage.settle();
     let first = one_leader_but(stage, &[]);

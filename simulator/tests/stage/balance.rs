@@ -8,7 +8,7 @@ use super::{FIRST, perform_seeds};
 #[test]
 fn a_round_robin_is_forgotten_with_its_topic() {
     perform_seeds(&[1], 1, &[], |stage| {
-        stage.create_topic("replicated");
+        stage.create_topic("persisted");
         let (_, send) = stage.message_by(Partitioning::Balanced);
         stage.request(Operation::SendMessages, &send);
         let topic = TopicRequest {

@@ -10,7 +10,7 @@ fn a_node_opens_a_partition_when_it_applies_its_creation() {
         stage.settle();
         let late = stage.play.backup(GroupId::METADATA);
         stage.play.isolate(late);
-        stage.create_topic("replicated");
+        stage.create_topic("persisted");
         stage.play.run(500);
         // No client uses the partition, so only the metadata op can have opened it.
         for node in 0..3 {

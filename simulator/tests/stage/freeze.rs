@@ -188,7 +188,7 @@ fn a_complete_freeze_holds_through_partitions_and_power_cuts() {
 #[test]
 fn the_refusal_of_a_repeat_waits_for_the_thaw() {
     perform_seeds(&[1], 3, &[], |stage| {
-        stage.create_topic("replicated");
+        stage.create_topic("persisted");
         log_in_everywhere(stage);
         let mut producer = Producer::default();
         freeze(stage, &mut producer);

@@ -122,7 +122,7 @@ impl Member {
 }
 
 fn create_group(stage: &mut Stage) {
-    stage.create_topic("replicated");
+    stage.create_topic("persisted");
     stage.write(MESSAGES);
     let name = Name::new("g").expect("a short name");
     let group = CreateConsumerGroup {

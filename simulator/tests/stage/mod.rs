@@ -224,6 +224,9 @@ impl Stage {
         for (key, value) in settings {
             options.option(key, TlvKind::STRING, value.as_bytes());
         }
+        if settings.contains(&("durability", "replicated")) {
+            options.option("accept_loss_on_crash", TlvKind::BOOL, &[1]);
+        }
         let options = options.into_bytes();
         let topic = CreateTopic {
             stream: FIRST,

@@ -85,7 +85,7 @@ impl DeviceWrites {
         });
         let settings = match self.persisted {
             true => json!({ "options": { "durability": "persisted" } }),
-            false => json!({}),
+            false => json!({ "options": { "durability": "replicated" } }),
         };
         for first in (0..partitions).step_by(TOPIC_PARTITIONS_MAX as usize) {
             let count = TOPIC_PARTITIONS_MAX.min(partitions - first);

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
-use iggy::prelude::{Durability, StreamClient as _, TopicClient as _, TopicCreateOptions};
+use iggy::prelude::{Durability, StreamClient as _, TopicCreateOptions};
 use rustix::process::Signal;
 use tokio::runtime::Handle;
 
@@ -15,6 +15,7 @@ use crate::official_client::balancer::Haproxy;
 use crate::official_client::site::{Fault, Site};
 use crate::report::{Report, Target};
 use crate::support::deployment::{LIMIT, Setup};
+use crate::support::durability;
 use crate::support::sdk::{self, Application, named};
 use crate::support::wait_until;
 use crate::turns::{Bench, Rival, Turn, titled};
@@ -156,7 +157,7 @@ fn start(turn: &Turn<'_>, has_front: bool, topics: &[(&str, Durability)], each: 
                 durability,
                 ..TopicCreateOptions::default()
             };
-            let created = client.create_topic(&stream, topic, &options).await;
+            let created = durability::create_topic(&client, &stream, topic, &options).await;
             created.expect("a topic");
         }
         sdk::end(&client).await;

@@ -125,10 +125,12 @@ impl Rates {
             setting.listeners = &[Listener::Http, Listener::Quic];
         }
         let mut cluster = Cluster::launch(turn, &setting);
-        let mut settings = json!({ "options": {} });
-        if rules.is_persisted {
-            settings["options"]["durability"] = json!("persisted");
-        }
+        let durability = if rules.is_persisted {
+            "persisted"
+        } else {
+            "replicated"
+        };
+        let mut settings = json!({ "options": { "durability": durability } });
         if let Some((bytes, segments)) = rules.retention {
             settings["options"]["segment_size"] = json!(bytes.to_string());
             settings["max_topic_size"] = json!(bytes * segments as u64);

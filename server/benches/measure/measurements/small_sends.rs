@@ -130,7 +130,10 @@ impl Case {
             .arg(format!("--partitions={}", self.row.partitions))
             .arg(format!("--seconds={}", turn.window(SECONDS).as_secs_f64()))
             .arg(format!("--warmup={}", self.warmup.as_secs_f64()))
-            .args(self.is_persisted.then_some("--durability=persisted"))
+            .arg(match self.is_persisted {
+                true => "--durability=persisted",
+                false => "--durability=replicated",
+            })
             .args(cluster.pids().iter().map(|pid| format!("--pids={pid}")))
             .output()
             .expect("the new binary starts");

@@ -141,7 +141,8 @@ fn a_change_that_the_cluster_cannot_make_changes_nothing() {
         let value = match key {
             // It is not stored.
             "replication_factor" => continue,
-            "durability" => "replicated",
+            // A file opts out by its durability.
+            "accept_loss_on_crash" => continue,
             _ => super::round_trip::values_of(key)[0],
         };
         let case = format!("[streams.shop.topics.orders]\n{key} = {value:?}");

@@ -100,7 +100,7 @@ fn crash(site: &mut Site) {
 #[ignore = "slow: scripts/test-thorough"]
 fn a_copy_continues_after_a_majority_has_crashed_on_either_side() {
     let [mut old, mut new] = [(); 2].map(|()| three_nodes());
-    old.run("topic create s t");
+    old.run("topic create s t --durability replicated");
     // Without this, the source could lose messages that the target has, and would then differ.
     let flush = |site: &mut Site| {
         site.cluster.stop_all();

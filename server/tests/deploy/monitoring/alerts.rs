@@ -137,7 +137,7 @@ fn elections(fired: &mut Fired) {
         if round > 0 {
             cluster.call("DELETE", &format!("{TOPICS}/again"), &Value::Null);
         }
-        cluster.create_topic("again", "replicated");
+        cluster.create_topic("again", "persisted");
         cluster.wait_sum(0, "biplane_partition_groups{state=\"normal", |it| it == 2.0);
         moments.push(scrapes(cluster));
     }
@@ -430,9 +430,9 @@ fn the_certificate_alert_waits_until_a_renewal_is_overdue() {
 fn incident(fired: &mut Fired) {
     let node = &mut Deployment::new(Setup::new(1));
     node.open_shop();
-    node.create_topic("orders", "replicated");
+    node.create_topic("orders", "persisted");
     let well = scrapes(node);
-    node.create_topic("brief", "replicated");
+    node.create_topic("brief", "persisted");
     let raw = &mut node.raw(0);
     node.send(raw, "brief", 0, &[9, 9]);
     node.store_offset("brief", 0, "7", 0);

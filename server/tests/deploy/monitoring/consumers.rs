@@ -39,7 +39,7 @@ fn an_operator_sees_the_consumers_and_releases_what_they_keep() {
     cluster.open_shop();
     let primary = cluster.primary();
     let (backup, raw) = ((primary + 1) % 3, &mut cluster.raw(primary));
-    cluster.create_topic("orders", "replicated");
+    cluster.create_topic("orders", "persisted");
     cluster.send(raw, "orders", 0, &[9, 9, SEGMENT, SEGMENT, 9]);
     cluster.send(raw, "orders", 1, &[9; 3]);
     for name in [GROUP, "idle"] {
@@ -249,6 +249,6 @@ fn requests_are_counted(
     }
     assert!(row["poll_rate"] == 0.0 && row["poll_ms"].is_null(), "{row}");
     cluster.call("DELETE", &format!("{TOPICS}/orders"), &Value::Null);
-    cluster.create_topic("later", "replicated");
+    cluster.create_topic("later", "persisted");
     assert_eq!(cluster.sum(primary, "biplane_topic_sent"), Ok(0.0));
 }

@@ -29,7 +29,7 @@ fn node_and_token() -> (Deployment, String) {
 #[test]
 fn the_token_of_the_manual_lasts_and_every_series_has_a_type() {
     let (mut node, token) = node_and_token();
-    node.create_topic("orders", "replicated");
+    node.create_topic("orders", "persisted");
     let tokens = node
         .get(0, "/personal-access-tokens", Some(&token))
         .unwrap();

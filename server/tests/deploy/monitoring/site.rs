@@ -58,7 +58,10 @@ impl Deployment {
         let topic = json!({
             "name": name, "partitions_count": 2, "compression_algorithm": "none",
             "message_expiry": u64::MAX, "max_topic_size": u64::MAX,
-            "options": { "durability": durability, "segment_size": "1 MiB" },
+            "options": {
+                "durability": durability, "accept_loss_on_crash": durability == "replicated",
+                "segment_size": "1 MiB",
+            },
         });
         self.call("POST", TOPICS, &topic);
     }

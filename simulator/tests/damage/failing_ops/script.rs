@@ -192,6 +192,7 @@ impl Cluster {
         let mut options = TlvBuilder::default();
         for (key, value) in [
             ("durability", durability),
+            ("accept_loss_on_crash", "true"),
             ("consumer_offset_durability", durability),
             ("segment_size", "1MiB"),
         ] {

@@ -108,6 +108,7 @@ impl Request {
             Self::CreateTopic(stream) => {
                 for (key, value) in [
                     ("durability", durability),
+                    ("accept_loss_on_crash", "true"),
                     ("consumer_offset_durability", durability),
                     ("segment_size", "1048576"),
                 ] {
