@@ -5,7 +5,6 @@ import os
 import re
 import shlex
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -24,14 +23,18 @@ from control_plane import (
     spawn,
     wait,
 )
+from hosts import new_hosts, own_affinity, rendered_hosts, shared_host
 from kubelet import Kubelet, Pod
-from release import PASSWORD, SHARED_SECRET, Release
-
-ROOT = Path(__file__).resolve().parents[2]
-CHART = "deploy/helm/biplane"
-# The first chart records less about a release than later ones do.
-FIRST_RELEASE = "bd87ee8"
-LAST_RELEASE = "6acfdb75"
+from release import (
+    CHART,
+    FIRST_RELEASE,
+    LAST_RELEASE,
+    PASSWORD,
+    ROOT,
+    SHARED_SECRET,
+    Release,
+    chart_of,
+)
 
 KEY = base64.b64encode(b"a" * 32).decode()
 FINGERPRINT = "ea65aedb823f11de8267af242a21f3b701329d57b49a56f455a5c06399ccb387"
@@ -52,15 +55,6 @@ def key_in(secret: str) -> str:
 
 def shared_secrets(current: str, previous: str) -> str:
     return f"auth.sharedSecret={current},auth.previousSharedSecret={previous}"
-
-
-def chart_of(release: Release, commit: str) -> Path:
-    """Unpacks the chart of a commit into the folder of this check."""
-    folder = release.kubelet.folder / commit
-    folder.mkdir()
-    archive = subprocess.check_output(["git", "archive", commit, CHART], cwd=ROOT)
-    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    return folder / CHART
 
 
 def reinstall(release: Release) -> None:
@@ -519,6 +513,10 @@ CHECKS = [
     http_changes,
     released_chart,
     last_chart,
+    new_hosts,
+    shared_host,
+    rendered_hosts,
+    own_affinity,
     ipv6,
     shards,
     service_monitor,

@@ -3,7 +3,7 @@
 Each pod gets a loopback address, which replaces its host name and the wildcard address, and a
 folder, in which its mounts lie. Liveness probes, limits and grace periods are left out, and so is
 the init container unless a check asks for it. A container that has ended stays down until a check
-restarts it.
+restarts it. Each pod has a host of its own.
 """
 
 import base64
@@ -54,7 +54,7 @@ class Kubelet:
                 continue
             if name not in self.pods:
                 # Only a pod on a node is deleted gracefully.
-                binding = {"metadata": {"name": name}, "target": {"name": "stand-in"}}
+                binding = {"metadata": {"name": name}, "target": {"name": f"host-of-{name}"}}
                 self.plane.call(f"{self.path}/pods/{name}/binding", "POST", binding)
                 self.pods[name] = Pod(self, manifest)
             self.pods[name].step(manifest)

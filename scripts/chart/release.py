@@ -19,6 +19,12 @@ from control_plane import (
 )
 from kubelet import Kubelet, Pod
 
+ROOT = Path(__file__).resolve().parents[2]
+CHART = "deploy/helm/biplane"
+# The first chart records less about a release than later ones do.
+FIRST_RELEASE = "bd87ee8"
+LAST_RELEASE = "630f348e"
+
 PASSWORD = "root-password"
 SHARED_SECRET = "the-first-shared-secret-of-the-pods"
 MESSAGES = "/streams/s/topics/t/messages"
@@ -52,6 +58,12 @@ class Release:
     def install(self, *settings: str, chart: Path | None = None) -> str:
         joined = ",".join([*self._defaults, *settings])
         return self.helm("install", "biplane", str(chart or self.chart), "--set", joined)
+
+    def template(self, *settings: str) -> str:
+        """Renders without the cluster, as Argo CD does."""
+        joined = ",".join([*self._defaults, *settings])
+        flags = ["--kube-version=1.28.0", "--set", joined]
+        return self.helm("template", "biplane", str(self.chart), *flags)
 
     def upgrade(self, *settings: str, values: str = "--reset-then-reuse-values") -> str:
         flags = [f"--set={setting}" for setting in settings]
@@ -159,3 +171,12 @@ class Release:
     def expect_message(self) -> None:
         messages = self.request(f"{MESSAGES}?partition_id=0&kind=first")["messages"]
         expect(messages and messages[0]["payload"] == PAYLOAD, "the message is lost")
+
+
+def chart_of(release: Release, commit: str) -> Path:
+    """Unpacks the chart of a commit into the folder of this check."""
+    folder = release.kubelet.folder / commit
+    folder.mkdir()
+    archive = subprocess.check_output(["git", "archive", commit, CHART], cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    return folder / CHART

@@ -181,6 +181,11 @@ podLabels: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# Replaces the default, which prefers a host for each pod.
+# Whether a host for each pod is `required` or `preferred`. A test cluster with fewer hosts than
+# replicas needs `preferred`. If this is empty, a new release requires them, and an existing one
+# keeps its rule. `helm template` and Argo CD cannot tell the two apart and only prefer them, so set
+# `required` there.
+separateHosts: ""
+# A podAntiAffinity here replaces the rule of separateHosts.
 affinity: {}
 topologySpreadConstraints: []

@@ -40,6 +40,7 @@
   "maintenance.follow needs maintenance.bucketAccess for a bucket" (and (hasPrefix "s3:" $follow) (not .maintenance.bucketAccess))
   "maintenance.follow needs maintenance.backupClaim for a directory" (and (hasPrefix "/" $follow) (not .maintenance.backupClaim))
   "serviceMonitor.enabled needs serviceMonitor.tokenSecret" (and (.serviceMonitor).enabled (not (.serviceMonitor).tokenSecret))
+  "affinity.podAntiAffinity excludes separateHosts" (and .separateHosts (hasKey (.affinity | default dict) "podAntiAffinity"))
   "podAnnotations must leave the chart's own alone" (pick .podAnnotations "biplane/config" "biplane/shared-secrets")
   "podLabels must leave the selector's labels alone" (pick .podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance")
 }}

@@ -51,6 +51,13 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if gt (int .Values.replicas) 1 }}true{{ end -}}
 {{- end -}}
 
+{{/* Not empty if this or an earlier install of the release has left a volume. */}}
+{{- define "biplane.hasVolumes" -}}
+{{- range $id := until 5 }}
+{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" (include "biplane.name" $) $id) }}true{{ end }}
+{{- end }}
+{{- end -}}
+
 {{/* The ports of the client transports that are on, for a Service. */}}
 {{- define "biplane.clientPorts" -}}
 {{- range $name := list "tcp" "http" "websocket" "quic" }}

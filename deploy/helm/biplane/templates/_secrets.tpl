@@ -41,13 +41,7 @@ A key is missing if there are no volumes or nothing tells. Plain volumes have an
 {{- end }}
 {{- end }}
 {{- else }}
-{{- $hasVolumes := false }}
-{{- range $id := until 5 }}
-{{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace (printf "data-%s-%d" $name $id) }}
-{{- $hasVolumes = true }}
-{{- end }}
-{{- end }}
-{{- if $hasVolumes }}
+{{- if include "biplane.hasVolumes" . }}
 {{- /* Chart 0.1 has left only its Secret. */}}
 {{- $record := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-volumes" $name) }}
 {{- $used = $record.data | default (dict "auth" (include "biplane.ownSecret" .)) }}

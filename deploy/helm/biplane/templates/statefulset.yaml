@@ -5,6 +5,7 @@
 {{- $bucket := and .Values.maintenance.bucketAccess .Values.backup | default dict }}
 {{- include "biplane.check" . }}
 {{- include "biplane.checkSecrets" . }}
+{{- include "biplane.checkHosts" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -62,21 +63,12 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "topologySpreadConstraints" "affinity" "priorityClassName" }}
+      {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" }}
       {{- with get $.Values $key }}
       {{ $key }}: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- end }}
-      {{- if not .Values.affinity }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {{- include "biplane.selector" . | nindent 20 }}
-      {{- end }}
+      affinity: {{- include "biplane.affinity" . | nindent 8 }}
       initContainers:
         - name: maintenance
           {{- include "biplane.container" (list . $bucket) | nindent 10 }}

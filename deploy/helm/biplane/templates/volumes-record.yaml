@@ -1,4 +1,4 @@
-{{- /* Tells a later install which Secrets belong to the volumes that this one leaves. */}}
+{{- /* Tells a later install or upgrade which Secrets belong to the volumes, and whether they may share a host. */}}
 {{- $name := include "biplane.name" . }}
 {{- $encryption := .Values.encryption }}
 apiVersion: v1
@@ -11,3 +11,4 @@ metadata:
 data:
   auth: {{ .Values.auth.existingSecret | default $name | quote }}
   encryption: {{ ternary ($encryption.existingSecret | default $name) "" $encryption.enabled | quote }}
+  separateHosts: {{ include "biplane.separateHosts" . | quote }}
