@@ -7,17 +7,19 @@ use std::process::Command;
 
 use iggy::prelude::{IggyMessage, MessageClient, Partitioning};
 use rustix::process::Signal;
+use serde_json::Value;
 
 use super::scenario::Scenario;
 use super::variation::Variation;
 use super::workload::{RUNTIME, call};
 use crate::backup::site::{Site, assert_says, files, listed, program, succeeds};
 use crate::support::background::Background;
-use crate::support::deployment::{Deployment, Setup};
+use crate::support::deployment::{Deployment, Setup, success};
 use crate::support::raw_client::{RawClient, RawError};
 use crate::support::sdk::{Application, named};
 
-const STREAM: &str = "old";
+pub(super) const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/operations");
+pub(super) const STREAM: &str = "old";
 /// Each topic with its messages by partition; the last partition has never been written to.
 const TOPICS: [(&str, [u64; 3]); 4] = [
     ("persisted", [20, 20, 0]),
@@ -30,17 +32,31 @@ const STORED_OFFSET: u64 = 7;
 
 type Topics = &'static [(&'static str, [u64; 3])];
 
-fn payload(topic: &str, partition: u32, offset: u64) -> String {
+pub(super) fn payload(topic: &str, partition: u32, offset: u64) -> String {
     format!("{topic}/{partition}/{offset}")
+}
+
+/// The options of a topic, as `node` reports them. Root must have logged in.
+pub(super) fn options(cluster: &mut Deployment, node: usize, topic: &str) -> Value {
+    let target = format!("/streams/{STREAM}/topics/{topic}");
+    let answer = cluster.wait(&target, |it| success(it.get_as_root(node, &target)?));
+    answer.json()["options"].take()
+}
+
+pub(super) fn log_in_as_reader(cluster: &mut Deployment, node: usize) -> RawClient {
+    cluster.wait("a login of the archive's user", |cluster| {
+        let login = RawClient::login_as(cluster.address(node), "reader", "reader-password");
+        login.map_err(|error| error.to_string())
+    })
 }
 
 /// Checks that `node` serves the archive's content and `added` more messages in each partition.
 fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: u64) {
-    let mut raw = cluster.wait("a login of the archive's user", |cluster| {
-        let login = RawClient::login_as(cluster.address(node), "reader", "reader-password");
-        login.map_err(|error| error.to_string())
-    });
+    let mut raw = log_in_as_reader(cluster, node);
+    cluster.renew_token(node);
     for &(topic, counts) in topics {
+        let durability = &options(cluster, node, topic)["durability"]["value"];
+        assert_eq!(durability, topic.trim_start_matches("purged-"), "{topic}");
         for (partition, count) in (0..).zip(counts) {
             let what = format!("{topic}/{partition} at node {node}");
             let (polled, stored) = cluster.wait(&what, |_| {
@@ -73,10 +89,9 @@ fn assert_content(cluster: &mut Deployment, topics: Topics, node: usize, added: 
 }
 
 pub(super) fn unpack(archive: &str, cluster: &Deployment) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/operations");
     let unpacked = Command::new("tar")
         .arg("-xzf")
-        .arg(folder.join(archive))
+        .arg(Path::new(ARCHIVES).join(archive))
         .current_dir(cluster.folder())
         .status();
     assert!(unpacked.expect("tar runs").success(), "tar");
@@ -163,6 +178,14 @@ pub(crate) fn a_cluster_of_6acfdb75_opens(variation: Variation) {
     cluster_opens("cluster-6acfdb75.tar.gz", &TOPICS, variation);
 }
 
+pub(crate) fn a_cluster_of_630f348e_opens(variation: Variation) {
+    cluster_opens("cluster-630f348e.tar.gz", &TOPICS, variation);
+}
+
+pub(crate) fn a_single_node_of_630f348e_opens(_: Variation) {
+    single_node_opens("single-630f348e.tar.gz");
+}
+
 pub(crate) fn a_single_node_of_6acfdb75_opens(_: Variation) {
     single_node_opens("single-6acfdb75.tar.gz");
 }
@@ -205,6 +228,7 @@ fn single_node_opens(archive: &str) {
 /// 4cede9d made no backups.
 pub(crate) fn backups_of_earlier_releases_restore(_: Variation) {
     for archive in [
+        "backup-630f348e.tar.gz",
         "backup-6acfdb75.tar.gz",
         "backup-9fb1b317.tar.gz",
         "backup-022334e.tar.gz",
@@ -276,6 +300,10 @@ pub(crate) fn standbys_of_9fb1b317_form_a_cluster_with_a_new_restore(_: Variatio
 
 pub(crate) fn standbys_of_6acfdb75_form_a_cluster_with_a_new_restore(_: Variation) {
     standbys_form_a_cluster("6acfdb75");
+}
+
+pub(crate) fn standbys_of_630f348e_form_a_cluster_with_a_new_restore(_: Variation) {
+    standbys_form_a_cluster("630f348e");
 }
 
 fn standbys_form_a_cluster(release: &str) {
