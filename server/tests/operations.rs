@@ -21,6 +21,7 @@ mod ring;
 mod runner;
 mod scenario;
 mod upgrade;
+mod upgrade_storage;
 mod variation;
 mod workload;
 
