@@ -390,7 +390,7 @@ fn the_manual_names_no_commit_and_leaves_the_first_release_to_the_reference() {
     for page in manual() {
         for release in [
             "4cede9d", "cd12588", "bd87ee8", "19b5dbe", "23503f6", "022334e", "9fb1b31", "6acfdb7",
-            " 0.1.0",
+            "630f348", " 0.1.0",
         ] {
             if read(&page).contains(release) {
                 problems.push(format!("{}: {release}", page.display()));

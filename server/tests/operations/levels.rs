@@ -169,6 +169,11 @@ fn go_forth_back_and_forth(variation: Variation) {
     scenario.cluster.set(1, HOLD, "");
     roll(&mut scenario, &mut expiring, &new);
     wait_level(&mut scenario.cluster, BUILD_LEVEL);
+    // A release of this build's level has no folder to refuse, and causes no warning.
+    if old_level == BUILD_LEVEL {
+        scenario.finish();
+        return;
+    }
 
     scenario.cluster.stop(&[2]);
     scenario.cluster.install(2, &old);

@@ -59,6 +59,7 @@ pub(crate) fn old_level() -> u8 {
         Some("2") => 1,
         Some("3" | "4") => 2,
         Some("5") => 3,
-        _ => 4,
+        Some("6") => 4,
+        _ => 5,
     }
 }
