@@ -161,6 +161,7 @@ async fn a_cluster_can_opt_out_and_its_topics_keep_their_durability() {
     create_by_protocols(&site, "", false, REPLICATED).await;
     assert_described_default(&site, REPLICATED);
     site.run("topic create s chosen --durability persisted");
+    site.run("topic create s fast --durability replicated");
 
     restart_with_default(&mut site, PERSISTED);
     assert_durability(&site, REPLICATED, "created produced applied http sdk v12");
@@ -174,8 +175,8 @@ async fn a_cluster_can_opt_out_and_its_topics_keep_their_durability() {
     }
     site.run("stream delete s --yes");
     printed(site.apply(&exported, ""));
-    assert_durability(&site, REPLICATED, "created http");
-    assert_eq!(site.run("export"), exported);
+    assert_durability(&site, REPLICATED, "fast");
+    assert_durability(&site, PERSISTED, "created http chosen");
 }
 
 #[test]

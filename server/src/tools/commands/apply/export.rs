@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
 
+use biplane_metadata_plane::options::ACCEPT_LOSS_ON_CRASH;
 use biplane_metadata_plane::state::permissions::Action;
 use serde_json::{Value, json};
 
@@ -91,12 +92,15 @@ fn topics(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
 }
 
 /// The number of partitions, the options that a new topic would not get by default, and the
-/// durability, whose default depends on the cluster.
+/// durability, whose default depends on the cluster. In a file `replicated` is a choice, so it is
+/// left out unless the topic has opted out.
 fn options(topic: &Value) -> Vec<(&'static str, Value)> {
     let is_set = |key: &str| settings::present(topic, key) != settings::default(key);
-    // A new topic with a size limit would derive its segment size from that limit.
-    let is_needed = |key: &&str| {
-        is_set(key) || *key == DURABILITY || *key == SEGMENT_SIZE && is_set(SIZE_LIMIT)
+    let is_needed = |key: &&str| match *key {
+        DURABILITY => !is_set(key) || has_opted_out(topic),
+        // A new topic with a size limit would derive its segment size from that limit.
+        SEGMENT_SIZE => is_set(key) || is_set(SIZE_LIMIT),
+        _ => is_set(key),
     };
     let mut entries = vec![("partitions", topic["partitions_count"].clone())];
     for key in settings::keys()
@@ -107,6 +111,11 @@ fn options(topic: &Value) -> Vec<(&'static str, Value)> {
         entries.push((settings::file_key(key), value));
     }
     entries
+}
+
+fn has_opted_out(topic: &Value) -> bool {
+    let value = &topic["options"][ACCEPT_LOSS_ON_CRASH]["value"];
+    *value == true || value == "true"
 }
 
 fn users(cluster: &Cluster, inventory: &Inventory) -> Outcome<Vec<Table>> {
