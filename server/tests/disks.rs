@@ -1,5 +1,6 @@
 //! Disks that are slow, hang or fail, under real processes.
 
+mod default_topics;
 mod failing_ops;
 mod half_size;
 pub(crate) mod images;
