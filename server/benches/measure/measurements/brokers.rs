@@ -45,6 +45,9 @@ pub(crate) struct Brokers {
     /// The most seconds that Kafka's JVMs get to warm up before the first load
     #[arg(long, default_value = "240", value_parser = seconds)]
     jvm_warmup: Duration,
+    /// Use `replicated` topics, which wait for no sync, like those of Kafka and NATS
+    #[arg(long)]
+    replicated: bool,
 }
 
 impl Brokers {
@@ -69,7 +72,7 @@ impl Brokers {
                 row,
                 nodes,
                 warmup: self.warmup,
-                is_persisted: false,
+                is_persisted: !self.replicated,
             };
             let figures = match &kafka {
                 Some(kafka) => on_kafka(turn, &case, kafka, &format!("load{index}"))?,

@@ -44,9 +44,9 @@ pub(crate) struct DeviceWrites {
     /// Messages a second
     #[arg(long, default_value_t = 300, value_parser = value_parser!(u32).range(1..=100_000))]
     rate: u32,
-    /// Use `persisted` topics
+    /// Use `replicated` topics
     #[arg(long)]
-    persisted: bool,
+    replicated: bool,
     /// Run a feed of backups, with its store in this folder of another device
     #[arg(long, value_name = "FOLDER")]
     feed: Option<PathBuf>,
@@ -83,9 +83,9 @@ impl DeviceWrites {
             command.args(["--username", USER, "--password", PASSWORD]);
             (Background::start(&mut command), store)
         });
-        let settings = match self.persisted {
-            true => json!({ "options": { "durability": "persisted" } }),
-            false => json!({ "options": { "durability": "replicated" } }),
+        let settings = match self.replicated {
+            true => json!({ "options": { "durability": "replicated" } }),
+            false => json!({ "options": { "durability": "persisted" } }),
         };
         for first in (0..partitions).step_by(TOPIC_PARTITIONS_MAX as usize) {
             let count = TOPIC_PARTITIONS_MAX.min(partitions - first);

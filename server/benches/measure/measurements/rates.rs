@@ -34,9 +34,9 @@ pub(crate) struct Rates {
     /// Measure a second pass, while retention frees the pages that the page cache takes
     #[arg(long)]
     steady: bool,
-    /// Use `persisted` topics
+    /// Use `replicated` topics
     #[arg(long)]
-    persisted: bool,
+    replicated: bool,
     /// The transport to the new binary; the others get TCP
     #[arg(long, value_name = "TRANSPORT", default_value = "tcp")]
     new_over: Transport,
@@ -98,7 +98,7 @@ impl Rates {
 
     fn turn(&self, turn: &Turn<'_>, nodes: usize, row: Row) -> Report {
         let rules = Rules {
-            is_persisted: self.persisted,
+            is_persisted: !self.replicated,
             // Consumers need all that was sent.
             retention: (self.steady && row != Row::Consume4).then_some(STEADY),
         };

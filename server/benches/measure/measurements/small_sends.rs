@@ -37,9 +37,9 @@ pub(crate) struct SmallSends {
     /// Seconds of load before the measured time
     #[arg(long, default_value = "3", value_parser = seconds)]
     warmup: Duration,
-    /// Use `persisted` topics, which NATS lacks
+    /// Use `replicated` topics, which wait for no sync, like those of NATS
     #[arg(long)]
-    persisted: bool,
+    replicated: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -84,9 +84,9 @@ impl SmallSends {
                     row,
                     nodes,
                     warmup: self.warmup,
-                    is_persisted: self.persisted,
+                    is_persisted: !self.replicated,
                 };
-                let rival = match self.persisted || row.batch > 1 {
+                let rival = match row.batch > 1 {
                     true => Rival::None,
                     false => Rival::Nats,
                 };
