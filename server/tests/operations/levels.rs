@@ -15,7 +15,7 @@ use crate::support::dev_cluster::text;
 use crate::support::server::{old_level, old_program, program_under_test};
 
 const HOLD: &str = "IGGY_NODE_FEATURE_LEVEL_MAX";
-const BUILD_LEVEL: u8 = 5;
+const BUILD_LEVEL: u8 = 6;
 
 /// Waits until `biplane status` at the first node that runs says all of this.
 fn wait_told(cluster: &mut Deployment, phrases: &[&str]) {
@@ -54,12 +54,12 @@ fn an_upgrade_waits_for_every_node_and_for_the_key_and_the_level_never_falls() {
     wait_level(&mut cluster, 1);
     wait_told(
         &mut cluster,
-        &["level 1 of 5", "replica 2 has yet to report"],
+        &["level 1 of 6", "replica 2 has yet to report"],
     );
 
     cluster.set(2, HOLD, "1");
     cluster.start(2);
-    wait_told(&mut cluster, &["level 1 of 5", "replica 2 holds it"]);
+    wait_told(&mut cluster, &["level 1 of 6", "replica 2 holds it"]);
     // An empty node does not take its cluster for a new one.
     cluster.stop(&[1]);
     cluster.wipe(1);
