@@ -22,7 +22,8 @@ fn last_counts_back_from_until() {
 #[ignore = "slow: scripts/test-thorough"]
 fn last_counts_back_across_the_gap_of_a_crash() {
     let mut site = Site::start(3);
-    site.produce("s t --create", numbers(0..10));
+    site.run("topic create s t --durability replicated");
+    site.produce("s t", numbers(0..10));
     site.cluster.stop_all();
     site.cluster.start_all();
     site.cluster.wait_all_ready();

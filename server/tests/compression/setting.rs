@@ -46,7 +46,7 @@ fn a_cap_does_not_lower_the_level_of_a_compressed_folder_and_its_loss_is_reporte
     scene.wait_compressed(0, 1);
     scene.nodes.set_all(LEVEL_MAX, "4");
     for (is_lost, level, code) in [
-        (false, 5.0, "feature_level_not_held"),
+        (false, 6.0, "feature_level_not_held"),
         (true, 4.0, "compressed_below_level"),
     ] {
         scene.nodes.stop_all();

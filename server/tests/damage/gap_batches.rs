@@ -44,7 +44,8 @@ fn retention_takes_no_messages_for_gap_batches_and_the_node_sheds_them() {
     };
     let root = scene.cluster.root();
     let topic = r#"{"name":"limited","partitions_count":16,"compression_algorithm":"none",
-        "message_expiry":0,"max_topic_size":1073741824}"#;
+        "message_expiry":0,"max_topic_size":1073741824,
+        "options":{"accept_loss_on_crash":true}}"#;
     for (target, body) in [
         ("/streams", r#"{"name":"shop"}"#),
         ("/streams/shop/topics", topic),

@@ -346,7 +346,8 @@ fn a_single_node_that_has_lost_its_id_opens_its_folders_after_a_short_run() {
     let mut site = Site::with_topics(1);
     let target = format!("/streams/{STREAM}/topics/{}/partitions", TOPICS[0]);
     site.call("POST", &target, json!({ "partitions_count": 300 }));
-    site.send((TOPICS[0], 302), 1, 10);
+    // Only a written partition has a folder.
+    (0..303).for_each(|partition| site.send((TOPICS[0], partition), 1, 10));
     site.cluster.wait_all_ready();
     site.cluster.stop_all();
     let data = site.cluster.data(0);

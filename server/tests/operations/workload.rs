@@ -122,7 +122,9 @@ impl Partition {
                 }
                 let offset = first + numbers.len() as u64;
                 let is_in_place = match self.durability {
-                    Durability::Persisted => message.offset == offset,
+                    Durability::Persisted if !self.ledger.outages.has_forced_lead() => {
+                        message.offset == offset
+                    }
                     _ => self.ledger.outages.position(message.offset) == Ok(offset),
                 };
                 let number = plan.recognise(message).ok().filter(|_| is_in_place);

@@ -16,6 +16,7 @@ struct History {
     /// No majority has been running all the time.
     has_lost_majority: bool,
     may_have_forgotten: bool,
+    has_forced_lead: bool,
 }
 
 impl Outages {
@@ -29,6 +30,17 @@ impl Outages {
     /// A node has crashed, lost its folder, or been given an order of `biplane recover`.
     pub(crate) fn note_forgetting(&self) {
         self.0.lock().unwrap().may_have_forgotten = true;
+    }
+
+    /// A node has been given the order `recover force-lead`.
+    pub(crate) fn record_forced_lead(&self) {
+        self.0.lock().unwrap().has_forced_lead = true;
+    }
+
+    /// Whether a `persisted` partition may have jumped too.
+    #[allow(dead_code, reason = "benchmarks share this module")]
+    pub(crate) fn has_forced_lead(&self) -> bool {
+        self.0.lock().unwrap().has_forced_lead
     }
 
     /// The offset that a message would have without jumps.

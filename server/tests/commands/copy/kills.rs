@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use biplane_wire::{HEADER_SIZE, Message, RequestHeader};
 use serde_json::Value;
 
-use super::scene::{HOUR, consumers, get, messages, send, send_to_all, skip_offsets};
+use super::scene::{
+    HOUR, REPLICATED, consumers, get, messages, send, send_to_all, site_with, skip_offsets,
+};
 use crate::commands::site::Site;
 use crate::support::background::Background;
 use crate::support::deployment::LIMIT;
@@ -202,7 +204,7 @@ fn complete(site: &Site, target: &str, held: Held, is_late: bool) {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_copy_of_eight_partitions_survives_a_kill_at_every_write() {
-    let mut site = Site::start(1);
+    let mut site = site_with(REPLICATED);
     site.run("topic create s t --partitions 8");
     send_to_all(&site, "t", 8, 0..3);
     send(&site, "t", 0, 3..6, 2 * HOUR);
@@ -238,7 +240,7 @@ fn a_copy_of_eight_partitions_survives_a_kill_at_every_write() {
 fn a_copy_survives_a_kill_at_every_write_after_both_sides_have_skipped_offsets() {
     // Two targets for each write, of which there are fewer than this.
     const WRITES_MAX: i64 = 20;
-    let mut site = Site::start(1);
+    let mut site = site_with(REPLICATED);
     site.run("topic create s t");
     send(&site, "t", 0, 0..4, 1);
     site.run("consume s t --group g --count 1");

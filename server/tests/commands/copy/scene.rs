@@ -224,7 +224,11 @@ pub(super) fn inventory(site: &Site) -> Value {
     all
 }
 
-/// Makes the partitions of a single node skip offsets, as after a power cut. It loses nothing.
+/// The setting with which a site's topics, and so the targets of copies, can [`skip_offsets`].
+pub(super) const REPLICATED: &str = "[partition]\ndefault_durability = \"replicated\"\n";
+
+/// Makes the `replicated` partitions of a single node skip offsets, as after a power cut. It loses
+/// nothing.
 pub(super) fn skip_offsets(site: &mut Site) {
     site.cluster.kill_all();
     // A node does not trust the unsynced files of a copied folder.
@@ -240,4 +244,9 @@ pub(super) fn skip_offsets(site: &mut Site) {
     fs::remove_dir_all(moved).unwrap();
     site.cluster.start_all();
     site.cluster.wait_all_ready();
+    site.cluster
+        .wait("the report of skipped offsets", |cluster| {
+            let losses = cluster.metric(0, "biplane_possible_losses_total")?;
+            (losses > 0.0).then_some(()).ok_or(String::new())
+        });
 }

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::refusals::assert_refused;
 use super::scene::{
-    assert_copied, consumers, copy, messages, pins, position, record, send, send_to_all, site_with,
-    skip_offsets,
+    REPLICATED, assert_copied, consumers, copy, messages, pins, position, record, send,
+    send_to_all, site_with, skip_offsets,
 };
 use crate::backup::mock_s3::MockS3;
 use crate::backup::site::{files, flip, listed};
@@ -46,7 +46,6 @@ fn a_topic_is_restored_from_a_backup_and_continued_from_its_cluster() {
     );
     old.run("consume s t --group g --count 1");
     old.run("group seek s t g --to 4 --partition 0,1 --yes");
-    skip_offsets(&mut old);
     send_to_all(&old, "t", 2, 10..20);
     // The latest generation has plain and compressed files.
     old.run(&format!("{backup} --compress"));
@@ -249,7 +248,7 @@ fn a_copy_stops_where_its_source_has_skipped_messages() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn expired_messages_are_neither_missed_nor_copied_again() {
-    let mut site = site_with(QUICK_RETENTION);
+    let mut site = site_with(&format!("{REPLICATED}{QUICK_RETENTION}"));
     // A partition whose only message has expired reports offset 0, like a new one.
     site.run("topic create s t --partitions 3");
     send(&site, "t", 0, 0..1, 1);

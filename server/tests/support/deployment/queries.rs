@@ -164,6 +164,9 @@ impl Deployment {
             .output()
             .expect("the command runs");
         assert!(output.status.success(), "recover {words:?}: {output:?}");
+        if words.contains(&"force-lead") {
+            self.outages.record_forced_lead();
+        }
         self.note_forgetting();
     }
 
