@@ -303,6 +303,9 @@ impl Group {
         if !self.write_queues.is_empty() {
             self.advance_write_queues(cx);
         }
+        if cx.disk.is_full {
+            self.free_last_logged_batch(cx);
+        }
         if self.repair.requester().has_session() {
             self.step_repair(RepairStep::Advance, cx);
         }

@@ -1,8 +1,9 @@
 //! Disks with nothing but their reserve left: which deferred ops are written, and what a purge or
 //! a deletion removes while the prepare logs wait for space.
 
-use biplane_journal::{DiskErrorKind, DiskVerb, DiskView as _, Fault};
-use biplane_partition_plane::{DurabilityPolicy, Input, Limits, TopicOptions};
+use biplane_journal::{DiskErrorKind, DiskPath, DiskVerb, DiskView as _, Fault};
+use biplane_partition_plane::{DurabilityPolicy, GroupSpec, Input, Limits, TopicOptions};
+use biplane_wire::GroupId;
 
 use crate::held::{
     KEY, SEGMENT, SETTLE_TICKS, assert_serves, file, fill, flushed, restart_all, start_as, text,
@@ -83,6 +84,38 @@ fn stored_offsets_do_not_let_a_prepare_log_use_up_the_reserve() {
     }
     restart_all(&mut world, true);
     assert_serves(&mut world, 5);
+}
+
+/// More logs than may compact at once, and none of them gets another op from a client.
+#[test]
+fn idle_prepare_logs_give_their_space_back_to_a_full_disk() {
+    let mut world = World::new(3, Limits::default(), spec(TopicOptions::persisted()), 1);
+    let ids = 4..24;
+    let sibling = |id| GroupSpec {
+        group: GroupId::partition(1, 2, id).unwrap(),
+        ..spec(TopicOptions::persisted())
+    };
+    world.add_siblings(ids.clone().map(sibling).collect());
+    world.tick(SETTLE_TICKS);
+    for id in ids.clone() {
+        let group = sibling(id).group;
+        let (count, kib) = [(1, 200), (5, 10)][id as usize % 2];
+        for client in 1..=count {
+            let send = send_request_to(group, client, &[vec![7; kib << 10]]);
+            let token = world.submit_to(0, group, send);
+            world.tick(2);
+            assert_eq!(world.answers[&token].status(), 0);
+        }
+    }
+    set_full(&mut world, true);
+    world.tick(200);
+    for id in ids {
+        let log = format!("streams/1/topics/2/partitions/{id}/prepares-7/prepares.wal");
+        for node in &world.nodes {
+            let len = node.disk.len(&DiskPath::new(&log).unwrap()).unwrap();
+            assert!(len.unwrap() < 32 << 10, "{len:?} bytes in {log}");
+        }
+    }
 }
 
 #[test]

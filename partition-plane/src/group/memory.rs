@@ -10,6 +10,7 @@ use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::poll::Start;
 use crate::node::context::Context;
 use crate::node::io::PollQuery;
+use crate::storage::wal::FULL_DISK_BYTES;
 
 /// Bytes in the memory of one group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -136,14 +137,8 @@ impl Group {
             }
             // Asks the prepare log to checkpoint soon.
             Kept::Logged => self.storage.log.want_memory(),
-            Kept::Last if self.may_commit_no_op(cx) => {
-                // If this is refused, it is proposed again when the host asks again.
-                let _ = self.part.admit(
-                    SERVER_REQUEST_TOKEN,
-                    Marker::NoOp.request_frame(self.part.id()),
-                    cx,
-                );
-            }
+            // If this is refused, it is proposed again when the host asks again.
+            Kept::Last if self.may_commit_no_op(cx) => self.propose_no_op(cx),
             Kept::Last => return,
             Kept::ForPolls => {
                 self.polls.free_memory();
@@ -155,6 +150,25 @@ impl Group {
             }
         }
         self.settle(cx);
+    }
+
+    /// On a full disk, commits a no-op behind a large last batch. A prepare log keeps its last op,
+    /// and no send will follow to replace it.
+    pub(super) fn free_last_logged_batch(&mut self, cx: &mut Context) {
+        let is_large = |last: &Message| last.size() as u64 >= FULL_DISK_BYTES;
+        if self.part.state.has_prepare_log()
+            && !cx.is_closed_to_writes
+            && self.last_applied().is_some_and(is_large)
+            && self.may_commit_no_op(cx)
+        {
+            self.propose_no_op(cx);
+            self.advance_log(cx);
+        }
+    }
+
+    fn propose_no_op(&mut self, cx: &mut Context) {
+        let request = Marker::NoOp.request_frame(self.part.id());
+        let _ = self.part.admit(SERVER_REQUEST_TOKEN, request, cx);
     }
 
     /// Whether the primary may commit a no-op to free its last prepare. That prepare must be a

@@ -139,19 +139,23 @@ impl PartitionPlane {
             self.coordinator = None;
         }
         let was_syncing_all = self.cx.disk.must_sync_all();
+        let was_full = self.cx.disk.is_full;
         self.apply_conditions(conditions);
         self.coordinate(conditions.coordination, conditions.wall_micros);
         if self.cx.disk.must_sync_all() && !was_syncing_all {
-            self.start_waiting_sync_rounds();
+            // These groups would otherwise sleep until their sync delay is over.
+            self.wake_groups(|group| group.storage().awaits_sync_round());
+        }
+        if self.cx.disk.is_full && !was_full {
+            self.wake_groups(|group| group.storage().log.can_give_space());
         }
         // Folders that lack the history id, as after an upgrade or a restore, get it now.
         self.write_history_ids();
         self.advance_time(self.cx.wall_micros);
     }
 
-    /// Calls the groups that would otherwise sleep until their sync delay is over.
-    fn start_waiting_sync_rounds(&mut self) {
-        let is_waiting = |group: &Group| group.storage().awaits_sync_round();
+    /// Lets the groups that wait for a change of the disk's state act on it.
+    fn wake_groups(&mut self, is_waiting: fn(&Group) -> bool) {
         let waiting: Vec<GroupId> = self
             .slots
             .iter()

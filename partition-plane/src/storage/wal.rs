@@ -14,6 +14,7 @@ use biplane_journal::{AppendRefusal, DiskCompletion, DiskError, Wal, WalOutput};
 use biplane_vsr as vsr;
 use biplane_wire::{Message, Op, PrepareHeader};
 
+pub(crate) use self::compaction::FULL_DISK_BYTES;
 use self::compaction::{CheckpointTarget, Compaction, CompactionReason};
 use super::offsets::OffsetWriter;
 use super::superblock::Superblock;
@@ -193,6 +194,12 @@ impl PrepareLog {
         self.early.is_some() || self.is_half_full(cx)
     }
 
+    /// Whether the log is large enough to be rewritten on a full disk.
+    pub(crate) fn can_give_space(&self) -> bool {
+        let wal = self.wal.as_deref();
+        wal.is_some_and(|wal| wal.file_len() >= FULL_DISK_BYTES)
+    }
+
     /// Whether the log needs a checkpoint to stop taking the reserve of a full disk.
     pub(super) fn has_grown_on_full_disk(&self) -> bool {
         let wal = self.wal.as_deref();
@@ -295,6 +302,7 @@ impl PrepareLog {
             return;
         };
         let checkpoint = superblock.checkpoint();
+        self.compaction.end_retry();
         // A purge or an install cancels an early checkpoint.
         self.early
             .take_if(|early| early.target.epoch != Some(part.manifest.epoch));

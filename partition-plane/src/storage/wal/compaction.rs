@@ -28,6 +28,8 @@ const PEER_ABSENT_BYTES: u64 = 24 << 20;
 /// The growth on a full disk from which a log is rewritten. Consumers go on storing offsets there,
 /// and their records must not use up the node's reserve.
 const FULL_DISK_GROWTH_BYTES: u64 = 16 << 10;
+/// The file size from which a log on a full disk is rewritten, so that messages get its space.
+pub(crate) const FULL_DISK_BYTES: u64 = 32 << 10;
 /// The most bytes that such a rewrite copies. Appends would wait behind one that does not fit.
 const FULL_DISK_LIVE_BYTES_MAX: u64 = 64 << 10;
 /// The memory that each record needs apart from its prepare: its location, and its witness row.
@@ -94,6 +96,8 @@ pub(super) struct Compaction {
     is_memory_wanted: bool,
     /// While the disk is full: the least length of the file since the last compaction began.
     len_on_full_disk: Option<u64>,
+    /// The tick at which a log on a full disk asks for its turn again.
+    retry_at: Option<u64>,
 }
 
 impl Compaction {
@@ -110,7 +114,13 @@ impl Compaction {
     }
 
     pub(super) fn wake(&self) -> u64 {
-        self.check.map_or(NEVER, |(tick, _)| tick)
+        let check = self.check.map_or(NEVER, |(tick, _)| tick);
+        check.min(self.retry_at.unwrap_or(NEVER))
+    }
+
+    /// Forgets a pending retry. [`Self::reason`] schedules it again if it is still needed.
+    pub(super) fn end_retry(&mut self) {
+        self.retry_at = None;
     }
 
     pub(super) fn want_memory(&mut self) {
@@ -125,15 +135,7 @@ impl Compaction {
         cx: &mut Context,
     ) -> Option<CompactionReason> {
         let is_wanted = std::mem::take(&mut self.is_memory_wanted) && is_possible(part, cx);
-        let len = wal.file_len();
-        let least = self.len_on_full_disk.map_or(len, |least| least.min(len));
-        self.len_on_full_disk = cx.disk.must_shrink_logs().then_some(least);
-        // A growing log does not wait for its turn, because its appends already limit the rate.
-        if self.can_free_space(part, cx)
-            && (self.has_grown_on_full_disk(wal)
-                || len >= idle_bytes(cx) && cx.budgets.try_begin_compaction(cx.now))
-        {
-            self.len_on_full_disk = Some(len);
+        if self.try_begin_on_full_disk(wal, part, cx) {
             // The disk of a node that compresses counts as full while there is space for a rewrite.
             return Some(if cx.disk.compresses {
                 CompactionReason::Size
@@ -143,6 +145,28 @@ impl Compaction {
         }
         self.check(wal, part, cx)
             .or(is_wanted.then_some(CompactionReason::Memory))
+    }
+
+    /// Returns whether the log must shrink now, because the disk is full.
+    fn try_begin_on_full_disk(&mut self, wal: &Wal, part: &Partition, cx: &mut Context) -> bool {
+        let len = wal.file_len();
+        let least = self.len_on_full_disk.map_or(len, |least| least.min(len));
+        self.len_on_full_disk = cx.disk.must_shrink_logs().then_some(least);
+        if !self.can_free_space(part, cx) {
+            return false;
+        }
+        // A growing log does not wait for its turn, because its appends already limit the rate.
+        if !self.has_grown_on_full_disk(wal) {
+            if len < FULL_DISK_BYTES {
+                return false;
+            }
+            if !cx.budgets.try_begin_compaction(cx.now) {
+                self.retry_at = Some((cx.now + 1).next_multiple_of(COMPACTION_PERIOD_TICKS));
+                return false;
+            }
+        }
+        self.len_on_full_disk = Some(len);
+        true
     }
 
     /// Whether the disk is full, and a checkpoint would let the log shrink.
