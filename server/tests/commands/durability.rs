@@ -140,6 +140,7 @@ async fn a_new_topic_is_persisted_unless_it_opts_out() {
     assert_durability(&site, PERSISTED, "created produced applied bare both");
     create_by_protocols(&site, "", false, PERSISTED).await;
     assert_described_default(&site, PERSISTED);
+    assert!(!site.run("topic describe s sdk").contains(REPLICATED));
 
     opt_out_by_commands(&site);
     create_by_protocols(&site, "-out", true, REPLICATED).await;

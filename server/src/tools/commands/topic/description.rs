@@ -4,6 +4,7 @@ use biplane_metadata_plane::options::{SEGMENT_BYTES_MAX, Setting};
 use biplane_wire::{TlvField, TlvKind};
 use serde_json::{Value, json};
 
+use super::durability::is_persisted;
 use crate::core::options::{COMPRESSION, GZIP_NOTICE, KEEP_UNREAD, RETENTION_MODE};
 use crate::tools::commands::values::{self, UNLIMITED};
 use crate::tools::status::table::{columns, items, number, word};
@@ -98,6 +99,11 @@ pub(super) fn description(topic: &Value) -> String {
     let mut options = topic["options"].as_object().cloned().unwrap_or_default();
     // The cluster reports the mode only if it was set.
     options.entry(RETENTION_MODE).or_insert(Value::Null);
+    // The SDKs send `replicated` here unasked, but a `persisted` topic syncs its offsets too.
+    if is_persisted(topic) {
+        options
+            .retain(|key, it| key != "consumer_offset_durability" || it["value"] != "replicated");
+    }
     for (key, option) in &options {
         if BASIC_OPTIONS.contains(&key.as_str()) || option["explicit"] == true {
             let text = OptionText::of(key, &option["value"]);

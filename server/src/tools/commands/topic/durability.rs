@@ -25,7 +25,7 @@ fn asks_for_replicated(options: &Options) -> bool {
 }
 
 /// Whether the topic with this record of the HTTP API is `persisted`.
-fn is_persisted(topic: &Value) -> bool {
+pub(super) fn is_persisted(topic: &Value) -> bool {
     topic["options"][DURABILITY]["value"] == PERSISTED
 }
 
