@@ -25,8 +25,12 @@ pub(super) fn one_leader_but(stage: &mut Stage, others: &[u8]) -> u8 {
 }
 
 /// A topic with messages, all led by node 0.
-pub(super) fn with_messages(stage: &mut Stage) {
+fn with_messages(stage: &mut Stage) {
     stage.create_topic("persisted");
+    write_and_lead_from_node_0(stage);
+}
+
+pub(super) fn write_and_lead_from_node_0(stage: &mut Stage) {
     stage.write(3);
     stage.settle();
     let first = one_leader_but(stage, &[]);
