@@ -88,10 +88,14 @@ fn the_same_holds_for_a_slow_node_and_for_a_later_hop() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn round_trips_show_within_seconds_a_queue_that_only_the_kernel_has() {
-    let mut site = loaded(3, 1, 100_000, 4 * MB);
-    narrow(&mut site, 1, [0], 10);
-    site.run_for(5_000);
-    assert!(rate_kept(site, 1, &[0], 5) >= 0.9);
+    // Batches of 100 kB cross the narrow link 12 times a second. Without a real clock's jitter,
+    // each report would then leave in the same pause between two of them.
+    for batch in [90_000, 97_000, 110_000] {
+        let mut site = loaded(3, 1, batch, 4 * MB);
+        narrow(&mut site, 1, [0], 10);
+        site.run_for(5_000);
+        assert!(rate_kept(site, 1, &[0], 5) >= 0.9, "{batch}");
+    }
 }
 
 #[test]
