@@ -31,7 +31,7 @@ fn succeeds(mut command: Command) -> String {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_topic_is_restored_from_a_backup_and_continued_from_its_cluster() {
-    let (mut old, new, s3) = (Site::start(1), Site::start(1), MockS3::start());
+    let (old, new, s3) = (Site::start(1), Site::start(1), MockS3::start());
     old.run("topic create s t --partitions 3 --retention 9d --durability persisted");
     old.run("topic create s other");
     send_to_all(&old, "t", 2, 0..10);
