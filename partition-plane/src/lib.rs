@@ -331,6 +331,7 @@ pub use plane::offline;
 pub use plane::read_barriers::BarrierEnd;
 pub use plane::recovery_job::{RECOVERY_JOB_GROUPS_MAX, RecoveryJob, RecoveryResult};
 pub use plane::retained_data::Hold;
+pub use plane::topic_survey::{TopicSurvey, trim_size};
 pub use plane::watches::WatchReport;
 pub use recovery::file_state::Damage;
 pub use recovery::orphan_folders::FolderOwner;

@@ -35,6 +35,7 @@ mod sweep;
 mod tail_log;
 #[cfg(test)]
 mod tests;
+pub(crate) mod topic_survey;
 mod transfer_serving;
 pub(crate) mod watches;
 mod writes;

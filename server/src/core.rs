@@ -31,6 +31,7 @@
 //! | `export` | answers `biplane backup` from committed metadata and the shards; no state |
 //! | `monitor` | readiness, counters, stalled groups and what was logged; only reads the planes |
 //! | `orphan_offsets` | the periodic search for the offsets of deleted consumer groups |
+//! | `retention` | runs that search, and surveys topics across the shards; no state |
 //! | `stop` | the phase of a graceful stop |
 //! | `topology` | translates committed metadata into inputs of the shards; no state |
 //!
@@ -67,7 +68,8 @@ pub mod network;
 mod open;
 mod orphan_offsets;
 mod progress_counters;
-pub(crate) mod root_password_reset;
+pub(crate) mod retention;
+mod root_password_reset;
 mod setup;
 mod shard;
 mod shards;
@@ -377,9 +379,9 @@ impl Core {
         let changed = planes.and_then(|it| self.monitor.check(it, conditions, self.tick));
         out.extend(changed.map(Output::Health));
         let running = planes.filter(|_| !self.stop.is_stopping());
-        let deletes = running.map(|planes| self.orphans.search(planes, self.tick));
-        for delete in deletes.unwrap_or_default() {
-            self.queue_shard(shard::Input::Plane(delete));
+        let inputs = running.map(|planes| retention::inputs(planes, &mut self.orphans, self.tick));
+        for input in inputs.unwrap_or_default() {
+            self.queue_shard(input);
             self.run(out);
         }
     }

@@ -119,6 +119,12 @@ impl Play {
         self.world.machine(node)
     }
 
+    /// The number of messages that a node has of a partition.
+    pub fn retained_messages(&mut self, node: u8, group: GroupId) -> u64 {
+        let planes = self.world.nodes[usize::from(node)].planes();
+        planes.map_or(0, |it| it.retained_messages(group))
+    }
+
     /// Gives a node a call; the token of its [`Play::answer`].
     pub fn call(&mut self, node: u8, call: Call) -> u64 {
         self.world.call(node, call)

@@ -34,7 +34,7 @@ pub struct PartitionSpec {
     pub purge_generation: u64,
     /// Options of the topic, with defaults for those not stored.
     pub settings: TopicSettings,
-    /// The topic's current partition count. The topic's size limit is divided by it.
+    /// The topic's current partition count. They share the topic's size limit.
     pub partitions_count: u32,
 }
 

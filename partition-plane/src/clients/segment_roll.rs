@@ -81,8 +81,9 @@ impl ActiveSegment {
         if span.is_none_or(|span| cx.stamp_micros().abs_diff(self.began_micros) < span) {
             return false;
         }
+        let is_unread = cx.surveys.was_unread(part.id()) && !cx.retention.is_strict(part.id());
         let is_pinned = part.segments.count() >= PINNED_SEGMENTS_MAX
-            && rule::count_below(&part.segments, part.first_pinned_offset(cx)) == 0;
+            && (is_unread || rule::count_below(&part.segments, part.first_pinned_offset(cx)) == 0);
         // Retention could not delete the new segment either. Check again after another period.
         if is_pinned {
             self.began_micros = cx.stamp_micros();

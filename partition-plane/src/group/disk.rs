@@ -318,9 +318,7 @@ impl Group {
         }
         // Offsets restart at each purge, so an offset from the metadata names a message of this log
         // only while both are in the same purge generation.
-        let is_current = self.purge.allows_offsets(&self.part)
-            && self.purge.applied() == self.part.spec.purge_generation;
-        let generation = if is_current {
+        let generation = if self.has_current_generation() {
             PurgeGeneration::Current
         } else {
             PurgeGeneration::Changing
@@ -335,6 +333,12 @@ impl Group {
         if part.segments.active().start != active {
             storage.flusher.free_unfinished(part, cx);
         }
+    }
+
+    /// Whether the log has applied exactly the purges that the metadata has.
+    pub(crate) fn has_current_generation(&self) -> bool {
+        self.purge.allows_offsets(&self.part)
+            && self.purge.applied() == self.part.spec.purge_generation
     }
 
     /// Makes room for a state transfer whose messages begin at offset `first`. After a long

@@ -107,6 +107,14 @@ impl Group {
         self.part.state.lacks_messages() || self.older_primary.may_lack_base_state()
     }
 
+    /// Whether the group may have consumer offsets that this replica lacks.
+    pub(crate) fn may_lack_offsets(&self) -> bool {
+        self.part.replica.unready().is_some()
+            || !self.membership.is_member()
+            || self.part.needs_state_transfer()
+            || self.is_behind()
+    }
+
     /// Returns why this replica is not ready, which means that it lacks data or a primary. Damage
     /// that needs an operator is reported first, and other damage last.
     pub(crate) fn unready(&self) -> Option<Unready> {

@@ -10,6 +10,7 @@
 //! - `read_index`: whether this node's topic options are up to date.
 //! - `retention_policy`: the time that decides which messages have expired, and whether drop
 //!   markers are in use.
+//! - `topic_surveys`: what partitions have asked about the rest of their topic.
 
 pub(crate) mod barriers;
 pub(crate) mod clock;
@@ -19,3 +20,4 @@ pub(crate) mod peer_record;
 pub(crate) mod peers;
 pub(crate) mod read_index;
 pub(crate) mod retention_policy;
+pub(crate) mod topic_surveys;

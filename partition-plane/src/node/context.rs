@@ -19,6 +19,7 @@ use super::cluster::incarnation_guard::IncarnationGuard;
 use super::cluster::peers::Peers;
 use super::cluster::read_index::ReadIndex;
 use super::cluster::retention_policy::RetentionPolicy;
+use super::cluster::topic_surveys::TopicSurveys;
 use super::disk::queues::Queues;
 use super::disk::state::DiskState;
 use super::disk::write_backlog::PlaneBacklog;
@@ -110,6 +111,7 @@ pub(crate) struct Context {
     pub(crate) findings: Findings,
     /// The inputs of retention that come from the host, and not from a topic's options.
     pub(crate) retention: RetentionPolicy,
+    pub(crate) surveys: TopicSurveys,
     /// Tracks whether the topic options are current, which retention must know before it deletes.
     pub(crate) read_index: ReadIndex,
     pub(crate) barriers: Barriers,
@@ -184,6 +186,7 @@ impl Context {
             files: SharedFiles::new(identity),
             findings: Findings::default(),
             retention: RetentionPolicy::default(),
+            surveys: TopicSurveys::default(),
             read_index: ReadIndex::default(),
             barriers: Barriers::default(),
             incarnation_guard: IncarnationGuard::default(),

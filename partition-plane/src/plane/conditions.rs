@@ -74,6 +74,10 @@ pub struct Conditions {
     /// The number of other planes of the node that are scrubbing. They all share the configured
     /// rate.
     pub others_scrubbing: u64,
+    /// Whether the host gives the planes of its node their [`TopicSurvey`](crate::TopicSurvey).
+    /// Otherwise retention considers only this plane's logs of a topic, and their part of its size
+    /// limit.
+    pub host_surveys_topics: bool,
     /// Every log that ran on this node before this start was created at or before this topology
     /// revision. Damage that the start found in the shared files cannot affect newer logs.
     pub past_revision: Option<u64>,
@@ -110,6 +114,7 @@ impl Conditions {
             vouching: ReplicaSet::EMPTY,
             vouching_age: 0,
             others_scrubbing: 0,
+            host_surveys_topics: false,
             past_revision: None,
             rounds_confirm_purges: false,
             are_commits_closed: false,

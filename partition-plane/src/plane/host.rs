@@ -151,6 +151,9 @@ impl PartitionPlane {
         }
         // Folders that lack the history id, as after an upgrade or a restore, get it now.
         self.write_history_ids();
+        if !conditions.host_surveys_topics {
+            self.survey_own_topics();
+        }
         self.advance_time(self.cx.wall_micros);
     }
 
@@ -175,7 +178,10 @@ impl PartitionPlane {
         };
         match self.coordinator {
             Some(_) => self.tick_with_conditions(&Conditions::new(wall_micros, coordination)),
-            None => self.advance_time(wall_micros),
+            None => {
+                self.survey_own_topics();
+                self.advance_time(wall_micros);
+            }
         }
     }
 

@@ -3,13 +3,15 @@
 //! let an operator find out why a topic does not shrink.
 //!
 //! A stored consumer offset *pins* the segments with messages that its consumer has not read: they
-//! are not deleted. A segment is *due* if it would be deleted otherwise.
+//! are not deleted. A consumer group's offset also pins the partitions of its topic in which the
+//! group has none. A segment is *due* if it would be deleted otherwise.
 
 use std::ops::{Range, RangeInclusive};
 
 use biplane_wire::GroupId;
 
 use super::PartitionPlane;
+use super::topic_survey::{TopicUse, Topics, readers_of};
 use crate::format::consumer_offsets::ConsumerKey;
 use crate::log::partition::Partition;
 use crate::node::context::Context;
@@ -83,25 +85,38 @@ impl PartitionPlane {
 
     /// Returns the consumer offsets that block retention. This method visits every group.
     pub fn holds(&self) -> Vec<Hold> {
+        Self::holds_of(&[self])
+    }
+
+    /// Returns the [holds](Self::holds) of all planes of a node, whose logs share topics.
+    pub fn holds_of(planes: &[&Self]) -> Vec<Hold> {
+        let mut topics = Topics::of(planes);
         let mut holds = Vec::new();
-        for group in self.slots.values().filter_map(|slot| slot.running()) {
-            let part = group.part();
-            // If the group rolls early, retention may remove even its only segment.
-            let may_have_due = part.segments.count() > 1 || self.cx.rolls_early(part.id());
-            if may_have_due && !self.cx.retention.is_strict(part.id()) {
-                add_pinning_offsets(part, &self.cx, &mut holds);
+        for plane in planes {
+            let cx = &plane.cx;
+            for group in plane.slots.values().filter_map(|slot| slot.running()) {
+                let part = group.part();
+                // If the group rolls early, retention may remove even its only segment.
+                let may_have_due = part.segments.count() > 1 || cx.rolls_early(part.id());
+                if may_have_due
+                    && !cx.retention.is_strict(part.id())
+                    && count_due(part, rule::share(&part.spec.options), cx) > 0
+                {
+                    add_pinning_offsets(part, topics.get(part), cx, &mut holds);
+                }
             }
         }
         holds
     }
 }
 
-fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
-    let due = count_due(part, cx);
-    for (key, offset) in part.state.offsets.committed_all() {
-        let Some(first) = key.holds_from(offset) else {
-            continue;
-        };
+fn add_pinning_offsets(part: &Partition, topic: &TopicUse, cx: &Context, holds: &mut Vec<Hold>) {
+    let due = count_due(part, topic.trim_size, cx);
+    let stored = part.state.offsets.committed_all().into_iter();
+    let stored = stored.filter_map(|(key, offset)| Some((key, offset, key.holds_from(offset)?)));
+    let readers = readers_of(part);
+    let elsewhere = topic.readers.difference(&readers);
+    for (key, offset, first) in stored.chain(elsewhere.map(|id| (ConsumerKey::Group(*id), 0, 0))) {
         let read = part.segments.count_below(first).min(due);
         let bytes = part.segments.bytes_toward_limit(due) - part.segments.bytes_toward_limit(read);
         if bytes > 0 {
@@ -118,9 +133,10 @@ fn add_pinning_offsets(part: &Partition, cx: &Context, holds: &mut Vec<Hold>) {
 }
 
 /// Returns how many of the oldest segments would be deleted if no consumer offset were stored.
-fn count_due(part: &Partition, cx: &Context) -> usize {
+fn count_due(part: &Partition, trim_size: Option<u64>, cx: &Context) -> usize {
     let expired = if cx.limits.retention_enabled {
-        RetentionPass::of(part, cx).due_below(&part.segments)
+        let pass = RetentionPass::of(part, cx).trimming_to(trim_size);
+        pass.due_below(&part.segments)
     } else {
         0
     };

@@ -407,6 +407,7 @@ impl PartitionPlane {
         self.refuse_waiting(group);
         self.cx.incarnation_guard.forget(group);
         self.cx.barriers.forget(group);
+        self.cx.surveys.forget(group);
         if next.is_none() {
             self.cx.folder_owners.forget(group);
             self.cx.disk.set_preallocating(group, false);

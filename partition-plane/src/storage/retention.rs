@@ -3,8 +3,10 @@
 //! The primary decides, and logs a drop marker. Every replica removes the segments that the marker
 //! names, so that all keep the same messages. A periodic *pass* finds the segments that are due.
 //! They are removed only if they are still due after a read index has confirmed the topic's
-//! options. A segment that ends above the lowest consumer offset stays, so a stuck consumer blocks
-//! retention. *Strict* retention removes it anyway, and reports the messages that were skipped.
+//! options, and a survey has shown what the topic's other partitions have. A segment that ends
+//! above the lowest consumer offset stays, so a stuck consumer blocks retention. A consumer group
+//! with an offset only in other partitions keeps all segments. *Strict* retention removes them
+//! anyway, and reports the messages that were skipped.
 //!
 //! A replica acts on its own pass only if the log cannot carry the marker: when older peers do not
 //! understand it, or on a full disk, where the marker may wait for the very write that needs the
@@ -13,6 +15,7 @@
 mod remover;
 pub(crate) mod rule;
 mod skips;
+mod topic_check;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +24,7 @@ use biplane_vsr::{Admission, mutated};
 
 use self::remover::Remover;
 use self::rule::RetentionPass;
+use self::topic_check::TopicCheck;
 use crate::format::marker::Marker;
 use crate::format::own_request::SERVER_REQUEST_TOKEN;
 use crate::format::removal::RemovalReason;
@@ -39,6 +43,7 @@ pub(crate) struct Retention {
     /// tick at which a pass first saw it. Their age counts from that tick at the latest.
     seen: BTreeMap<(u64, u64), u64>,
     candidate: Option<Candidate>,
+    topic_check: TopicCheck,
     /// The tick since which segments have been due on a full disk.
     stuck_since: Option<u64>,
     /// Whether to log the last drop marker again, because a peer may have restarted between
@@ -74,6 +79,7 @@ impl Retention {
             due: cx.now + cx.limits.retention_ticks,
             seen: BTreeMap::new(),
             candidate: None,
+            topic_check: TopicCheck::default(),
             stuck_since: None,
             must_repeat_marker: false,
             has_more_dropped: false,
@@ -127,6 +133,7 @@ impl Retention {
         // A backup only follows drop markers, unless its disk is full.
         if uses_drop_markers && !may_propose && !cx.disk.is_full {
             self.candidate = None;
+            self.topic_check = TopicCheck::default();
             self.stuck_since = None;
             return awaits_sync;
         }
@@ -138,12 +145,17 @@ impl Retention {
             self.stuck_since.take_if(|_| uses_drop_markers);
             return awaits_sync;
         }
-        let mut below = match generation {
+        let requested = match generation {
             PurgeGeneration::Current => unretained_below(rule::requested_below(part), part, cx),
             PurgeGeneration::Changing => 0,
         };
-        if is_pass && cx.limits.retention_enabled {
-            below = below.max(self.pass(part, cx));
+        let pass = (is_pass && cx.limits.retention_enabled).then(|| self.begin_pass(part, cx));
+        let confirmed = pass.map_or(0, |pass| self.confirm(due_below(&pass, part, cx), part, cx));
+        let mut below = requested.max(confirmed);
+        if below > 0 {
+            below = self.check_topic(below, requested, pass, part, cx);
+        } else if is_pass && self.candidate.is_none() {
+            self.topic_check = TopicCheck::default();
         }
         if may_propose {
             self.propose(below, is_pass, part, cx);
@@ -203,20 +215,45 @@ impl Retention {
         self.due = self.due.min(cx.now + RETRY_TICKS);
     }
 
-    /// Runs a pass. Returns the offset below which segments are due, or 0 until the read index has
-    /// confirmed the topic's options.
-    fn pass(&mut self, part: &Partition, cx: &mut Context) -> u64 {
+    fn begin_pass(&mut self, part: &Partition, cx: &Context) -> RetentionPass {
         let mut pass = RetentionPass::of(part, cx);
         pass.expired_count = self.count_expired(part, pass.now_micros, cx.now);
-        let mut below = unretained_below(pass.due_below(&part.segments), part, cx);
-        // On a full disk, a group that rolls early removes even the active segment once its
-        // unwritten batches have all expired.
-        if cx.disk.is_full && cx.rolls_early(part.id()) {
-            let end = pass.expired_end(part);
-            below = end
-                .filter(|end| *end <= part.first_pinned_offset(cx))
-                .unwrap_or(below);
+        pass
+    }
+
+    /// Lowers `below`, which this partition alone would remove, to what the rest of its topic
+    /// allows. Returns 0 until that is known.
+    fn check_topic(
+        &mut self,
+        below: u64,
+        requested: u64,
+        pass: Option<RetentionPass>,
+        part: &Partition,
+        cx: &mut Context,
+    ) -> u64 {
+        let Some(allowed) = self.topic_check.allowance(below, part, cx) else {
+            self.retry(cx);
+            return 0;
+        };
+        let Some(pass) = pass else {
+            return allowed.below;
+        };
+        let due = due_below(&pass.trimming_to(allowed.trim_size), part, cx);
+        let allowed = allowed.below.min(requested.max(due));
+        // What has to stay now needs a new read index when it becomes due.
+        if allowed < below {
+            let lowered = |it: Candidate| Candidate {
+                below: it.below.min(allowed),
+                ..it
+            };
+            self.candidate = self.candidate.filter(|_| allowed > 0).map(lowered);
         }
+        allowed
+    }
+
+    /// Returns the offset below which segments were due both before and after a read index has
+    /// confirmed the topic's options, or 0 until it has. Those below `below` are due now.
+    fn confirm(&mut self, below: u64, part: &Partition, cx: &mut Context) -> u64 {
         let epoch = part.manifest.epoch;
         self.candidate.take_if(|earlier| {
             let is_done = rule::count_below(&part.segments, earlier.below) == 0;
@@ -313,6 +350,20 @@ impl Retention {
 /// force if the topic's mode changes afterwards, or if this node has yet to learn of that mode.
 fn is_strict_below(offset: u64, part: &Partition, cx: &Context) -> bool {
     cx.retention.is_strict(part.id()) || offset <= part.state.drop_markers.applied_strictly
+}
+
+/// Returns the offset below which a pass may remove segments, by this partition's consumer offsets.
+fn due_below(pass: &RetentionPass, part: &Partition, cx: &Context) -> u64 {
+    // On a full disk, a group that rolls early removes even the active segment once its unwritten
+    // batches have all expired.
+    if cx.disk.is_full
+        && cx.rolls_early(part.id())
+        && let Some(end) = pass.expired_end(part)
+        && end <= part.first_pinned_offset(cx)
+    {
+        return end;
+    }
+    unretained_below(pass.due_below(&part.segments), part, cx)
 }
 
 /// Returns the end offset of the whole segments below `offset` that no consumer pins, or 0 if there

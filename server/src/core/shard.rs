@@ -12,13 +12,14 @@ mod prepare_budget;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use biplane_journal::{DiskCompletion, DiskView, Overlay};
 use biplane_partition_plane::consumer_offsets::Meaning;
 use biplane_partition_plane::{
     self as plane, BarrierEnd, Conditions, ConsumerKey, History, Lead, Log, Loss, PartitionPlane,
     PartitionStats, PollQuery, Recency, RecoveryJob, RecoveryResult, Rows, SealedEnd, Skip, Terms,
-    WatchReport,
+    TopicSurvey, WatchReport,
 };
 use biplane_wire::{GroupId, ReplicaFrame, ReplicaId, View};
 
@@ -83,6 +84,7 @@ pub(super) enum Input {
         topic: u32,
         id: u32,
     },
+    TopicSurvey(Arc<TopicSurvey>),
     Recovered(Recovered),
     /// Only the groups that were created up to this topology revision may exchange frames with this
     /// peer. `None` allows all.
@@ -345,6 +347,7 @@ impl Shard {
                     }
                 }
             }
+            Input::TopicSurvey(survey) => self.plane.apply_survey(&survey),
             Input::Recovered(Recovered { result, .. }) => {
                 self.reading = Reading::Wanted;
                 self.plane.finish_recovery(*result, &mut self.plane_out);

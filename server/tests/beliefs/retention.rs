@@ -106,10 +106,10 @@ fn messages_expire_while_a_producer_goes_on() {
 #[test]
 #[ignore = "slow: scripts/test-thorough"]
 fn a_topic_stays_near_its_size_limit_unless_an_offset_holds_it() {
-    const SHARE: u64 = 2 * MIB;
+    const SIZE_MAX: u64 = 4 * MIB;
     const BATCH: u64 = MIB / 4;
     let bytes = |found: &[(String, u64)]| found.iter().map(|(_, size)| size).sum::<u64>();
-    let mut site = limited(Duration::ZERO, 2 * SHARE);
+    let mut site = limited(Duration::ZERO, SIZE_MAX);
     send(&mut site, 1, 1);
     TOPICS.iter().for_each(|topic| site.store_offset(topic, 0));
     send(&mut site, 30, BATCH as usize);
@@ -117,7 +117,9 @@ fn a_topic_stays_near_its_size_limit_unless_an_offset_holds_it() {
     wait_segments(&site, |found| bytes(found) > 30 * BATCH);
 
     TOPICS.iter().for_each(|topic| site.store_offset(topic, 30));
-    wait_segments(&site, |found| (SHARE..2 * SHARE).contains(&bytes(found)));
+    // The other partition is empty, and leaves its share to this one.
+    let kept = SIZE_MAX..SIZE_MAX + 2 * MIB;
+    wait_segments(&site, |found| kept.contains(&bytes(found)));
 }
 
 #[test]

@@ -82,19 +82,18 @@ fn the_tcp_port_is_soon_called_a_wrong_address() {
 }
 
 #[test]
-fn more_partitions_delete_nothing_unasked() {
+fn more_partitions_delete_nothing() {
     let site = Site::start(1);
     site.run("topic create s t --max-size 8MiB");
     site.produce("s t --raw", vec![b'x'; 3 << 20]);
-    site.run("topic alter s t --partitions 2");
+    site.run("topic alter s t --partitions 8");
     assert_fails(
-        site.output("topic alter s t --partitions 8"),
+        site.output("topic alter s t --max-size 4MiB"),
         1,
-        "delete up to 2.0 MiB",
+        "delete nothing until the topic exceeds 4.0 MiB",
     );
-    site.run("topic alter s t --partitions 8 --max-size 32MiB");
     assert_fails(
-        site.output("topic alter s t --max-size 16MiB -y"),
+        site.output("topic alter s t --max-size 2MiB -y"),
         0,
         "delete up to 1.0 MiB",
     );

@@ -165,3 +165,24 @@ fn sizes_have_one_spelling_and_are_numbers_in_json() {
     let free = node["disk_free_bytes"].as_u64().unwrap();
     assert!(node["disk"][0].is_string() && Some(free) <= node["disk_total_bytes"].as_u64());
 }
+
+#[test]
+#[ignore = "slow: scripts/test-thorough"]
+fn a_group_holds_the_partitions_in_which_it_has_no_offset_and_is_named_for_it() {
+    let site = Site::start(1);
+    site.run("topic create s t --partitions 2");
+    site.produce("s t --partition 0", "read\n");
+    site.run("consume s t --group billing --count 1");
+    site.produce("s t --partition 1", "unread\n".repeat(100));
+    site.run("topic alter s t --retention 1s --yes");
+    wait_until("a warning that names the group", LIMIT, || {
+        let told = text(&site.output("status"));
+        let is_named = told.contains("consumer group \"billing\" keeps");
+        is_named.then_some(()).ok_or(told)
+    });
+    let lag = site.json("lag");
+    assert!(
+        lag["consumers"][0]["held_bytes"].as_u64() > Some(0),
+        "{lag}"
+    );
+}

@@ -16,7 +16,7 @@ const MESSAGES: u32 = 10;
 /// Turns, of about 50 ms each, that a member works on a message.
 const WORK_TURNS: u32 = 4;
 
-struct Member {
+pub(super) struct Member {
     node: u8,
     group: u32,
     client: ClientId,
@@ -26,7 +26,7 @@ struct Member {
 }
 
 impl Member {
-    fn log_in(stage: &mut Stage) -> Self {
+    pub(super) fn log_in(stage: &mut Stage) -> Self {
         let node = stage.play.primary(GroupId::METADATA);
         stage.logins.remove(&node);
         let (client, session) = stage.login(node).expect("a login");
@@ -51,7 +51,7 @@ impl Member {
         stage.expect(is_done, &format!("{operation:?} succeeds: {answer:?}"));
     }
 
-    fn change(&self, stage: &mut Stage, operation: Operation) {
+    pub(super) fn change(&self, stage: &mut Stage, operation: Operation) {
         let group = Identifier::Numeric(self.group);
         let body = ConsumerGroupRequest {
             stream: FIRST,
@@ -91,7 +91,7 @@ impl Member {
         batch.expect("a batch").offset_last()
     }
 
-    fn store(&self, stage: &mut Stage, offset: u64) {
+    pub(super) fn store(&self, stage: &mut Stage, offset: u64) {
         let id = Identifier::Numeric(self.group);
         let store = StoreConsumerOffset {
             consumer: Consumer {
@@ -123,6 +123,10 @@ impl Member {
 
 fn create_group(stage: &mut Stage) {
     stage.create_topic("persisted");
+    add_group(stage);
+}
+
+pub(super) fn add_group(stage: &mut Stage) {
     stage.write(MESSAGES);
     let name = Name::new("g").expect("a short name");
     let group = CreateConsumerGroup {

@@ -14,6 +14,7 @@ mod removals;
 mod space;
 mod strict_retention;
 mod tail;
+mod whole_topics;
 
 use std::collections::BTreeMap;
 

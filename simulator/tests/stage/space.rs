@@ -63,7 +63,7 @@ fn a_persisted_topic_is_purged_after_a_kill_on_full_disks() {
 }
 
 /// Sends one message to a partition of the topic.
-fn write_to(stage: &mut Stage, id: u32) {
+pub(super) fn write_to(stage: &mut Stage, id: u32) {
     let wanted = GroupId::partition(0, 0, id).expect("small ids");
     for _ in 0..WAIT_TIMEOUT / 10 {
         let (_, body) = stage.message_by(Partitioning::PartitionId(id));

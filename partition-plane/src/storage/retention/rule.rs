@@ -38,6 +38,8 @@ pub(crate) struct RetentionPass {
 }
 
 impl RetentionPass {
+    /// Returns the pass for a topic whose other partitions all fill their shares of its size limit.
+    /// No more can be due than it finds.
     pub(crate) fn of(part: &Partition, cx: &Context) -> Self {
         let options = &part.spec.options;
         // If the group rolls early, even its active segment may expire.
@@ -62,6 +64,19 @@ impl RetentionPass {
             },
             includes_active: rolls_early && ends_active_segment(part),
         }
+    }
+
+    /// Lets the partition keep what the others leave of the size limit, given the topic's
+    /// [`trim_size`](crate::trim_size).
+    pub(crate) fn trimming_to(self, trim_size: Option<u64>) -> Self {
+        let size = self
+            .size
+            .zip(trim_size)
+            .map(|(size, trim_size)| match size {
+                Size::SealedMax(most) => Size::SealedMax(most.max(trim_size)),
+                Size::Keep(least) => Size::Keep(least.max(trim_size)),
+            });
+        Self { size, ..self }
     }
 
     /// Returns the offset below which segments are due, or 0 if none is. Consumer offsets are
@@ -102,10 +117,7 @@ impl RetentionPass {
         let segments = &part.segments;
         let is_surplus = match self.size {
             Some(Size::Keep(least)) if segments.count() > 1 => {
-                let unwritten: u64 = part.unwritten_batches().map(|batch| batch.meta().len).sum();
-                segments.bytes_toward_limit(segments.count()) - segments.bytes_toward_limit(1)
-                    + unwritten
-                    >= least
+                bytes_toward_limit(part) - segments.bytes_toward_limit(1) >= least
             }
             _ => false,
         };
@@ -167,6 +179,19 @@ pub(crate) fn expiry(options: &TopicOptions) -> Option<u64> {
 /// Returns the topic's size limit divided by its number of partitions.
 pub(crate) fn share(options: &TopicOptions) -> Option<u64> {
     limit(options.max_topic_size).map(|total| total / u64::from(options.partitions_count.max(1)))
+}
+
+/// Returns the part of the topic's size limit that belongs to so many of its partitions.
+pub(crate) fn limit_of(partitions: usize, options: &TopicOptions) -> Option<u64> {
+    let total = u128::from(limit(options.max_topic_size)?);
+    let part = total * partitions as u128 / u128::from(options.partitions_count.max(1));
+    u64::try_from(part).ok()
+}
+
+/// Returns what the committed messages of a partition count towards the size limit.
+pub(crate) fn bytes_toward_limit(part: &Partition) -> u64 {
+    let unwritten: u64 = part.unwritten_batches().map(|batch| batch.meta().len).sum();
+    part.segments.bytes_toward_limit(part.segments.count()) + unwritten
 }
 
 /// Returns the size limit for a topic whose segments roll only when full. The largest possible

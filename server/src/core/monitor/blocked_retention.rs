@@ -39,7 +39,7 @@ pub(super) fn consumer_name(topic: Option<&Topic>, key: ConsumerKey) -> String {
 impl Planes<'_> {
     /// Returns the stored offsets that pin segments, in all partitions.
     pub(super) fn retention_pins(self) -> impl Iterator<Item = Hold> {
-        self.partitions.planes().flat_map(PartitionPlane::holds)
+        PartitionPlane::holds_of(&Vec::from_iter(self.partitions.planes())).into_iter()
     }
 
     pub(super) fn retention_check_interval(self) -> u64 {

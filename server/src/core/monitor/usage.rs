@@ -149,7 +149,7 @@ struct Reader<'a> {
     /// Whether the lag may be wrong, because this node lacks a partition of the topic or is behind
     /// in one.
     is_uncertain: bool,
-    /// The partitions in which it has an offset, ascending by id.
+    /// The partitions in which it has an offset or pins segments, ascending by id.
     stored: Vec<PartitionLag>,
     /// The lag that a group without offsets has in each partition of the topic, the greatest first.
     unread: Rc<[PartitionLag]>,
@@ -494,6 +494,14 @@ impl<'a> Planes<'a> {
                     Meaning::External => row.external_offset = Some(offset),
                     _ => {}
                 }
+            }
+            // A group also pins the partitions in which it has no offset.
+            let of_group = |id| (group, ConsumerKey::Group(id));
+            for ((_, key), bytes) in pinned_bytes.range(of_group(0)..=of_group(u32::MAX)) {
+                rows.entry(*key).or_insert(PartitionLag {
+                    held_bytes: *bytes,
+                    ..whole
+                });
             }
             for (key, row) in rows {
                 // Skip the leftover offsets of deleted groups.

@@ -2,6 +2,8 @@
 //! shard, and node-wide events go to all. A *question* is a read-only query of the core. One about
 //! many groups is split, and the shards' answers are joined.
 
+use std::sync::Arc;
+
 use biplane_partition_plane as plane;
 use biplane_wire::GroupId;
 
@@ -76,6 +78,9 @@ impl Shards {
             Input::ForgetConsumerGroup { stream, topic, id } => {
                 self.deliver_to_all(|| Input::ForgetConsumerGroup { stream, topic, id }, out);
             }
+            Input::TopicSurvey(survey) => {
+                self.deliver_to_all(|| Input::TopicSurvey(Arc::clone(&survey)), out);
+            }
             Input::Replace(all) => {
                 let parts = divide(all, count, |log| log.group);
                 for (index, part) in parts.into_iter().enumerate() {
@@ -139,6 +144,7 @@ impl Shards {
         for (index, &demand) in demands.iter().enumerate() {
             let is_scrubbing = self.slots[index].scrub_passes.is_scrubbing;
             let mut of_shard = Box::new(*conditions);
+            of_shard.host_surveys_topics = true;
             of_shard.since_boot_micros = self.since_boot_micros;
             of_shard.others_scrubbing = scrubbing.saturating_sub(is_scrubbing.into());
             if demands.len() > 1 {

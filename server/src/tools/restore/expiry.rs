@@ -1,12 +1,12 @@
 //! What retention will delete from a restored node. Messages keep their timestamps, so an old
 //! backup may have outlived the expiry of its topics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use biplane_metadata_plane::state::MetadataState;
-use biplane_partition_plane::GroupSpec;
 use biplane_partition_plane::offline::Contents;
+use biplane_partition_plane::{ConsumerKey, GroupSpec};
 use serde_json::{Value, json};
 
 use super::segmentation::SegmentRecord;
@@ -30,9 +30,18 @@ pub(super) struct ExpiryForecast {
 struct Counts {
     all: u64,
     expired: u64,
-    /// The expired messages that retention deletes at once: no later message in their segment and
-    /// no consumer offset keeps them.
-    due: u64,
+    /// The expired messages that no later message in their segment and no consumer offset in their
+    /// partition keeps, by the consumer groups that hold messages of that partition.
+    unpinned: BTreeMap<BTreeSet<ConsumerKey>, u64>,
+}
+
+impl Counts {
+    /// Returns the expired messages that retention deletes at once. A group that has an offset in
+    /// one partition keeps those in which it has none.
+    fn due(&self) -> u64 {
+        let groups = self.unpinned.keys().flatten().copied().collect();
+        self.unpinned.get(&groups).copied().unwrap_or(0)
+    }
 }
 
 impl ExpiryForecast {
@@ -68,14 +77,16 @@ impl ExpiryForecast {
         };
         let names = (stream.name.to_string(), topic.name.to_string());
         let counts = self.topics.entry(names).or_default();
-        let retained_from = contents
+        let holding = contents
             .offsets
             .iter()
-            .filter_map(|(key, offset)| key.holds_from(*offset));
-        let unread_from = retained_from
-            .min()
-            .filter(|_| !topic.options.has_strict_retention());
-        let unread_from = unread_from.unwrap_or(u64::MAX);
+            .filter(|_| !topic.options.has_strict_retention())
+            .filter_map(|(key, offset)| Some((key.holds_from(*offset)?, key.owner())));
+        let unread_from = holding.clone().min().map_or(u64::MAX, |(first, _)| first);
+        let groups = holding
+            .map(|(_, owner)| owner)
+            .filter(|owner| matches!(owner, ConsumerKey::Group(_)));
+        let unpinned = counts.unpinned.entry(groups.collect()).or_default();
         let expired = segments.partition_point(|segment| segment.max_timestamp < cutoff);
         for (index, segment) in segments.iter().enumerate() {
             let may_go = index + 1 < segments.len() || topic.options.has_prompt_retention();
@@ -86,7 +97,7 @@ impl ExpiryForecast {
             } else {
                 0
             };
-            counts.due += if is_due { segment.messages() } else { 0 };
+            *unpinned += if is_due { segment.messages() } else { 0 };
         }
         if let Some(segment) = segments.get(expired).filter(|_| cutoff > 0) {
             let entry = folder.last_entry(segment, |entry| entry.timestamp < cutoff)?;
@@ -112,7 +123,7 @@ impl ExpiryForecast {
         let rows = self.expired_topics().map(|((stream, topic), counts)| {
             json!({
                 "stream": stream, "topic": topic,
-                "messages": counts.all, "expired": counts.expired, "due": counts.due,
+                "messages": counts.all, "expired": counts.expired, "due": counts.due(),
             })
         });
         rows.collect()
@@ -121,11 +132,12 @@ impl ExpiryForecast {
     /// Names the topics with expired messages, and how to keep those.
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for ((stream, topic), Counts { all, expired, due }) in self.expired_topics() {
+        for ((stream, topic), counts) in self.expired_topics() {
+            let (all, expired, due) = (counts.all, counts.expired, counts.due());
             lines.push(format!(
                 "expired: stream {stream:?}, topic {topic:?}: {expired} of {}; retention deletes \
                  {due} at once",
-                words::messages(*all)
+                words::messages(all)
             ));
         }
         if lines.is_empty() {

@@ -1,9 +1,10 @@
 //! Predicts what `topic alter` deletes.
 //!
 //! Retention removes whole segments, and a size limit removes one only when the later segments of
-//! its partition fill that partition's share. So a partition with one segment loses nothing until
-//! that much more has arrived, and any other may lose less than its excess.
+//! its partition fill the share that the other partitions leave it. So a partition with one segment
+//! loses nothing until that much more has arrived, and any other may lose less than its excess.
 
+use biplane_partition_plane::trim_size;
 use serde_json::Value;
 
 use super::Limits;
@@ -63,13 +64,8 @@ impl Losses {
                 total(kept)
             ));
         }
-        // The limit is divided evenly, so more partitions leave less to each.
-        let old_limit = present("max_topic_size");
-        let new_limit = limits.max_size.unwrap_or(old_limit);
-        let share = new_limit / after.max(1);
-        let has_excess = kept.iter().any(|it| size(it) > share);
-        if new_limit < old_limit || has_excess && share < old_limit / before.max(1) {
-            losses.add_size_limit(kept, share);
+        if let Some(limit) = limits.max_size.filter(|it| *it < present("max_topic_size")) {
+            losses.add_size_limit(kept, limit);
         }
         let was_strict = topic["options"][RETENTION_MODE]["value"] == STRICT;
         let mode = limits.retention_mode.as_deref();
@@ -82,7 +78,9 @@ impl Losses {
         losses
     }
 
-    fn add_size_limit(&mut self, partitions: &[&Value], share: u64) {
+    fn add_size_limit(&mut self, partitions: &[&Value], limit: u64) {
+        let sizes = partitions.iter().copied().map(size).collect();
+        let share = trim_size(sizes, limit).unwrap_or(limit);
         let mut excess = 0;
         let mut in_single_segments = 0;
         for partition in partitions.iter().filter(|it| size(it) > share) {
@@ -105,7 +103,7 @@ impl Losses {
             "nothing else"
         };
         self.parts.push(match (excess, in_single_segments) {
-            (0, 0) => format!("{nothing} until a partition exceeds the {share} left to it"),
+            (0, 0) => format!("{nothing} until the topic exceeds {share}"),
             (0, _) => format!(
                 "{nothing} until {share} more arrive in a partition, and then its older messages \
                  ({later} in all)"
